@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{format_fields, or_dash};
-use crate::output::{Row, Show, Table, printable};
+use crate::output::{Row, Show, Table, counted, note, printable};
 
 const LIST_HINT: &str = "chancery detect rule list";
 
@@ -107,12 +107,19 @@ async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
             rules.push(rule);
         }
     }
-    let line = |rule: &Rule| format!("applied {}{}", rule.name, if rule.disabled { " (disabled)" } else { "" });
+    for (path, rule) in files.iter().zip(&rules) {
+        rule.warnings.iter().for_each(|warning| note(&printable(&format!("warning: {}: {warning}", path.display()))));
+    }
+    let line = |rule: &Rule| {
+        let is_plain = !rule.disabled && !rule.cannot_match;
+        format!("applied {}{}", rule.name, if is_plain { String::new() } else { format!(" ({})", status(rule)) })
+    };
     context.print_message_as(&rules, &rules.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
 fn name_of(path: &Path) -> Result<String, Failure> {
-    parse_rule_name(&path.file_stem().unwrap_or_default().to_string_lossy())
+    validate::name_of(path)
+        .map(|name| format!("rules/{name}"))
         .map_err(|error| Failure::new(Exit::Invalid, format!("rename `{}`: {error}", path.display())))
 }
 
@@ -133,6 +140,10 @@ async fn set_disabled(name: String, disabled: bool, context: &Context) -> Result
 
 fn status(rule: &Rule) -> String {
     match (rule.error.as_str(), rule.disabled) {
+        ("", false) if rule.cannot_match => "cannot match".to_owned(),
+        ("", false) if !rule.warnings.is_empty() => {
+            format!("enabled ({})", counted(rule.warnings.len() as u64, "warning"))
+        }
         ("", false) => "enabled".to_owned(),
         ("", true) => "disabled".to_owned(),
         (error, _) => format!("invalid ({error})"),
@@ -162,7 +173,7 @@ impl Row for Rule {
 
 impl Show for Rule {
     fn text(&self) -> String {
-        let fields = format_fields(&[
+        let mut fields = vec![
             ("name", self.name.clone()),
             ("title", or_dash(&self.title)),
             ("description", or_dash(&self.description.split_whitespace().collect::<Vec<_>>().join(" "))),
@@ -171,7 +182,8 @@ impl Show for Rule {
             ("response", or_dash(&self.steps.join(", "))),
             ("from", origin(self)),
             ("status", status(self)),
-        ]);
-        format!("{fields}\n\n{}", self.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
+        ];
+        fields.extend(self.warnings.iter().map(|warning| ("warning", warning.clone())));
+        format!("{}\n\n{}", format_fields(&fields), self.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
     }
 }

@@ -5,16 +5,16 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use detect::rules::RuleInfo;
+use detect::rules::{CheckedRule, RuleInfo};
 use serde::Serialize;
-use types::RuleName;
 use types::detection::{ResponseStep, Severity};
-use types::limits::RULE_BYTES_MAX;
+use types::limits::{NAME_BYTES_MAX, RULE_BYTES_MAX};
+use types::{NameError, RuleName};
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Table, printable};
+use crate::output::{Table, note, printable};
 
 /// Arguments of `detect rule validate`.
 #[derive(Args, Debug)]
@@ -31,15 +31,21 @@ struct RuleView {
     severity: Severity,
     technique: String,
     steps: BTreeSet<ResponseStep>,
+    warnings: Vec<String>,
+    cannot_match: bool,
 }
 
 pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure> {
     let (mut table, mut views) = (Table::new(["VALID RULE", "SEVERITY", "STEPS", "TITLE"]), Vec::new());
-    for RuleInfo { name, title, severity, technique, steps, .. } in read_rules(&args.paths)? {
+    for (file, CheckedRule { info, warnings, can_match }) in check_files(&args.paths)? {
+        let RuleInfo { name, title, severity, technique, steps, .. } = info;
+        let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+        warnings.iter().for_each(|warning| note(&printable(&format!("warning: {}: {warning}", file.display()))));
         let step_names = steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(",");
         let step_names = if steps.is_empty() { "-".to_owned() } else { step_names };
         table.row([name.to_string(), severity.to_string(), step_names, title.clone()]);
-        views.push(RuleView { name: format!("rules/{name}"), title, severity, technique, steps });
+        let name = format!("rules/{name}");
+        views.push(RuleView { name, title, severity, technique, steps, warnings, cannot_match: !can_match });
     }
     context.print_as(&views, &table.text())
 }
@@ -47,14 +53,32 @@ pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure>
 /// Reads the given files, and the Sigma files directly in the given directories. Fails with one line for each invalid
 /// file.
 pub(super) fn read_rules(paths: &[PathBuf]) -> Result<Vec<RuleInfo>, Failure> {
-    let (mut rules, mut errors) = (Vec::<RuleInfo>::new(), Vec::new());
+    Ok(check_files(paths)?.into_iter().map(|(_, rule)| rule.info).collect())
+}
+
+/// Names a rule after its file. Sigma's own convention for file names has `_`, and allows longer names.
+pub(super) fn name_of(path: &Path) -> Result<RuleName, NameError> {
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let mut name = stem.trim_end_matches('_').to_ascii_lowercase().replace(['_', '.'], "-");
+    if name.len() > NAME_BYTES_MAX {
+        // The hash keeps names apart that differ only at the end.
+        let [a, b, c, d, ..] = crypto::hash::sha256(name.as_bytes());
+        let suffix = format!("-{:08x}", u32::from_be_bytes([a, b, c, d]));
+        name.truncate(name.floor_char_boundary(NAME_BYTES_MAX - suffix.len()));
+        name += &suffix;
+    }
+    RuleName::parse(&name)
+}
+
+fn check_files(paths: &[PathBuf]) -> Result<Vec<(PathBuf, CheckedRule)>, Failure> {
+    let (mut rules, mut errors) = (Vec::<(PathBuf, CheckedRule)>::new(), Vec::new());
     for path in paths {
         for file in list_files(path)? {
             match read_rule(&file) {
-                Ok(rule) if rules.iter().any(|other| other.name == rule.name) => {
-                    errors.push(printable(&format!("{}: another file is also named `{}`", file.display(), rule.name)));
+                Ok(CheckedRule { info, .. }) if rules.iter().any(|(_, other)| other.info.name == info.name) => {
+                    errors.push(printable(&format!("{}: another file is also named `{}`", file.display(), info.name)));
                 }
-                Ok(rule) => rules.push(rule),
+                Ok(rule) => rules.push((file, rule)),
                 Err(error) => errors.push(printable(&error)),
             }
         }
@@ -83,10 +107,9 @@ fn list_files(path: &Path) -> Result<BTreeSet<PathBuf>, Failure> {
     Ok(files)
 }
 
-fn read_rule(path: &Path) -> Result<RuleInfo, String> {
+fn read_rule(path: &Path) -> Result<CheckedRule, String> {
     let file = path.display();
-    let name = RuleName::parse(&path.file_stem().unwrap_or_default().to_string_lossy())
-        .map_err(|error| format!("{file}: {error}; rename the file"))?;
+    let name = name_of(path).map_err(|error| format!("{file}: {error}; rename the file"))?;
     let mut text = String::new();
     // Reading more than the limit lets validation report the size.
     let limit = 2 * RULE_BYTES_MAX as u64;
@@ -99,6 +122,15 @@ fn read_rule(path: &Path) -> Result<RuleInfo, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_names_become_rule_names() {
+        let name = |file: &str| name_of(Path::new(file)).unwrap().to_string();
+        assert_eq!(name("cloud/aws_Trail_stopped.v2_.yml"), "aws-trail-stopped-v2");
+        let long = |end: &str| name(&format!("{}{end}.yml", "long_".repeat(14)));
+        assert_eq!(long("a").len(), NAME_BYTES_MAX);
+        assert_ne!(long("a"), long("b"));
+    }
 
     #[test]
     fn every_invalid_file_is_named_with_its_line() {

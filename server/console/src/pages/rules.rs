@@ -33,6 +33,8 @@ fn table(rules: &[Rule]) -> Part {
             Cell::badge(Tone::Bad, "cannot run").note(&rule.error)
         } else if rule.disabled {
             Cell::badge(Tone::Neutral, "disabled")
+        } else if let Some(warning) = rule.warnings.first() {
+            Cell::badge(Tone::Warning, if rule.cannot_match { "cannot match" } else { "enabled" }).note(warning)
         } else {
             Cell::badge(Tone::Good, "enabled")
         };

@@ -1,20 +1,18 @@
 //! Compiles a Sigma file, and reports the line of anything that is invalid or not supported.
 
-use rsigma_eval::compiler::compile_detection;
-use rsigma_eval::{CompiledRule, EvalError, compile_rule};
 use rsigma_parser::{
-    ConditionExpr, ConditionOperator, CorrelationCondition, CorrelationRule, CorrelationType, Detection, Modifier,
-    SigmaRule, WindowMode, parse_condition, parse_field_spec, parse_sigma_yaml,
+    ConditionOperator, CorrelationCondition, CorrelationRule, CorrelationType, Modifier, SigmaRule, WindowMode,
+    parse_condition, parse_field_spec, parse_sigma_yaml,
 };
 use types::{Millis, RuleName};
 
 use super::correlation::{Correlation, ITEMS_MAX, Input, Measure};
 use super::outline::{Node, Outline};
-use super::prefilter::Prefilter;
 use super::report::{Metadata, RESPONSE, Report};
-use super::{Document, Matcher, SigmaFile, cost, fields};
+use super::{Document, Matcher, SigmaFile, cost, detection, fields, warnings};
 use crate::rules::{RuleError, RuleInfo};
 
+const WARNINGS_MAX: usize = 10;
 const TIMESPAN_MAX: Millis = Millis::from_days(7);
 const GROUP_BY_MAX: usize = 8;
 /// The condition parser recurses for each `(` and `not`.
@@ -46,14 +44,20 @@ impl SigmaFile {
         let is_strict = parsed.iter().any(|document| {
             matches!(&document.body, Body::Detection(rule) if rule.logsource.product.as_deref() == Some("chancery"))
         });
-        let mut documents = Vec::new();
+        let (mut documents, mut warnings) = (Vec::new(), Vec::new());
         for document in &parsed {
-            if is_strict {
-                check_field_names(document)?;
-            }
-            let compiled = compile_document(name, document, &parsed, &documents)?;
+            check_field_names(document, is_strict, &mut warnings)?;
+            let compiled = compile_document(name, document, &parsed, &documents, &mut warnings)?;
             documents.push(compiled);
         }
+        if let Some(warning) = parsed.iter().find_map(Parsed::check_logsource) {
+            // Such a rule is expected to have other fields and values.
+            warnings.retain(|_| is_strict);
+            warnings.push(warning);
+        }
+        warnings.sort_by_key(|warning| warning.line);
+        warnings.dedup();
+        warnings.truncate(WARNINGS_MAX);
         let reported =
             || documents.iter().filter(|document| document.is_reported).map(|document| &document.report.info);
         let first = reported().next().ok_or_else(|| RuleError::new(1, "the file has no Sigma rule"))?;
@@ -63,7 +67,7 @@ impl SigmaFile {
             text: text.to_owned(),
             ..first.clone()
         };
-        Ok(Self { info, documents })
+        Ok(Self { info, warnings, documents })
     }
 }
 
@@ -87,6 +91,12 @@ impl Parsed {
         }
     }
 
+    /// Returns a warning if the document is for another system's logs.
+    fn check_logsource(&self) -> Option<RuleError> {
+        let Body::Detection(rule) = &self.body else { return None };
+        Some(self.outline.error(&["logsource"], warnings::of_logsource(&rule.logsource)?))
+    }
+
     fn references(&self) -> &[String] {
         self.correlation().map(|rule| rule.rules.as_slice()).unwrap_or_default()
     }
@@ -100,7 +110,6 @@ fn check_node(node: &Node, total_cost: &mut u64) -> Result<(), RuleError> {
         (["filter"], _) => "filter documents are not supported: add `and not` to the rule's condition".to_owned(),
         (["detection", "timeframe"], _) => "`timeframe` is not supported here: use a correlation".to_owned(),
         (["detection", "condition"], Some(condition)) => return check_condition(condition, node.line),
-        (["detection", _, _, _], _) => "a field cannot hold a mapping: join the names with dots".to_owned(),
         (["detection", _, field], None) => match parse_field_spec(field) {
             Ok(spec) if spec.has_modifier(Modifier::Expand) => "`expand` is not supported: list the values".to_owned(),
             Ok(_) => return Ok(()),
@@ -109,7 +118,8 @@ fn check_node(node: &Node, total_cost: &mut u64) -> Result<(), RuleError> {
         (["detection", _, field @ ..], Some(value)) => {
             let spec = field.first().and_then(|field| parse_field_spec(field).ok());
             let Some(cost) = cost::of_value(value, &spec.map_or(Vec::new(), |spec| spec.modifiers)) else {
-                let message = "the `x` flag and `[` inside a class are not supported: remove the flag, or write `\\[`";
+                let message = "the `x` flag, and `[`, `&&`, `--` or `~~` inside a class, are not supported: remove the \
+                               flag, or escape the character with `\\`";
                 return Err(RuleError::new(node.line, message));
             };
             *total_cost = total_cost.saturating_add(cost);
@@ -201,7 +211,8 @@ fn sort(mut waiting: Vec<Parsed>) -> Result<Vec<Parsed>, RuleError> {
     Ok(sorted)
 }
 
-fn check_field_names(document: &Parsed) -> Result<(), RuleError> {
+/// Reports the fields that a cluster's events never have: as an error if `is_strict`, and otherwise as warnings.
+fn check_field_names(document: &Parsed, is_strict: bool, warnings: &mut Vec<RuleError>) -> Result<(), RuleError> {
     let is_alias =
         |name| document.correlation().is_some_and(|rule| rule.aliases.iter().any(|alias| alias.alias == name));
     for node in &document.outline.nodes {
@@ -213,9 +224,12 @@ fn check_field_names(document: &Parsed) -> Result<(), RuleError> {
             (["correlation", "condition", "field"] | ["correlation", "aliases", _, _], Some(name)) => name,
             _ => continue,
         };
-        if !name.is_empty() && !fields::is_known(name) {
+        if !name.is_empty() && !warnings::can_exist(name) {
             let message = format!("Chancery's events have no field `{name}`: see docs/reference/detection-rules.md");
-            return Err(RuleError::new(node.line, message));
+            if is_strict && !fields::is_known(name) {
+                return Err(RuleError::new(node.line, message));
+            }
+            warnings.push(RuleError::new(node.line, message));
         }
     }
     Ok(())
@@ -227,6 +241,7 @@ fn compile_document(
     document: &Parsed,
     all: &[Parsed],
     earlier: &[Document],
+    warnings: &mut Vec<RuleError>,
 ) -> Result<Document, RuleError> {
     let outline = &document.outline;
     macro_rules! metadata {
@@ -243,10 +258,7 @@ fn compile_document(
         };
     }
     let (matcher, metadata) = match &document.body {
-        Body::Detection(rule) => {
-            let compiled = compile_selections(rule, outline)?;
-            (Matcher::Detection(Prefilter::new(&compiled), compiled), metadata!(rule))
-        }
+        Body::Detection(rule) => (Matcher::Detection(detection::compile(rule, outline, warnings)?), metadata!(rule)),
         Body::Correlation(rule) => {
             (Matcher::Correlation(compile_correlation(rule, outline, all, earlier)?), metadata!(rule))
         }
@@ -263,62 +275,16 @@ fn compile_document(
         }
         _ => None,
     };
-    problem.map_or(Ok(Document { matcher, report, is_reported }), |problem| Err(outline.error(&[RESPONSE], problem)))
-}
-
-fn compile_selections(rule: &SigmaRule, outline: &Outline) -> Result<CompiledRule, RuleError> {
-    if rule.sigma_version.is_some_and(|version| version > 2) {
-        return Err(outline.error(&["sigma-version"], "only Sigma version 2 is supported"));
+    if let Some(problem) = problem {
+        return Err(outline.error(&[RESPONSE], problem));
     }
-    if rule.detection.conditions.is_empty() {
-        return Err(outline.error(&["detection", "condition"], "the condition is empty: name a selection"));
-    }
-    if let Some(unknown) = rule.detection.conditions.iter().find_map(|condition| unknown_selection(condition, rule)) {
-        return Err(outline
-            .error(&["detection", "condition"], format!("no selection matches `{unknown}`: check the condition")));
-    }
-    compile_rule(rule).map_err(|error| {
-        let selections = outline.nodes.iter().filter_map(|node| match node.path.as_slice() {
-            [top, name] if top == "detection" => Some((name, rule.detection.named.get(name)?)),
-            _ => None,
-        });
-        let mut failures = selections.filter_map(|(name, selection)| Some((name, find_failure(selection)?)));
-        match failures.next() {
-            Some((name, (field, error))) => {
-                let is_field = |key: &&String| parse_field_spec(key).ok() == field;
-                let mut keys = outline.nodes.iter().filter_map(|node| node.path.get(2));
-                outline.error(&["detection", name, keys.find(is_field).map_or("", String::as_str)], describe(&error))
-            }
-            None => outline.error(&["detection"], describe(&error)),
-        }
-    })
-}
-
-/// Compiles the fields of a selection one at a time, to find the invalid one.
-fn find_failure(selection: &Detection) -> Option<(Option<rsigma_parser::FieldSpec>, EvalError)> {
-    let inner = match selection {
-        Detection::AnyOf(alternatives) => alternatives.iter().find_map(find_failure),
-        Detection::AllOf(items) => items.iter().find_map(|item| {
-            Some((Some(item.field.clone()), compile_detection(&Detection::AllOf(vec![item.clone()])).err()?))
-        }),
-        _ => None,
-    };
-    inner.or_else(|| Some((None, compile_detection(selection).err()?)))
-}
-
-/// Returns a name or pattern that matches no selection. `all of` such a pattern would match every event.
-fn unknown_selection(condition: &ConditionExpr, rule: &SigmaRule) -> Option<String> {
-    let named = &rule.detection.named;
-    match condition {
-        ConditionExpr::And(parts) | ConditionExpr::Or(parts) => {
-            parts.iter().find_map(|part| unknown_selection(part, rule))
-        }
-        ConditionExpr::Not(inner) => unknown_selection(inner, rule),
-        ConditionExpr::Identifier(name) => (!named.contains_key(name)).then(|| name.clone()),
-        ConditionExpr::Selector { pattern, .. } => {
-            (!named.keys().any(|name| pattern.matches_detection_name(name))).then(|| pattern.to_string())
-        }
-    }
+    let kinds = warnings::matching_kinds(&matcher, earlier).unwrap_or_else(|problem| {
+        let keys: &[&str] =
+            if document.correlation().is_some() { &["correlation"] } else { &["detection", "condition"] };
+        warnings.push(outline.error(keys, format!("`{}` cannot match in a cluster: {problem}", report.info.title)));
+        Vec::new()
+    });
+    Ok(Document { matcher, report, is_reported, kinds })
 }
 
 fn compile_correlation(
@@ -405,7 +371,7 @@ fn default_summary(matcher: &Matcher) -> String {
 }
 
 /// Puts one of rsigma's messages on one line, starting in lowercase.
-fn describe(error: &dyn std::fmt::Display) -> String {
+pub(super) fn describe(error: &dyn std::fmt::Display) -> String {
     let mut message = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     message.truncate(message.floor_char_boundary(400));
     let starts_with_word = message.chars().nth(1).is_some_and(char::is_lowercase);

@@ -6,6 +6,8 @@ use std::str::Chars;
 
 use rsigma_parser::Modifier;
 
+use super::modifiers::{DASHES, flag_offsets};
+
 /// Maximum total cost of one file. A plain character in a pattern costs 1.
 pub(super) const FILE_COST_MAX: u64 = 20_000;
 /// The cost of any pattern, for the search engines that are built for it.
@@ -15,7 +17,7 @@ const UNICODE_CLASS_COST: u64 = 150;
 const CLASS_COST: u64 = 10;
 
 /// Returns the cost of one value of a field. Plain text is free. Returns `None` for a regular expression with syntax
-/// that could hide its size.
+/// that could hide its size, or that means something else in Rust than in Sigma.
 pub(super) fn of_value(value: &str, modifiers: &[Modifier]) -> Option<u64> {
     if modifiers.contains(&Modifier::Re) {
         return Some(of_regex(value)?.saturating_add(PATTERN_COST));
@@ -25,9 +27,8 @@ pub(super) fn of_value(value: &str, modifiers: &[Modifier]) -> Option<u64> {
     if !modifiers.contains(&Modifier::WindAsh) {
         return Some(pattern);
     }
-    // Each dash is replaced in five ways.
-    let variants = value.matches('-').fold(1, |variants: u64, _| variants.saturating_mul(5));
-    Some(variants.saturating_mul(1 + length / 8).saturating_add(pattern))
+    let variants = flag_offsets(value).iter().fold(1, |variants: u64, _| variants.saturating_mul(DASHES.len() as u64));
+    Some(variants.saturating_mul(1 + length / 8 + pattern))
 }
 
 /// Multiplies the cost of each item by its counted repetitions.
@@ -72,7 +73,8 @@ fn of_regex(pattern: &str) -> Option<u64> {
     Some(enclosing.into_iter().fold(total, u64::saturating_add))
 }
 
-/// Consumes a class after its `[`. Returns `None` if it contains another `[`, which may or may not open a class.
+/// Consumes a class after its `[`. Returns `None` if it contains another `[`, which may or may not open a class,
+/// or one of Rust's operators on classes.
 fn of_class(chars: &mut Chars<'_>) -> Option<u64> {
     let mut cost = 1;
     // A `]` at the start, even after `^`, is a member.
@@ -88,6 +90,7 @@ fn of_class(chars: &mut Chars<'_>) -> Option<u64> {
         cost += match c {
             ']' => break,
             '[' => return None,
+            '&' | '-' | '~' if chars.as_str().starts_with(c) => return None,
             '\\' => of_escape(chars).max(if is_wide_escape { UNICODE_CLASS_COST } else { 0 }),
             _ if c.is_ascii() => 1,
             _ => UNICODE_CLASS_COST,

@@ -10,8 +10,8 @@ use types::Action;
 use crate::rules::{canary, subject};
 use crate::{Event, EventKind, Outcome};
 
-/// The fields of Chancery's own events, apart from the details.
-const NAMES: &[&str] = &[
+/// The fields that every system's events have in the detector.
+const NORMALIZED_NAMES: &[&str] = &[
     "subject",
     "kind",
     "outcome",
@@ -24,6 +24,10 @@ const NAMES: &[&str] = &[
     "address",
     "count",
     "weakened",
+    "key_usage",
+];
+/// The OCSF fields of Chancery's own events, apart from the details.
+const SINK_NAMES: &[&str] = &[
     "class_uid",
     "category_uid",
     "time",
@@ -42,11 +46,11 @@ const NAMES: &[&str] = &[
     "resources.namespace",
     "unmapped.outcome",
 ];
-const DETAIL_PREFIX: &str = "unmapped.detail.";
+pub(super) const DETAIL_PREFIX: &str = "unmapped.detail.";
 
 /// Returns whether Chancery's own events can have the field.
 pub(super) fn is_known(name: &str) -> bool {
-    NAMES.contains(&name) || name.starts_with(DETAIL_PREFIX)
+    NORMALIZED_NAMES.contains(&name) || SINK_NAMES.contains(&name) || name.starts_with(DETAIL_PREFIX)
 }
 
 /// An event as rules see it.
@@ -70,6 +74,15 @@ impl<'a> Fields<'a> {
             EventValue::Str(text) => Some(text),
             other => Some(Cow::Owned(other.as_str()?.into_owned())),
         }
+    }
+
+    /// Returns whether a value anywhere in the event is accepted. Keywords are searched for in this way.
+    pub(super) fn any_value(&self, accepts: &dyn Fn(&EventValue<'_>) -> bool) -> bool {
+        if let Some(original) = &self.event.original {
+            return any_scalar(original, accepts);
+        }
+        SINK_NAMES.iter().filter_map(|name| self.sink_field(name)).any(|value| accepts(&value))
+            || self.event.details.values().any(|value| any_scalar(value, accepts))
     }
 
     /// Returns what `audit::OcsfEvent` has at the path.
@@ -99,12 +112,6 @@ impl<'a> Fields<'a> {
             _ => event.details.get(path.strip_prefix(DETAIL_PREFIX)?).map(EventValue::from),
         }
     }
-
-    fn strings(&self) -> impl Iterator<Item = &'a str> {
-        let event = self.event;
-        let fixed = [&event.subject, &event.operation, &event.resource, &event.reason, &event.credential];
-        fixed.into_iter().map(String::as_str).chain(event.details.values().filter_map(Value::as_str))
-    }
 }
 
 impl rsigma_eval::Event for Fields<'_> {
@@ -127,24 +134,32 @@ impl rsigma_eval::Event for Fields<'_> {
             "own_attempt" => self.get_field("attempt"),
             "address" => text(event.address?.to_string()),
             "count" => number(event.count),
+            "key_usage" => text(event.text("key_usage")?),
             "weakened" => text(weakened(event)?),
             _ => self.original.as_ref().map_or_else(|| self.sink_field(path), |json| json.get_field(path)),
         }
     }
 
+    // Only rsigma's evaluation of whole rules calls the other methods, and that is not used.
+
     fn any_string_value(&self, matches: &dyn Fn(&str) -> bool) -> bool {
-        self.original.as_ref().map_or_else(|| self.strings().any(matches), |json| json.any_string_value(matches))
+        self.any_value(&|value| matches!(value, EventValue::Str(text) if matches(text)))
     }
 
     fn all_string_values(&self) -> Vec<Cow<'_, str>> {
-        self.original
-            .as_ref()
-            .map_or_else(|| self.strings().map(Cow::Borrowed).collect(), |json| json.all_string_values())
+        Vec::new()
     }
 
-    /// rsigma calls this only to copy the event into its result, which is not used.
     fn to_json(&self) -> Value {
         Value::Null
+    }
+}
+
+fn any_scalar(json: &Value, accepts: &dyn Fn(&EventValue<'_>) -> bool) -> bool {
+    match json {
+        Value::Array(items) => items.iter().any(|item| any_scalar(item, accepts)),
+        Value::Object(fields) => fields.values().any(|value| any_scalar(value, accepts)),
+        scalar => accepts(&EventValue::from(scalar)),
     }
 }
 
@@ -203,8 +218,7 @@ mod tests {
         for line in include_str!("../../../../../audit/core/src/ocsf/samples.jsonl").lines().skip(1).step_by(2) {
             let event = Event::from_ocsf(line, 1).unwrap().unwrap();
             let (fields, json) = (Fields::new(&event), JsonEvent::owned(serde_json::from_str(line).unwrap()));
-            let paths = NAMES.iter().skip_while(|name| **name != "class_uid");
-            for path in paths.chain(&["unmapped.detail.version", "unmapped.detail.context"]) {
+            for path in SINK_NAMES.iter().chain(&["unmapped.detail.version", "unmapped.detail.context"]) {
                 assert_eq!(fields.get_field(path), json.get_field(path), "{path} in {line}");
             }
         }

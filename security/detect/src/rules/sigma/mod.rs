@@ -1,33 +1,38 @@
 //! Runs Sigma files. This is the only module that uses the rsigma crates.
 //!
-//! rsigma parses the rules and matches single events. Correlations are counted here, because their state must be
-//! divided fairly between tenants, be kept apart by evidence source, and carry evidence.
+//! rsigma parses the rules, and compares one value with a pattern, a network or a number. Modifiers and conditions are
+//! evaluated here, because rsigma's results differ from pySigma's. Correlations are counted here, because their state
+//! must be divided fairly between tenants, be kept apart by evidence source, and carry evidence.
 
 mod compile;
 mod correlation;
 mod cost;
+mod detection;
+mod expression;
 mod fields;
+mod modifiers;
 mod outline;
-mod prefilter;
 mod report;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
-use rsigma_eval::{CompiledRule, evaluate_rule};
 use types::detection::Alert;
 
 use self::correlation::Correlation;
 pub(super) use self::correlation::Correlations;
+use self::expression::Expression;
 use self::fields::Fields;
-use self::prefilter::Prefilter;
 use self::report::Report;
-use super::RuleInfo;
-use crate::Event;
+use super::{RuleError, RuleInfo};
+use crate::{Event, EventKind};
 
 /// A compiled file, with one or more YAML documents.
 #[derive(Debug)]
 pub(super) struct SigmaFile {
     pub(super) info: RuleInfo,
+    /// The parts that cannot match in a cluster, in the order of their lines.
+    pub(super) warnings: Vec<RuleError>,
     /// Each correlation comes after the documents that it refers to.
     documents: Vec<Document>,
 }
@@ -38,11 +43,13 @@ struct Document {
     report: Report,
     /// False if the document only feeds a correlation.
     is_reported: bool,
+    /// The kinds of a cluster's events that can complete a match.
+    kinds: Vec<EventKind>,
 }
 
 #[derive(Debug)]
 enum Matcher {
-    Detection(Prefilter, CompiledRule),
+    Detection(Expression),
     Correlation(Correlation),
 }
 
@@ -61,6 +68,11 @@ impl Positions {
 }
 
 impl SigmaFile {
+    /// Returns false if no event of a cluster can cause an alert.
+    pub(super) fn can_match(&self) -> bool {
+        self.documents.iter().any(|document| document.is_reported && !document.kinds.is_empty())
+    }
+
     /// Evaluates one event, and appends an alert for each reported document that matches. `is_ignored` is called only
     /// if something matches.
     pub(super) fn observe(
@@ -73,8 +85,7 @@ impl SigmaFile {
         let (fields, mut matched) = (Fields::new(event), Positions::default());
         for (position, document) in self.documents.iter().enumerate() {
             let window = match &document.matcher {
-                Matcher::Detection(prefilter, _) if !prefilter.admits(&fields) => continue,
-                Matcher::Detection(_, rule) if evaluate_rule(rule, &fields).is_none() => continue,
+                Matcher::Detection(expression) if !expression.matches(&fields) => continue,
                 Matcher::Detection(..) if is_ignored() => return,
                 Matcher::Detection(..) => None,
                 Matcher::Correlation(_) if matched.0 == 0 => continue,

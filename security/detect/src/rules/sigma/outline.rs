@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_saphyr::granit_parser::{Event, Parser};
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 use types::limits::RULE_BYTES_MAX;
 
 use crate::rules::RuleError;
@@ -31,6 +31,8 @@ pub(super) struct Node {
     /// `None` for a key.
     pub(super) value: Option<String>,
     pub(super) line: usize,
+    /// Whether YAML reads the scalar as text, whatever it contains.
+    pub(super) is_quoted: bool,
 }
 
 /// A mapping or sequence that has not ended yet.
@@ -88,9 +90,12 @@ fn scan(text: &str) -> Result<Vec<Outline>, RuleError> {
         let line = span.start.line().max(1);
         let invalid = |message: String| Err(RuleError::new(line, message));
         let is_key = matches!(open.last(), Some(Open::Mapping { is_in_value: false, .. }));
+        let is_in_detection = path.first().is_some_and(|section| section == "detection");
+        let is_in_field = is_in_detection && path.len() > 2;
+        let is_quoted = !matches!(event, Event::Scalar(_, ScalarStyle::Plain, _, None));
         let mut add = |path: &[String], value| {
             if let Some(outline) = outlines.last_mut() {
-                outline.nodes.push(Node { path: path.to_vec(), value, line });
+                outline.nodes.push(Node { path: path.to_vec(), value, line, is_quoted });
             }
         };
         match event {
@@ -106,6 +111,18 @@ fn scan(text: &str) -> Result<Vec<Outline>, RuleError> {
             }
             Event::MappingStart(..) | Event::SequenceStart(..) if open.len() == DEPTH_MAX => {
                 return invalid(format!("the YAML is nested more than {DEPTH_MAX} levels deep"));
+            }
+            // rsigma would search for its own description of such a value.
+            Event::MappingStart(.., Some(tag)) | Event::SequenceStart(.., Some(tag)) | Event::Scalar(.., Some(tag))
+                if is_in_detection && tag.is_custom() =>
+            {
+                return invalid("YAML tags are not supported: put a value that starts with `!` in quotes".to_owned());
+            }
+            Event::MappingStart(..) if is_in_field => {
+                return invalid("a field cannot hold a mapping: join the names with dots".to_owned());
+            }
+            Event::SequenceStart(..) if is_in_field && matches!(open.last(), Some(Open::Sequence)) => {
+                return invalid("a field cannot hold a list of lists: put its values in one list".to_owned());
             }
             Event::MappingStart(..) => {
                 open.push(Open::Mapping { keys: BTreeSet::new(), is_in_value: false });

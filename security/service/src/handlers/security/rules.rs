@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use audit::Detail;
-use detect::rules::{RuleError, RuleInfo};
+use detect::rules::{CheckedRule, RuleError, RuleInfo};
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
@@ -26,7 +26,7 @@ use super::detection::{invalid, page_by_name};
 use crate::SecurityFeature;
 
 /// Validation results by rule name and the hash of the text.
-type Validations = BTreeMap<(RuleName, [u8; 32]), Result<RuleInfo, RuleError>>;
+type Validations = BTreeMap<(RuleName, [u8; 32]), Result<CheckedRule, RuleError>>;
 
 static SHIPPED: LazyLock<Vec<RuleInfo>> = LazyLock::new(detect::rules::catalog);
 /// Keeps lists and responses from parsing the same rules again.
@@ -129,7 +129,7 @@ fn check_rule(name: &RuleName, text: &str) -> Result<(), Refusal> {
     validate(name, text).map(drop).map_err(|error| invalid(format!("rule `{name}` is invalid: {error}")))
 }
 
-fn validate(name: &RuleName, text: &str) -> Result<RuleInfo, RuleError> {
+fn validate(name: &RuleName, text: &str) -> Result<CheckedRule, RuleError> {
     let key = (name.clone(), crypto::hash::sha256(text.as_bytes()));
     if let Some(known) = VALIDATIONS.lock().get(&key) {
         return known.clone();
@@ -152,7 +152,11 @@ async fn run_blocking<T: Send + 'static>(
 
 fn stored_to_wire(state: &State, name: &RuleName, row: &Authored<String>) -> wire::Rule {
     let rule = match validate(name, &row.value) {
-        Ok(info) => to_wire(state, info),
+        Ok(CheckedRule { info, warnings, can_match }) => wire::Rule {
+            warnings: warnings.iter().map(ToString::to_string).collect(),
+            cannot_match: !can_match,
+            ..to_wire(state, info)
+        },
         Err(error) => wire::Rule { name: format!("rules/{name}"), error: error.to_string(), ..wire::Rule::default() },
     };
     wire::Rule {

@@ -1,0 +1,167 @@
+//! Compiles the `detection` section of a document: its selections, and the condition that combines them.
+
+use rsigma_parser::{
+    ConditionExpr, Detection, DetectionItem, FieldSpec, Quantifier, SelectorPattern, SigmaRule, SigmaValue,
+};
+
+use super::expression::{Expression, Matcher};
+use super::modifiers::{Kind, Modifiers, parse_boolean};
+use super::outline::{Node, Outline};
+use super::warnings;
+use crate::rules::RuleError;
+
+/// Maximum number of comparisons in a condition. A selection counts each time that it is named.
+const COMPARISONS_MAX: usize = 10_000;
+
+/// Compiles a rule's condition, and adds a warning for each value that a cluster's events never have.
+pub(super) fn compile(
+    rule: &SigmaRule,
+    outline: &Outline,
+    warnings: &mut Vec<RuleError>,
+) -> Result<Expression, RuleError> {
+    if rule.sigma_version.is_some_and(|version| version > 2) {
+        return Err(outline.error(&["sigma-version"], "only Sigma version 2 is supported"));
+    }
+    let mut selections = Vec::new();
+    let mut nodes = outline.nodes.iter();
+    while let Some(key) = nodes.next() {
+        let ([section, name], None) = (key.path.as_slice(), &key.value) else { continue };
+        if section != "detection" || name == "condition" {
+            continue;
+        }
+        let Some(selection) = rule.detection.named.get(name) else {
+            return Err(RuleError::new(key.line, "a selection's name must be text: put it in quotes"));
+        };
+        let mut compiler = SelectionCompiler { key, nodes: nodes.clone(), warnings: &mut *warnings };
+        selections.push((name.as_str(), compiler.compile(selection)?));
+    }
+    let mut compiler = ConditionCompiler { selections, size: 0 };
+    let result = match rule.detection.conditions.as_slice() {
+        [] => Err("the condition is empty: name a selection".to_owned()),
+        conditions => compiler.compile_each(conditions).map(Expression::any),
+    };
+    result.map_err(|message| outline.error(&["detection", "condition"], message))
+}
+
+/// Reads a parsed selection together with its YAML nodes, which have the lines and are in the same order.
+struct SelectionCompiler<'a> {
+    /// The selection's name.
+    key: &'a Node,
+    nodes: std::slice::Iter<'a, Node>,
+    warnings: &'a mut Vec<RuleError>,
+}
+
+impl<'a> SelectionCompiler<'a> {
+    fn compile(&mut self, selection: &Detection) -> Result<Expression, RuleError> {
+        match selection {
+            Detection::AllOf(items) if !items.is_empty() => {
+                Ok(Expression::all(items.iter().map(|item| self.compile_field(item)).collect::<Result<_, _>>()?))
+            }
+            Detection::AnyOf(parts) => {
+                Ok(Expression::any(parts.iter().map(|part| self.compile(part)).collect::<Result<_, _>>()?))
+            }
+            Detection::Keywords(values) => self.compile_values(&FieldSpec::new(None, Vec::new()), values, self.key),
+            _ => Err(RuleError::new(self.key.line, "the selection is empty: add a field")),
+        }
+    }
+
+    fn compile_field(&mut self, item: &DetectionItem) -> Result<Expression, RuleError> {
+        let key = self.next_node();
+        // rsigma reads a key such as `7` or `true` as no name at all.
+        if item.field.is_keyword() && key.path.last().is_some_and(|name| !name.is_empty() && !name.starts_with('|')) {
+            return Err(RuleError::new(key.line, "a field's name must be text: put it in quotes"));
+        }
+        self.compile_values(&item.field, &item.values, key)
+    }
+
+    fn compile_values(&mut self, spec: &FieldSpec, values: &[SigmaValue], key: &Node) -> Result<Expression, RuleError> {
+        let modifiers = Modifiers::new(spec).map_err(|message| RuleError::new(key.line, message))?;
+        let field = spec.name.as_deref();
+        let mut is_negated = modifiers.is_negated;
+        if matches!(modifiers.kind, Kind::Exists) {
+            let expected = if let [value] = values { parse_boolean(&value.to_string()) } else { None };
+            is_negated ^= !expected.ok_or_else(|| RuleError::new(key.line, "`exists` must be true or false"))?;
+        }
+        let mut alternatives = Vec::new();
+        for value in values {
+            let node = self.next_node();
+            let matchers =
+                modifiers.apply(value, node.is_quoted).map_err(|message| RuleError::new(node.line, message))?;
+            self.warnings.extend(field.and_then(|field| warnings::of_value(field, &matchers, node)));
+            alternatives.push(matchers);
+        }
+        let compare = |matchers| Expression::compare(field, modifiers.merge(matchers));
+        let expression = match values {
+            [] if modifiers.are_plain() => compare(vec![Matcher::Null]),
+            [] => return Err(RuleError::new(key.line, "the list is empty: add a value")),
+            _ if modifiers.needs_all => Expression::all(alternatives.into_iter().map(compare).collect()),
+            _ => compare(alternatives.into_iter().flatten().collect()),
+        };
+        Ok(expression.negated_if(is_negated))
+    }
+
+    fn next_node(&mut self) -> &'a Node {
+        self.nodes.next().unwrap_or(self.key)
+    }
+}
+
+struct ConditionCompiler<'a> {
+    /// The selections, in the order of the file.
+    selections: Vec<(&'a str, Expression)>,
+    /// The comparisons so far.
+    size: usize,
+}
+
+impl ConditionCompiler<'_> {
+    fn compile_each(&mut self, conditions: &[ConditionExpr]) -> Result<Vec<Expression>, String> {
+        conditions.iter().map(|condition| self.compile(condition)).collect()
+    }
+
+    fn compile(&mut self, condition: &ConditionExpr) -> Result<Expression, String> {
+        match condition {
+            ConditionExpr::And(parts) => self.compile_each(parts).map(Expression::all),
+            ConditionExpr::Or(parts) => self.compile_each(parts).map(Expression::any),
+            ConditionExpr::Not(inner) => Ok(self.compile(inner)?.negated_if(true)),
+            ConditionExpr::Identifier(name) => self.select(name).map(Expression::all),
+            ConditionExpr::Selector { quantifier, pattern } => {
+                let parts = self.select(if let SelectorPattern::Pattern(pattern) = pattern { pattern } else { "*" })?;
+                let needed = match quantifier {
+                    Quantifier::Any => 1,
+                    Quantifier::All => parts.len(),
+                    Quantifier::Count(count) => usize::try_from(*count).unwrap_or(usize::MAX),
+                };
+                if !(1..=parts.len()).contains(&needed) {
+                    return Err(format!("the number in `{condition}` must be between 1 and {}", parts.len()));
+                }
+                Ok(Expression::AtLeast(needed, parts))
+            }
+        }
+    }
+
+    /// Returns the selections that a name or pattern matches. Only a pattern that starts with `_` matches such a name.
+    fn select(&mut self, pattern: &str) -> Result<Vec<Expression>, String> {
+        let is_selected =
+            |name: &str| matches_pattern(name, pattern) && (pattern.starts_with('_') || !name.starts_with('_'));
+        let selected = self.selections.iter().filter(|(name, _)| is_selected(name));
+        let parts: Vec<Expression> = selected.map(|(_, selection)| selection.clone()).collect();
+        self.size += parts.iter().map(Expression::size).sum::<usize>();
+        if self.size > COMPARISONS_MAX {
+            return Err(format!(
+                "the condition makes more than {COMPARISONS_MAX} comparisons: name each selection once"
+            ));
+        }
+        // `all of` such a pattern would match every event.
+        if parts.is_empty() {
+            return Err(format!("no selection matches `{pattern}`: check the condition"));
+        }
+        Ok(parts)
+    }
+}
+
+/// Returns whether a name matches a pattern in which `*` stands for any text.
+fn matches_pattern(name: &str, pattern: &str) -> bool {
+    let Some((head, last)) = pattern.rsplit_once('*') else { return name == pattern };
+    let mut pieces = head.split('*');
+    let middle = name.strip_prefix(pieces.next().unwrap_or_default()).and_then(|rest| rest.strip_suffix(last));
+    middle.and_then(|middle| pieces.try_fold(middle, |rest, piece| Some(rest.split_once(piece)?.1))).is_some()
+}

@@ -1,0 +1,163 @@
+//! The compiled form of a detection: a tree of comparisons with an event's fields.
+
+use std::sync::Arc;
+
+use rsigma_eval::{CompiledMatcher, Event as _, EventValue};
+
+use super::fields::Fields;
+
+/// A condition, or a part of one.
+#[derive(Clone, Debug)]
+pub(super) enum Expression {
+    /// At least this many of the parts are true.
+    AtLeast(usize, Vec<Self>),
+    Not(Box<Self>),
+    Comparison(Arc<Comparison>),
+}
+
+/// Is true if one of the matchers accepts the field.
+#[derive(Debug)]
+pub(super) struct Comparison {
+    /// `None` for keywords, which are searched for in all fields.
+    pub(super) field: Option<String>,
+    pub(super) matchers: Vec<Matcher>,
+}
+
+/// Accepts some values of a field.
+#[derive(Debug)]
+pub(super) enum Matcher {
+    /// The field is present, even if it is null.
+    Exists,
+    /// The field is absent or null.
+    Null,
+    /// The value, as text in lowercase, is this one. Most rules need nothing else, and it does not allocate.
+    Equals(String),
+    Boolean(bool),
+    /// The value has that of another field at the position.
+    Field {
+        name: String,
+        position: Position,
+        is_cased: bool,
+    },
+    /// A part of the text, a regular expression, a network, a number or a part of a time.
+    Library(CompiledMatcher),
+}
+
+/// Where in a field's text a value must be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Position {
+    Whole,
+    Start,
+    End,
+    Anywhere,
+}
+
+impl Expression {
+    pub(super) fn all(parts: Vec<Self>) -> Self {
+        Self::AtLeast(parts.len(), parts)
+    }
+
+    pub(super) const fn any(parts: Vec<Self>) -> Self {
+        Self::AtLeast(1, parts)
+    }
+
+    pub(super) fn compare(field: Option<&str>, matchers: Vec<Matcher>) -> Self {
+        Self::Comparison(Arc::new(Comparison { field: field.map(str::to_owned), matchers }))
+    }
+
+    pub(super) fn negated_if(self, is_negated: bool) -> Self {
+        if is_negated { Self::Not(Box::new(self)) } else { self }
+    }
+
+    pub(super) fn matches(&self, fields: &Fields<'_>) -> bool {
+        self.evaluate(&|comparison| Some(comparison.matches(fields))) == Some(true)
+    }
+
+    /// Combines the results of the comparisons. `None` is a result that is not known.
+    pub(super) fn evaluate(&self, compare: &impl Fn(&Comparison) -> Option<bool>) -> Option<bool> {
+        match self {
+            Self::AtLeast(needed, parts) => {
+                let (mut certain, mut possible) = (0, parts.len());
+                for part in parts {
+                    match part.evaluate(compare) {
+                        Some(true) => certain += 1,
+                        Some(false) => possible -= 1,
+                        None => {}
+                    }
+                    if certain >= *needed || possible < *needed {
+                        return Some(certain >= *needed);
+                    }
+                }
+                None
+            }
+            Self::Not(inner) => inner.evaluate(compare).map(|result| !result),
+            Self::Comparison(comparison) => compare(comparison),
+        }
+    }
+
+    /// Returns the number of comparisons.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::AtLeast(_, parts) => parts.iter().map(Self::size).sum(),
+            Self::Not(inner) => inner.size(),
+            Self::Comparison(_) => 1,
+        }
+    }
+}
+
+impl Comparison {
+    pub(super) fn matches(&self, fields: &Fields<'_>) -> bool {
+        if let Some(field) = &self.field {
+            let value = fields.get_field(field);
+            return self.matchers.iter().any(|matcher| matcher.accepts(value.as_ref(), fields));
+        }
+        fields.any_value(&|value| {
+            // A keyword must be a whole number, or `403` would be found in many times and counts.
+            let applies =
+                |matcher: &&Matcher| matches!((matcher, value), (Matcher::Equals(_), _) | (_, EventValue::Str(_)));
+            self.matchers.iter().filter(applies).any(|matcher| matcher.accepts(Some(value), fields))
+        })
+    }
+}
+
+impl Matcher {
+    /// Returns whether the value matches. An array matches if one of its items does.
+    pub(super) fn accepts(&self, value: Option<&EventValue<'_>>, fields: &Fields<'_>) -> bool {
+        let Some(value) = value else { return matches!(self, Self::Null) };
+        match self {
+            Self::Exists => true,
+            Self::Null => value.is_null(),
+            Self::Equals(expected) => any_text(value, &|text| {
+                text.eq_ignore_ascii_case(expected) || (!text.is_ascii() && text.to_lowercase() == *expected)
+            }),
+            Self::Boolean(expected) => {
+                // Audit records have the number 1 for true.
+                let names = if *expected { ["true", "yes", "1"] } else { ["false", "no", "0"] };
+                any_text(value, &|text| names.iter().any(|name| name.eq_ignore_ascii_case(text)))
+            }
+            Self::Field { name, position, is_cased } => fields.get_field(name).is_some_and(|other| {
+                let fold = |text: &str| if *is_cased { text.to_owned() } else { text.to_lowercase() };
+                any_text(value, &|text| any_text(&other, &|part| position.has(&fold(text), &fold(part))))
+            }),
+            Self::Library(matcher) => matcher.matches(value, fields),
+        }
+    }
+}
+
+impl Position {
+    fn has(self, text: &str, part: &str) -> bool {
+        match self {
+            Self::Whole => text == part,
+            Self::Start => text.starts_with(part),
+            Self::End => text.ends_with(part),
+            Self::Anywhere => text.contains(part),
+        }
+    }
+}
+
+fn any_text(value: &EventValue<'_>, accepts: &dyn Fn(&str) -> bool) -> bool {
+    match value {
+        EventValue::Array(items) => items.iter().any(|item| any_text(item, accepts)),
+        value => value.as_str().is_some_and(|text| accepts(&text)),
+    }
+}

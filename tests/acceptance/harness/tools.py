@@ -241,7 +241,7 @@ def ocsf_validator():
 
 @functools.cache
 def detection_client(name):
-    """The command that runs a program in workloads/detection: `parse_sigma` or `webhook`."""
+    """The command that runs a program in workloads/detection: `match_sigma`, `parse_sigma` or `webhook`."""
     directory = TARGET / f"pysigma-{PYSIGMA_VERSION}-standardwebhooks-{STANDARDWEBHOOKS_VERSION}"
     if not (directory / "installed").exists():
         packages = [f"pySigma=={PYSIGMA_VERSION}", f"standardwebhooks=={STANDARDWEBHOOKS_VERSION}"]

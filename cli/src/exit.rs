@@ -56,6 +56,7 @@ impl Exit {
             | Reason::VersionTooOld
             | Reason::NamespaceClosed
             | Reason::UsageExhausted
+            | Reason::BudgetExhausted
             | Reason::VersionInUse
             | Reason::SubjectErased
             | Reason::LegalHold
@@ -150,6 +151,7 @@ mod tests {
             8 RATE_LIMITED
             5 SUBJECT_ERASED
             5 LEGAL_HOLD
+            5 BUDGET_EXHAUSTED
         "#]]
         .assert_eq(&table);
     }

@@ -17,6 +17,7 @@ type Reason string
 
 // The reasons that applications most often handle.
 const (
+	ReasonBudgetExhausted    Reason = "BUDGET_EXHAUSTED"
 	ReasonCredentialRejected Reason = "CREDENTIAL_REJECTED"
 	ReasonInvalidArgument    Reason = "INVALID_ARGUMENT"
 	ReasonInvalidCiphertext  Reason = "INVALID_CIPHERTEXT"

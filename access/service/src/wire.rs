@@ -230,6 +230,7 @@ mod tests {
                 role: "key-user".into(),
                 scope: scope.into(),
                 expire_time: None,
+                budget: None,
             };
             assert_eq!(binding(&State::new(), &parse_binding(Some(&given)).expect("parses")), given);
         }
@@ -249,6 +250,7 @@ mod tests {
                 role: role.into(),
                 scope: scope.into(),
                 expire_time: None,
+                budget: None,
             };
             assert_eq!(parse_binding(Some(&given)).map_err(|r| r.reason), Err(Reason::InvalidArgument));
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use types::detection::format_sketch;
 use types::limits::{AUDIT_TEXT_BYTES_MAX, BATCH_ITEMS_MAX, KEY_VERSIONS_MAX};
 use types::{Reason, Refusal};
 
@@ -19,10 +20,11 @@ pub struct BatchSummary {
     source_versions: BTreeMap<u32, u64>,
     pseudonyms: Vec<[u8; PSEUDONYM_PREFIX_BYTES]>,
     source_pseudonyms: Vec<[u8; PSEUDONYM_PREFIX_BYTES]>,
+    fingerprints: Vec<u64>,
 }
 
 /// The audited properties of a batch item that succeeded.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct BatchItem {
     /// The key version that was used.
     pub version: u32,
@@ -33,6 +35,8 @@ pub struct BatchItem {
     pub pseudonym: Option<[u8; 32]>,
     /// For re-encryption, the HMAC of the source context, if it differs from the new context.
     pub source_pseudonym: Option<[u8; 32]>,
+    /// A keyed hash of the ciphertext or masked value that was decrypted. See [`format_sketch`].
+    pub fingerprint: Option<u64>,
 }
 
 /// Number of leading bytes of each pseudonym (an HMAC) that the audit record stores. With 40 bits, the chance of an
@@ -57,7 +61,10 @@ impl BatchSummary {
             Some((last, count)) if *last == reason => *count += 1,
             _ => self.runs.push((reason, 1)),
         }
-        let Ok(BatchItem { version, source_version, pseudonym, source_pseudonym }) = outcome else { return };
+        let Ok(BatchItem { version, source_version, pseudonym, source_pseudonym, fingerprint }) = outcome else {
+            return;
+        };
+        self.fingerprints.extend(fingerprint);
         *self.versions.entry(version).or_default() += 1;
         if let Some(source) = source_version {
             *self.source_versions.entry(source).or_default() += 1;
@@ -84,6 +91,7 @@ impl BatchSummary {
             ("source_versions", format_version_counts(&self.source_versions)),
             (pseudonym_field, hex::encode(self.pseudonyms.concat())),
             ("source_contexts", hex::encode(self.source_pseudonyms.concat())),
+            ("sketch", format_sketch(&self.fingerprints)),
         ];
         let present = texts.iter().filter(|(_, text)| !text.is_empty());
         present.fold(detail.count("items", self.items), |detail, (name, text)| detail.text(name, text))
@@ -129,6 +137,16 @@ pub fn has_context(detail: &Detail, pseudonym: &[u8; 32]) -> bool {
     })
 }
 
+/// Returns how many items of a batch succeeded, or `None` if `detail` is not the summary of a batch.
+#[must_use]
+pub fn succeeded_items(detail: &Detail) -> Option<u64> {
+    let Some(DetailValue::Text(outcomes)) = detail.get("outcomes") else {
+        return (detail.get("items") == Some(&DetailValue::Count(0))).then_some(0);
+    };
+    let length = |run: &str| run.split(|c: char| !c.is_ascii_digit()).next().and_then(|digits| digits.parse().ok());
+    Some(outcomes.as_str().split('.').skip(1).map(|run| length(run).unwrap_or(1_u64)).sum())
+}
+
 /// Formats item counts per key version in ascending version order, for example `3:40 12:1`.
 #[must_use]
 pub fn format_version_counts(versions: &BTreeMap<u32, u64>) -> String {
@@ -141,7 +159,7 @@ mod tests {
     use crate::Text;
 
     fn succeeded(version: u32) -> Result<BatchItem, Reason> {
-        Ok(BatchItem { version, source_version: None, pseudonym: None, source_pseudonym: None })
+        Ok(BatchItem { version, ..BatchItem::default() })
     }
 
     fn facts(outcomes: impl IntoIterator<Item = Result<BatchItem, Reason>>) -> Vec<(String, DetailValue)> {
@@ -159,6 +177,18 @@ mod tests {
             Some((_, DetailValue::Text(text))) => text.as_str().to_owned(),
             other => panic!("`{name}` is {other:?}"),
         }
+    }
+
+    #[test]
+    fn successes_are_read_back_from_a_summary() {
+        let (failure, item) = (Refusal::new(Reason::InvalidCiphertext, "no"), succeeded(1).expect("a success"));
+        for pattern in ["", "x", ".", "xx.x..xxx............x."] {
+            let mut batch = BatchSummary::default();
+            pattern.chars().for_each(|outcome| batch.add(if outcome == '.' { Ok(item) } else { Err(&failure) }));
+            let detail = batch.add_to_detail(Detail::new(), "contexts");
+            assert_eq!(succeeded_items(&detail), Some(pattern.matches('.').count() as u64), "{pattern}");
+        }
+        assert_eq!(succeeded_items(&Detail::new().count("items", 3)), None);
     }
 
     #[test]
@@ -186,7 +216,7 @@ mod tests {
     fn pseudonym_prefixes_are_deduplicated() {
         let with = |byte: u8| {
             let (pseudonym, source_pseudonym) = (Some([byte; 32]), Some([0xcd; 32]));
-            Ok(BatchItem { version: 1, source_version: Some(2), pseudonym, source_pseudonym })
+            Ok(BatchItem { version: 1, source_version: Some(2), pseudonym, source_pseudonym, fingerprint: None })
         };
         let facts = facts([with(0xab), with(0x01), with(0xab)]);
         assert_eq!(text(&facts, "contexts"), "ababababab0101010101");
@@ -204,7 +234,13 @@ mod tests {
         let [one, two, source] = [[1, 2, 3, 4, 5], [6, 7, 8, 9, 10], [11, 12, 13, 14, 15]].map(pseudonym);
         let mut batch = BatchSummary::default();
         for (own, source_pseudonym) in [(one, None), (two, Some(source))] {
-            batch.add(Ok(BatchItem { version: 1, source_version: None, pseudonym: Some(own), source_pseudonym }));
+            batch.add(Ok(BatchItem {
+                version: 1,
+                source_version: None,
+                pseudonym: Some(own),
+                source_pseudonym,
+                fingerprint: None,
+            }));
         }
         let many = batch.add_to_detail(Detail::new(), "contexts");
         assert!([one, two, source].iter().all(|present| has_context(&many, present)), "{many:?}");
@@ -228,6 +264,7 @@ mod tests {
         };
         let item = |n: u32| {
             Ok(BatchItem {
+                fingerprint: Some(u64::MAX),
                 version: KEY_VERSIONS_MAX - n,
                 source_version: Some(KEY_VERSIONS_MAX - n),
                 pseudonym: pseudonym(n),

@@ -34,7 +34,7 @@ pub mod text;
 pub mod tiles;
 pub mod verify;
 
-pub use batch::{BatchItem, BatchSummary, format_version_counts, has_context};
+pub use batch::{BatchItem, BatchSummary, format_version_counts, has_context, succeeded_items};
 pub use chunk::Chunk;
 pub use detail::{Detail, DetailValue};
 pub use frontier::Frontier;

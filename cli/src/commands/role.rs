@@ -10,6 +10,7 @@ use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope, Spiff
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::budget::{self, BudgetArg};
 use crate::input::encryption_context::parse_key_value;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
@@ -35,6 +36,10 @@ pub(crate) struct GrantArgs {
     /// The role expires after this long, such as 8h; granting it again replaces the expiry
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
+    /// Limit the plaintext items that each holder can decrypt or unmask in a period, for example 1000/1h, or `none`;
+    /// granting the role again without this option keeps its budget
+    #[arg(long, value_name = "ITEMS/PERIOD")]
+    budget: Option<BudgetArg>,
 }
 
 /// The arguments that identify a role binding.
@@ -76,18 +81,20 @@ impl RoleArgs {
 
     fn to_binding(&self, scope: &Scope) -> Binding {
         let (principal, role) = (self.principal.to_string(), self.role.to_string());
-        Binding { principal, role, scope: scope.to_string(), expire_time: None }
+        Binding { principal, role, scope: scope.to_string(), expire_time: None, budget: None }
     }
 }
 
-/// Returns ` until TIME` for a binding that expires, and otherwise nothing.
-pub(super) fn until(binding: &Binding) -> String {
-    binding.expire_time.as_ref().map(|time| format!(" until {}", table_time(Some(time)))).unwrap_or_default()
+/// Returns ` until TIME` for a binding that expires, and ` with budget BUDGET` for one that has a budget.
+pub(super) fn restrictions(binding: &Binding) -> String {
+    let until = binding.expire_time.as_ref().map(|time| format!(" until {}", table_time(Some(time))));
+    let budget = binding.budget.map(|budget| format!(" with budget {}", BudgetArg::from_wire(Some(budget))));
+    until.into_iter().chain(budget).collect()
 }
 
 impl Row for Binding {
     fn table() -> Table {
-        Table::new(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES"])
+        Table::new(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES", "BUDGET"])
     }
 
     fn add_to(&self, table: &mut Table) {
@@ -96,6 +103,7 @@ impl Row for Binding {
             self.role.clone(),
             self.scope.clone(),
             table_time(self.expire_time.as_ref()),
+            self.budget.map_or_else(|| "-".to_owned(), |budget| BudgetArg::from_wire(Some(budget)).to_string()),
         ]);
     }
 }
@@ -128,15 +136,17 @@ pub(super) fn role_scope(role: Role, cluster_wide: bool, context: &Context) -> R
     Ok(Some(context.namespace().clone()))
 }
 
-async fn grant(GrantArgs { binding: args, ttl }: GrantArgs, context: &Context) -> Result<(), Failure> {
+async fn grant(GrantArgs { binding: args, ttl, budget }: GrantArgs, context: &Context) -> Result<(), Failure> {
     let scope = args.scope(context)?;
+    let budget = budget.map(BudgetArg::to_wire);
     let request = GrantRoleRequest {
-        binding: Some(args.to_binding(&scope)),
+        binding: Some(Binding { budget, ..args.to_binding(&scope) }),
         ttl: ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
         ..GrantRoleRequest::default()
     };
     let granted = context.client().await?.operators().grant_role(request).await?;
+    budget::check_stored(budget, granted.budget)?;
     if let Principal::Workload(id) = &args.principal
         && let Some(workload_namespace) =
             owner(id, context).await.filter(|workload_namespace| Some(workload_namespace) != scope.namespace())
@@ -201,14 +211,14 @@ fn print_binding(context: &Context, action: &str, preposition: &str, binding: Bi
         binding.role,
         binding.scope,
         binding.principal,
-        until(&binding)
+        restrictions(&binding)
     );
     context.print_message_as(&binding, &text)
 }
 
 pub(super) fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
     let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
-    Binding { principal, role: role.to_string(), scope, expire_time: None }
+    Binding { principal, role: role.to_string(), scope, expire_time: None, budget: None }
 }
 
 fn parse_principal(text: &str) -> Result<Principal, String> {

@@ -4,7 +4,7 @@
 use chancery_client::proto::cluster::v1::{Binding, WhoAmIRequest, WhoAmIResponse};
 use serde::Serialize;
 
-use crate::commands::role::until;
+use crate::commands::role::restrictions;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{format_date, format_minute, from_wire_time, short_name};
@@ -69,5 +69,5 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
 fn format_role(binding: &Binding, caller: &str) -> String {
     let scope = if binding.scope == "cluster" { String::new() } else { format!(" in {}", binding.scope) };
     let group = if binding.principal == caller { String::new() } else { format!(" through {}", binding.principal) };
-    format!("{}{scope}{group}{}", binding.role, until(binding))
+    format!("{}{scope}{group}{}", binding.role, restrictions(binding))
 }

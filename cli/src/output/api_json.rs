@@ -52,7 +52,7 @@ printable_messages! {
     compat: Mount;
     compliance: Exception;
     kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject;
-    security: Canary, Finding, IndicatorList, Response, Rule, Window;
+    security: BudgetSuggestion, Canary, Finding, IndicatorList, Response, Rule, Window;
 }
 
 /// Serializes a message inside a view: `#[serde(serialize_with = "api_json::serialize")]`.

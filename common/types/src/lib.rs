@@ -10,6 +10,7 @@
 pub mod action;
 pub mod approvals;
 pub mod authentication;
+pub mod budget;
 pub mod detection;
 pub mod front_end;
 pub mod host_name;
@@ -34,6 +35,7 @@ pub mod user;
 
 pub use action::Action;
 pub use authentication::{Authentication, CredentialKind};
+pub use budget::Budget;
 pub use front_end::FrontEnd;
 pub use id::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, SubjectHash, TokenId,

@@ -173,6 +173,14 @@ pub const USAGE_BLOCK_BYTES_MAX: u64 = 1_024 * 1_024 * 1_024;
 /// Divisor for the size of a leased usage block: remaining quota / number of nodes / this value. Small blocks limit the
 /// quota that is lost if a node crashes.
 pub const USAGE_BLOCK_DIVISOR: u64 = 8;
+/// Shortest period of a plaintext budget. Every period is a multiple of it.
+pub const BUDGET_PERIOD_MIN: Millis = Millis::from_secs(60);
+/// Longest period of a plaintext budget.
+pub const BUDGET_PERIOD_MAX: Millis = Millis::from_days(30);
+/// How long after the end of a budget's period the leader removes its count.
+pub const BUDGET_PRUNE_DELAY: Millis = Millis::from_secs(60);
+/// Maximum number of budget periods that one log entry removes.
+pub const BUDGET_PRUNE_ROWS_MAX: usize = 2_048;
 /// Maximum number of key versions in one usage report.
 pub const USAGE_REPORT_VERSIONS_MAX: usize = 1_024;
 /// How often a node reports key usage counts.
@@ -943,9 +951,15 @@ pub const EVIDENCE_MAX: usize = 10;
 pub const ALERT_TEXT_BYTES_MAX: usize = 2_048;
 /// Maximum length of an alert's title, and of the description of one evidence item.
 pub const EVIDENCE_TEXT_BYTES_MAX: usize = 256;
+/// Maximum number of values in a finding's chart.
+pub const CHART_VALUES_MAX: usize = 60;
+/// Maximum length of a chart's unit.
+pub const CHART_UNIT_BYTES_MAX: usize = 64;
+/// A use of a canary this long before it was created still counts, in case the serving node's clock is behind.
+pub const CANARY_SKEW: Millis = Millis::from_secs(1);
 /// Evidence that is older than this leads to no response.
 pub const RESPONSE_EVIDENCE_AGE_MAX: Millis = Millis::from_secs(5 * 60);
-/// The calls or batch items per second that each node allows an identity that a response throttles.
+/// The fewest calls or batch items per second that each node allows an identity that a response throttles.
 pub const THROTTLED_CALLS_PER_SECOND: u64 = 1;
 /// Maximum size of one Sigma file.
 pub const RULE_BYTES_MAX: usize = 32 * 1_024;

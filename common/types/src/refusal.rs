@@ -123,6 +123,8 @@ reasons! {
     SubjectErased = "SUBJECT_ERASED";
     /// A legal hold blocks the erasure or destruction.
     LegalHold = "LEGAL_HOLD";
+    /// The call needs more plaintext items than are left in the caller's budget for this period.
+    BudgetExhausted = "BUDGET_EXHAUSTED";
 }
 
 impl Reason {

@@ -59,7 +59,7 @@ impl From<HttpError> for Error {
             Reason::InvalidCiphertext => "InvalidCiphertextException",
             Reason::InvalidSignature => "KMSInvalidSignatureException",
             Reason::WrongPurpose => "InvalidKeyUsageException",
-            Reason::RateLimited => "ThrottlingException",
+            Reason::RateLimited | Reason::BudgetExhausted => "ThrottlingException",
             _ if reason == Reason::Conflict || status.is_server_error() => {
                 let status = StatusCode::INTERNAL_SERVER_ERROR;
                 return Self { name: "KMSInternalException", message, status, reason: Some(reason) };

@@ -120,7 +120,7 @@ impl From<HttpError> for Error {
                 }
                 StatusCode::FORBIDDEN
             }
-            Reason::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+            Reason::RateLimited | Reason::BudgetExhausted => StatusCode::TOO_MANY_REQUESTS,
             // Clients retry on this status.
             Reason::Conflict => StatusCode::SERVICE_UNAVAILABLE,
             _ if status.is_server_error() || status == StatusCode::PAYLOAD_TOO_LARGE => status,

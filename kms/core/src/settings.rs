@@ -1,7 +1,7 @@
 //! Key settings that an administrator can choose and update.
 
 use serde::{Deserialize, Serialize};
-use types::{Labels, Millis};
+use types::{Budget, Labels, Millis};
 
 use crate::masking::MaskingSettings;
 use crate::vault::{VaultName, VaultSettings};
@@ -35,6 +35,9 @@ pub struct KeySettings {
     /// Free text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
+    /// The plaintext budget of each caller, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget: Option<Budget>,
 }
 
 /// An update to a key's settings. Fields that are `None` are left unchanged.
@@ -69,6 +72,9 @@ pub struct KeyChange {
     /// The new description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
+    /// The new plaintext budget. `Some(None)` removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::nested_option::deserialize")]
+    pub budget: Option<Option<Budget>>,
 }
 
 /// A namespace's minimum periods, which apply to all of its keys.
@@ -89,11 +95,14 @@ impl KeySettings {
 }
 
 impl KeyChange {
-    /// Returns whether the update may restrict use of the key, by changing a minimum version, a usage limit or its
-    /// name in a mount. Changes to the rotation schedule never restrict use.
+    /// Returns whether the update may restrict use of the key, by changing a minimum version, a usage limit, its
+    /// budget or its name in a mount. Changes to the rotation schedule never restrict use.
     #[must_use]
     pub const fn may_restrict_use(&self) -> bool {
-        self.min_version.is_some() || self.usage.changes_usage_limit() || self.changes_vault_settings()
+        self.min_version.is_some()
+            || self.budget.is_some()
+            || self.usage.changes_usage_limit()
+            || self.changes_vault_settings()
     }
 
     /// Returns whether the update changes any of the [`VaultSettings`].

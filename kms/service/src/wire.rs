@@ -1,6 +1,7 @@
 //! Converts keys and key versions to and from protobuf messages.
 
 use kernel::common::etag::etag;
+use kernel::wire::budget::{budget, parse_budget};
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use kms::masking::{MaskingSettings, Template};
 use kms::vault::{Derivation, VaultSettings};
@@ -78,6 +79,7 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         rotation_paused: key.is_rotation_paused(),
         aws_arn: state.namespace(ns).and_then(|row| kms::aws::key_arn(row.id, key)).unwrap_or_default(),
         description: key.description.clone(),
+        budget: key.budget.map(budget),
         check_value: primary.map(check_value).unwrap_or_default(),
         primary_state: primary
             .map_or(wire::VersionState::Destroyed, |row| effective_version_state(state, ns, row))
@@ -380,6 +382,7 @@ pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySetting
         exportable: request.exportable,
         masking: request.masking.as_ref().map(parse_masking).transpose()?,
         description: request.description.clone(),
+        budget: parse_budget(&request.budget.unwrap_or_default())?,
     })
 }
 
@@ -417,6 +420,7 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
             "min_encryption_version" => change.min_encryption_version = Some(request.min_encryption_version),
             "rotation_paused" => change.rotation_paused = Some(request.rotation_paused),
             "description" => change.description = Some(request.description.clone()),
+            "budget" => change.budget = Some(parse_budget(&request.budget.unwrap_or_default())?),
             "deletion_protection" => change.deletion_protection = Some(request.deletion_protection),
             other => {
                 let text =
@@ -432,7 +436,7 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
     Ok(change)
 }
 
-const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period`, `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused` and `description`";
+const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period`, `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused`, `description` and `budget`";
 
 /// Sets the limit that `path` names, or both limits if it names the parent field.
 fn apply_limits_path(change: &mut LimitsChange, path: &str, limits: UsageLimits) {

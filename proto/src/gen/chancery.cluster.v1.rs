@@ -568,6 +568,11 @@ pub struct Binding {
     /// Output only. When the binding expires. Not set if it is permanent.
     #[prost(message, optional, tag = "4")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Limit on the plaintext that each holder gets in the whole scope, even if another role or a policy allows the call.
+    /// Only for `key-user`, `key-decrypter`, `unmasker`, `partial-unmasker` and `subject-user`. In GrantRole, unset keeps
+    /// the budget of an existing binding, and an empty message removes it.
+    #[prost(message, optional, tag = "5")]
+    pub budget: ::core::option::Option<super::super::kms::v1::Budget>,
 }
 /// Request for `OperatorService.GrantRole`.
 #[derive(Debug)]

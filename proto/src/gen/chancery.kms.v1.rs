@@ -106,6 +106,23 @@ pub struct Key {
     /// Free text.
     #[prost(string, tag = "33")]
     pub description: ::prost::alloc::string::String,
+    /// Limit on the plaintext that each caller gets from the key. Unset if there is none.
+    #[prost(message, optional, tag = "34")]
+    pub budget: ::core::option::Option<Budget>,
+}
+/// A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
+/// item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls
+/// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget. Needs cluster version 8.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Budget {
+    /// Number of items.
+    #[prost(uint64, tag = "1")]
+    pub items: u64,
+    /// Length of a period: whole minutes, at most 30 days. A caller's period starts with its first call.
+    #[prost(message, optional, tag = "2")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
 }
 /// How a key masks values (docs/spec/masking.md).
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -359,6 +376,9 @@ pub struct CreateKeyRequest {
     /// Free text, at most 8,192 bytes. Needs cluster version 6.
     #[prost(string, tag = "18")]
     pub description: ::prost::alloc::string::String,
+    /// See `Key.budget`. Only for keys that decrypt or unmask.
+    #[prost(message, optional, tag = "19")]
+    pub budget: ::core::option::Option<Budget>,
 }
 /// Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -556,7 +576,7 @@ pub struct UpdateKeyRequest {
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `rotation_period`, `rotation_jitter`, `rotate_after.uses`,
     /// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`,
-    /// `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused` and `description`. The paths
+    /// `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused`, `description` and `budget`. The paths
     /// `rotate_after` and `usage_limit` select both of their subfields.
     #[prost(message, optional, tag = "6")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
@@ -601,6 +621,9 @@ pub struct UpdateKeyRequest {
     /// New description, at most 8,192 bytes.
     #[prost(string, tag = "18")]
     pub description: ::prost::alloc::string::String,
+    /// New budget. Unset removes it. Once the call succeeds, every node enforces it. Items already counted still apply.
+    #[prost(message, optional, tag = "19")]
+    pub budget: ::core::option::Option<Budget>,
 }
 /// Request for `KeyService.RotateKey`.
 #[derive(Debug)]

@@ -43,6 +43,12 @@ pub struct Rule {
     /// Changes whenever the rule does.
     #[prost(string, tag = "13")]
     pub etag: ::prost::alloc::string::String,
+    /// The first parts of a user-written rule that cannot match in a cluster, each with its line.
+    #[prost(string, repeated, tag = "14")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// True if no event of a cluster can cause a finding. `warnings` says why.
+    #[prost(bool, tag = "15")]
+    pub cannot_match: bool,
 }
 /// A list of known-bad addresses and certificates.
 #[derive(Debug)]
@@ -618,6 +624,30 @@ pub struct Finding {
     /// The automated response, if it has one.
     #[prost(message, optional, tag = "21")]
     pub response: ::core::option::Option<Response>,
+    /// The activity that the summary describes, if the rule compares it with a baseline.
+    #[prost(message, optional, tag = "22")]
+    pub chart: ::core::option::Option<Chart>,
+}
+/// A subject's activity up to an alert, and the usual level that it was compared with.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Chart {
+    /// What the values count, such as `requests`.
+    #[prost(string, tag = "1")]
+    pub unit: ::prost::alloc::string::String,
+    /// The time that each value covers.
+    #[prost(message, optional, tag = "2")]
+    pub interval: ::core::option::Option<::prost_types::Duration>,
+    /// When the last value was taken. Its interval was still in progress.
+    #[prost(message, optional, tag = "3")]
+    pub end_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The count in each interval, oldest first. There are at most 60.
+    #[prost(uint64, repeated, tag = "4")]
+    pub values: ::prost::alloc::vec::Vec<u64>,
+    /// The count for one interval that the rule considers usual.
+    #[prost(uint64, tag = "5")]
+    pub usual: u64,
 }
 /// One event that supports a finding.
 #[derive(Debug)]
@@ -934,6 +964,39 @@ pub struct GetServiceGraphRequest {
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetSecuritySettingsRequest {}
+/// Request for `SecurityService.GetBudgetSuggestion`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetBudgetSuggestionRequest {
+    /// Resource name of the key or of an alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Plaintext budgets that the learned use of a key would not have exceeded.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BudgetSuggestion {
+    /// Budgets for a minute, an hour and a day, without periods longer than `observed`. Empty if no use was learned.
+    #[prost(message, repeated, tag = "1")]
+    pub budgets: ::prost::alloc::vec::Vec<SuggestedBudget>,
+    /// How long the key has been observed.
+    #[prost(message, optional, tag = "2")]
+    pub observed: ::core::option::Option<::prost_types::Duration>,
+}
+/// A suggested budget for one length of period.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SuggestedBudget {
+    /// Three times `peak_items`, rounded up.
+    #[prost(message, optional, tag = "1")]
+    pub budget: ::core::option::Option<super::super::kms::v1::Budget>,
+    /// The most plaintext items that all callers together got in one such period.
+    #[prost(uint64, tag = "2")]
+    pub peak_items: u64,
+}
 /// Request for `SecurityService.UpdateSecuritySettings`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -974,6 +1037,10 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.security.v1.SecurityService/GetServiceGraph",
     GetServiceGraphRequest, ServiceGraph
+);
+crate::rpc::method!(
+    Unary, "/chancery.security.v1.SecurityService/GetBudgetSuggestion",
+    GetBudgetSuggestionRequest, BudgetSuggestion
 );
 crate::rpc::method!(
     Unary, "/chancery.security.v1.SecurityService/GetSecuritySettings",

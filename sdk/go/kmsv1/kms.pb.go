@@ -795,7 +795,9 @@ type Key struct {
 	// The key's ARN in the AWS KMS API. It never changes. Empty if AWS has no such kind of key.
 	AwsArn string `protobuf:"bytes,32,opt,name=aws_arn,json=awsArn,proto3" json:"aws_arn,omitempty"`
 	// Free text.
-	Description   string `protobuf:"bytes,33,opt,name=description,proto3" json:"description,omitempty"`
+	Description string `protobuf:"bytes,33,opt,name=description,proto3" json:"description,omitempty"`
+	// Limit on the plaintext that each caller gets from the key. Unset if there is none.
+	Budget        *Budget `protobuf:"bytes,34,opt,name=budget,proto3" json:"budget,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1061,6 +1063,70 @@ func (x *Key) GetDescription() string {
 	return ""
 }
 
+func (x *Key) GetBudget() *Budget {
+	if x != nil {
+		return x.Budget
+	}
+	return nil
+}
+
+// A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
+// item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls
+// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget. Needs cluster version 8.
+type Budget struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of items.
+	Items uint64 `protobuf:"varint,1,opt,name=items,proto3" json:"items,omitempty"`
+	// Length of a period: whole minutes, at most 30 days. A caller's period starts with its first call.
+	Period        *durationpb.Duration `protobuf:"bytes,2,opt,name=period,proto3" json:"period,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Budget) Reset() {
+	*x = Budget{}
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Budget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Budget) ProtoMessage() {}
+
+func (x *Budget) ProtoReflect() protoreflect.Message {
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Budget.ProtoReflect.Descriptor instead.
+func (*Budget) Descriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Budget) GetItems() uint64 {
+	if x != nil {
+		return x.Items
+	}
+	return 0
+}
+
+func (x *Budget) GetPeriod() *durationpb.Duration {
+	if x != nil {
+		return x.Period
+	}
+	return nil
+}
+
 // How a key masks values (docs/spec/masking.md).
 type MaskingSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1080,7 +1146,7 @@ type MaskingSettings struct {
 
 func (x *MaskingSettings) Reset() {
 	*x = MaskingSettings{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1158,7 @@ func (x *MaskingSettings) String() string {
 func (*MaskingSettings) ProtoMessage() {}
 
 func (x *MaskingSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[1]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1171,7 @@ func (x *MaskingSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaskingSettings.ProtoReflect.Descriptor instead.
 func (*MaskingSettings) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{1}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *MaskingSettings) GetTemplate() MaskingTemplate {
@@ -1157,7 +1223,7 @@ type UsageLimits struct {
 
 func (x *UsageLimits) Reset() {
 	*x = UsageLimits{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1235,7 @@ func (x *UsageLimits) String() string {
 func (*UsageLimits) ProtoMessage() {}
 
 func (x *UsageLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[2]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1248,7 @@ func (x *UsageLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageLimits.ProtoReflect.Descriptor instead.
 func (*UsageLimits) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{2}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *UsageLimits) GetUses() uint64 {
@@ -1214,7 +1280,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1292,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[3]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1305,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{3}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Usage) GetUses() uint64 {
@@ -1281,7 +1347,7 @@ type RotationForecast struct {
 
 func (x *RotationForecast) Reset() {
 	*x = RotationForecast{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1359,7 @@ func (x *RotationForecast) String() string {
 func (*RotationForecast) ProtoMessage() {}
 
 func (x *RotationForecast) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[4]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1372,7 @@ func (x *RotationForecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationForecast.ProtoReflect.Descriptor instead.
 func (*RotationForecast) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{4}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RotationForecast) GetTime() *timestamppb.Timestamp {
@@ -1364,7 +1430,7 @@ type DestructionReceipt struct {
 
 func (x *DestructionReceipt) Reset() {
 	*x = DestructionReceipt{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1442,7 @@ func (x *DestructionReceipt) String() string {
 func (*DestructionReceipt) ProtoMessage() {}
 
 func (x *DestructionReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[5]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1455,7 @@ func (x *DestructionReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestructionReceipt.ProtoReflect.Descriptor instead.
 func (*DestructionReceipt) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{5}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DestructionReceipt) GetVersions() []uint32 {
@@ -1465,7 +1531,7 @@ type NodeErasure struct {
 
 func (x *NodeErasure) Reset() {
 	*x = NodeErasure{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1543,7 @@ func (x *NodeErasure) String() string {
 func (*NodeErasure) ProtoMessage() {}
 
 func (x *NodeErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[6]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1556,7 @@ func (x *NodeErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
 func (*NodeErasure) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{6}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *NodeErasure) GetNode() uint64 {
@@ -1556,7 +1622,7 @@ type KeyVersion struct {
 
 func (x *KeyVersion) Reset() {
 	*x = KeyVersion{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1634,7 @@ func (x *KeyVersion) String() string {
 func (*KeyVersion) ProtoMessage() {}
 
 func (x *KeyVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[7]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1647,7 @@ func (x *KeyVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyVersion.ProtoReflect.Descriptor instead.
 func (*KeyVersion) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KeyVersion) GetName() string {
@@ -1695,7 +1761,7 @@ type VersionActivity struct {
 
 func (x *VersionActivity) Reset() {
 	*x = VersionActivity{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +1773,7 @@ func (x *VersionActivity) String() string {
 func (*VersionActivity) ProtoMessage() {}
 
 func (x *VersionActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[8]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +1786,7 @@ func (x *VersionActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionActivity.ProtoReflect.Descriptor instead.
 func (*VersionActivity) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VersionActivity) GetProtectCount() uint64 {
@@ -1823,14 +1889,16 @@ type CreateKeyRequest struct {
 	// See `Key.rotation_paused`.
 	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
 	// Free text, at most 8,192 bytes. Needs cluster version 6.
-	Description   string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
+	Description string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
+	// See `Key.budget`. Only for keys that decrypt or unmask.
+	Budget        *Budget `protobuf:"bytes,19,opt,name=budget,proto3" json:"budget,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateKeyRequest) Reset() {
 	*x = CreateKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1842,7 +1910,7 @@ func (x *CreateKeyRequest) String() string {
 func (*CreateKeyRequest) ProtoMessage() {}
 
 func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[9]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1855,7 +1923,7 @@ func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{9}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CreateKeyRequest) GetParent() string {
@@ -1984,6 +2052,13 @@ func (x *CreateKeyRequest) GetDescription() string {
 	return ""
 }
 
+func (x *CreateKeyRequest) GetBudget() *Budget {
+	if x != nil {
+		return x.Budget
+	}
+	return nil
+}
+
 // Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
 type WrappedKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2006,7 +2081,7 @@ type WrappedKey struct {
 
 func (x *WrappedKey) Reset() {
 	*x = WrappedKey{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2093,7 @@ func (x *WrappedKey) String() string {
 func (*WrappedKey) ProtoMessage() {}
 
 func (x *WrappedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[10]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2106,7 @@ func (x *WrappedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WrappedKey.ProtoReflect.Descriptor instead.
 func (*WrappedKey) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{10}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WrappedKey) GetWrappingKey() string {
@@ -2081,7 +2156,7 @@ type ImportKeyRequest struct {
 
 func (x *ImportKeyRequest) Reset() {
 	*x = ImportKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2093,7 +2168,7 @@ func (x *ImportKeyRequest) String() string {
 func (*ImportKeyRequest) ProtoMessage() {}
 
 func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[11]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2106,7 +2181,7 @@ func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyRequest.ProtoReflect.Descriptor instead.
 func (*ImportKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{11}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ImportKeyRequest) GetKey() *CreateKeyRequest {
@@ -2158,7 +2233,7 @@ type ImportKeyVersionRequest struct {
 
 func (x *ImportKeyVersionRequest) Reset() {
 	*x = ImportKeyVersionRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2170,7 +2245,7 @@ func (x *ImportKeyVersionRequest) String() string {
 func (*ImportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ImportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[12]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2183,7 +2258,7 @@ func (x *ImportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ImportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{12}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ImportKeyVersionRequest) GetName() string {
@@ -2246,7 +2321,7 @@ type ExportKeyVersionRequest struct {
 
 func (x *ExportKeyVersionRequest) Reset() {
 	*x = ExportKeyVersionRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2333,7 @@ func (x *ExportKeyVersionRequest) String() string {
 func (*ExportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[13]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2346,7 @@ func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{13}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ExportKeyVersionRequest) GetName() string {
@@ -2321,7 +2396,7 @@ type ExportKeyVersionResponse struct {
 
 func (x *ExportKeyVersionResponse) Reset() {
 	*x = ExportKeyVersionResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2333,7 +2408,7 @@ func (x *ExportKeyVersionResponse) String() string {
 func (*ExportKeyVersionResponse) ProtoMessage() {}
 
 func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[14]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2346,7 +2421,7 @@ func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{14}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExportKeyVersionResponse) GetWrappedKey() []byte {
@@ -2401,7 +2476,7 @@ type ListKeysRequest struct {
 
 func (x *ListKeysRequest) Reset() {
 	*x = ListKeysRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2488,7 @@ func (x *ListKeysRequest) String() string {
 func (*ListKeysRequest) ProtoMessage() {}
 
 func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[15]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2501,7 @@ func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListKeysRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{15}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListKeysRequest) GetParent() string {
@@ -2470,7 +2545,7 @@ type ListKeysResponse struct {
 
 func (x *ListKeysResponse) Reset() {
 	*x = ListKeysResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2482,7 +2557,7 @@ func (x *ListKeysResponse) String() string {
 func (*ListKeysResponse) ProtoMessage() {}
 
 func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[16]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2495,7 +2570,7 @@ func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListKeysResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{16}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListKeysResponse) GetKeys() []*Key {
@@ -2523,7 +2598,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +2610,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[17]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +2623,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{17}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetKeyRequest) GetName() string {
@@ -2575,7 +2650,7 @@ type ListKeyVersionsRequest struct {
 
 func (x *ListKeyVersionsRequest) Reset() {
 	*x = ListKeyVersionsRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2662,7 @@ func (x *ListKeyVersionsRequest) String() string {
 func (*ListKeyVersionsRequest) ProtoMessage() {}
 
 func (x *ListKeyVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[18]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2675,7 @@ func (x *ListKeyVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ListKeyVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{18}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListKeyVersionsRequest) GetParent() string {
@@ -2644,7 +2719,7 @@ type ListKeyVersionsResponse struct {
 
 func (x *ListKeyVersionsResponse) Reset() {
 	*x = ListKeyVersionsResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +2731,7 @@ func (x *ListKeyVersionsResponse) String() string {
 func (*ListKeyVersionsResponse) ProtoMessage() {}
 
 func (x *ListKeyVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[19]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +2744,7 @@ func (x *ListKeyVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ListKeyVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{19}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListKeyVersionsResponse) GetVersions() []*KeyVersion {
@@ -2701,7 +2776,7 @@ type UpdateKeyRequest struct {
 	ValidateOnly bool `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// Required. Fields to update (AIP-134): one or more of `rotation_period`, `rotation_jitter`, `rotate_after.uses`,
 	// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`,
-	// `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused` and `description`. The paths
+	// `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused`, `description` and `budget`. The paths
 	// `rotate_after` and `usage_limit` select both of their subfields.
 	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,6,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	// New labels, which replace all existing labels.
@@ -2729,14 +2804,16 @@ type UpdateKeyRequest struct {
 	// See `Key.rotation_paused`.
 	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
 	// New description, at most 8,192 bytes.
-	Description   string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
+	Description string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
+	// New budget. Unset removes it. Once the call succeeds, every node enforces it. Items already counted still apply.
+	Budget        *Budget `protobuf:"bytes,19,opt,name=budget,proto3" json:"budget,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateKeyRequest) Reset() {
 	*x = UpdateKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2825,7 @@ func (x *UpdateKeyRequest) String() string {
 func (*UpdateKeyRequest) ProtoMessage() {}
 
 func (x *UpdateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[20]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2838,7 @@ func (x *UpdateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{20}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UpdateKeyRequest) GetName() string {
@@ -2890,6 +2967,13 @@ func (x *UpdateKeyRequest) GetDescription() string {
 	return ""
 }
 
+func (x *UpdateKeyRequest) GetBudget() *Budget {
+	if x != nil {
+		return x.Budget
+	}
+	return nil
+}
+
 // Request for `KeyService.RotateKey`.
 type RotateKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2909,7 +2993,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3005,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[21]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3018,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{21}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RotateKeyRequest) GetName() string {
@@ -2991,7 +3075,7 @@ type ActivateKeyVersionRequest struct {
 
 func (x *ActivateKeyVersionRequest) Reset() {
 	*x = ActivateKeyVersionRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3003,7 +3087,7 @@ func (x *ActivateKeyVersionRequest) String() string {
 func (*ActivateKeyVersionRequest) ProtoMessage() {}
 
 func (x *ActivateKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[22]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3016,7 +3100,7 @@ func (x *ActivateKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ActivateKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{22}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ActivateKeyVersionRequest) GetName() string {
@@ -3074,7 +3158,7 @@ type RestoreKeyRequest struct {
 
 func (x *RestoreKeyRequest) Reset() {
 	*x = RestoreKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3086,7 +3170,7 @@ func (x *RestoreKeyRequest) String() string {
 func (*RestoreKeyRequest) ProtoMessage() {}
 
 func (x *RestoreKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[23]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3099,7 +3183,7 @@ func (x *RestoreKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreKeyRequest.ProtoReflect.Descriptor instead.
 func (*RestoreKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{23}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RestoreKeyRequest) GetName() string {
@@ -3156,7 +3240,7 @@ type EnableKeyRequest struct {
 
 func (x *EnableKeyRequest) Reset() {
 	*x = EnableKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3168,7 +3252,7 @@ func (x *EnableKeyRequest) String() string {
 func (*EnableKeyRequest) ProtoMessage() {}
 
 func (x *EnableKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[24]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3181,7 +3265,7 @@ func (x *EnableKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnableKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{24}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *EnableKeyRequest) GetName() string {
@@ -3238,7 +3322,7 @@ type DisableKeyRequest struct {
 
 func (x *DisableKeyRequest) Reset() {
 	*x = DisableKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3334,7 @@ func (x *DisableKeyRequest) String() string {
 func (*DisableKeyRequest) ProtoMessage() {}
 
 func (x *DisableKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[25]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3347,7 @@ func (x *DisableKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyRequest.ProtoReflect.Descriptor instead.
 func (*DisableKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{25}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DisableKeyRequest) GetName() string {
@@ -3328,7 +3412,7 @@ type DestroyKeyRequest struct {
 
 func (x *DestroyKeyRequest) Reset() {
 	*x = DestroyKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3340,7 +3424,7 @@ func (x *DestroyKeyRequest) String() string {
 func (*DestroyKeyRequest) ProtoMessage() {}
 
 func (x *DestroyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[26]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3353,7 +3437,7 @@ func (x *DestroyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyKeyRequest.ProtoReflect.Descriptor instead.
 func (*DestroyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{26}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DestroyKeyRequest) GetName() string {
@@ -3427,7 +3511,7 @@ type GetPublicKeyRequest struct {
 
 func (x *GetPublicKeyRequest) Reset() {
 	*x = GetPublicKeyRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3439,7 +3523,7 @@ func (x *GetPublicKeyRequest) String() string {
 func (*GetPublicKeyRequest) ProtoMessage() {}
 
 func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[27]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3452,7 +3536,7 @@ func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetPublicKeyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{27}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetPublicKeyRequest) GetName() string {
@@ -3500,7 +3584,7 @@ type PublicKey struct {
 
 func (x *PublicKey) Reset() {
 	*x = PublicKey{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3512,7 +3596,7 @@ func (x *PublicKey) String() string {
 func (*PublicKey) ProtoMessage() {}
 
 func (x *PublicKey) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[28]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3525,7 +3609,7 @@ func (x *PublicKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublicKey.ProtoReflect.Descriptor instead.
 func (*PublicKey) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{28}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PublicKey) GetName() string {
@@ -3594,7 +3678,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3606,7 +3690,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[29]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3619,7 +3703,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{29}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Alias) GetName() string {
@@ -3670,7 +3754,7 @@ type CreateAliasRequest struct {
 
 func (x *CreateAliasRequest) Reset() {
 	*x = CreateAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3766,7 @@ func (x *CreateAliasRequest) String() string {
 func (*CreateAliasRequest) ProtoMessage() {}
 
 func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[30]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3779,7 @@ func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
 func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{30}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CreateAliasRequest) GetParent() string {
@@ -3752,7 +3836,7 @@ type UpdateAliasRequest struct {
 
 func (x *UpdateAliasRequest) Reset() {
 	*x = UpdateAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3764,7 +3848,7 @@ func (x *UpdateAliasRequest) String() string {
 func (*UpdateAliasRequest) ProtoMessage() {}
 
 func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[31]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3777,7 +3861,7 @@ func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{31}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UpdateAliasRequest) GetName() string {
@@ -3832,7 +3916,7 @@ type DeleteAliasRequest struct {
 
 func (x *DeleteAliasRequest) Reset() {
 	*x = DeleteAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3844,7 +3928,7 @@ func (x *DeleteAliasRequest) String() string {
 func (*DeleteAliasRequest) ProtoMessage() {}
 
 func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[32]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3857,7 +3941,7 @@ func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{32}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeleteAliasRequest) GetName() string {
@@ -3897,7 +3981,7 @@ type DeleteAliasResponse struct {
 
 func (x *DeleteAliasResponse) Reset() {
 	*x = DeleteAliasResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +3993,7 @@ func (x *DeleteAliasResponse) String() string {
 func (*DeleteAliasResponse) ProtoMessage() {}
 
 func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[33]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4006,7 @@ func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
 func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{33}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{34}
 }
 
 // Request for `KeyService.GetAlias`.
@@ -3936,7 +4020,7 @@ type GetAliasRequest struct {
 
 func (x *GetAliasRequest) Reset() {
 	*x = GetAliasRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4032,7 @@ func (x *GetAliasRequest) String() string {
 func (*GetAliasRequest) ProtoMessage() {}
 
 func (x *GetAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[34]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4045,7 @@ func (x *GetAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAliasRequest.ProtoReflect.Descriptor instead.
 func (*GetAliasRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{34}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetAliasRequest) GetName() string {
@@ -3988,7 +4072,7 @@ type ListAliasesRequest struct {
 
 func (x *ListAliasesRequest) Reset() {
 	*x = ListAliasesRequest{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4000,7 +4084,7 @@ func (x *ListAliasesRequest) String() string {
 func (*ListAliasesRequest) ProtoMessage() {}
 
 func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[35]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4013,7 +4097,7 @@ func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
 func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{35}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListAliasesRequest) GetParent() string {
@@ -4057,7 +4141,7 @@ type ListAliasesResponse struct {
 
 func (x *ListAliasesResponse) Reset() {
 	*x = ListAliasesResponse{}
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4153,7 @@ func (x *ListAliasesResponse) String() string {
 func (*ListAliasesResponse) ProtoMessage() {}
 
 func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_kms_proto_msgTypes[36]
+	mi := &file_chancery_kms_v1_kms_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4166,7 @@ func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
 func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{36}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListAliasesResponse) GetAliases() []*Alias {
@@ -4103,7 +4187,7 @@ var File_chancery_kms_v1_kms_proto protoreflect.FileDescriptor
 
 const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
-	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xef\r\n" +
+	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\x0e\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x128\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\x12;\n" +
@@ -4147,10 +4231,14 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x16min_encryption_version\x18\x1e \x01(\rR\x14minEncryptionVersion\x12'\n" +
 	"\x0frotation_paused\x18\x1f \x01(\bR\x0erotationPaused\x12\x17\n" +
 	"\aaws_arn\x18  \x01(\tR\x06awsArn\x12 \n" +
-	"\vdescription\x18! \x01(\tR\vdescription\x1a9\n" +
+	"\vdescription\x18! \x01(\tR\vdescription\x12/\n" +
+	"\x06budget\x18\" \x01(\v2\x17.chancery.kms.v1.BudgetR\x06budget\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
+	"\x06Budget\x12\x14\n" +
+	"\x05items\x18\x01 \x01(\x04R\x05items\x121\n" +
+	"\x06period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06period\"\xe4\x01\n" +
 	"\x0fMaskingSettings\x12<\n" +
 	"\btemplate\x18\x01 \x01(\x0e2 .chancery.kms.v1.MaskingTemplateR\btemplate\x12\x1a\n" +
 	"\balphabet\x18\x02 \x01(\tR\balphabet\x12\x1e\n" +
@@ -4215,7 +4303,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x11last_protect_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastProtectTime\x12F\n" +
 	"\x11last_process_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastProcessTime\x12B\n" +
 	"\x0fidle_start_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\ridleStartTime\x12>\n" +
-	"\ridle_end_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vidleEndTime\"\xbf\a\n" +
+	"\ridle_end_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vidleEndTime\"\xf0\a\n" +
 	"\x10CreateKeyRequest\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x15\n" +
 	"\x06key_id\x18\x02 \x01(\tR\x05keyId\x128\n" +
@@ -4242,7 +4330,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"derivation\x18\x10 \x01(\x0e2\x1b.chancery.kms.v1.DerivationR\n" +
 	"derivation\x12'\n" +
 	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x12 \n" +
-	"\vdescription\x18\x12 \x01(\tR\vdescription\x1a9\n" +
+	"\vdescription\x18\x12 \x01(\tR\vdescription\x12/\n" +
+	"\x06budget\x18\x13 \x01(\v2\x17.chancery.kms.v1.BudgetR\x06budget\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb4\x01\n" +
@@ -4301,7 +4390,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\tR\x06filter\"z\n" +
 	"\x17ListKeyVersionsResponse\x127\n" +
 	"\bversions\x18\x01 \x03(\v2\x1b.chancery.kms.v1.KeyVersionR\bversions\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x8f\a\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc0\a\n" +
 	"\x10UpdateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\x0frotation_period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0erotationPeriod\x12\x12\n" +
@@ -4326,7 +4415,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"vault_name\x18\x0f \x01(\tR\tvaultName\x124\n" +
 	"\x16min_encryption_version\x18\x10 \x01(\rR\x14minEncryptionVersion\x12'\n" +
 	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x12 \n" +
-	"\vdescription\x18\x12 \x01(\tR\vdescription\x1a9\n" +
+	"\vdescription\x18\x12 \x01(\tR\vdescription\x12/\n" +
+	"\x06budget\x18\x13 \x01(\v2\x17.chancery.kms.v1.BudgetR\x06budget\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +
@@ -4557,7 +4647,7 @@ func file_chancery_kms_v1_kms_proto_rawDescGZIP() []byte {
 }
 
 var file_chancery_kms_v1_kms_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_chancery_kms_v1_kms_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_chancery_kms_v1_kms_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(Algorithm)(0),                    // 0: chancery.kms.v1.Algorithm
 	(Purpose)(0),                      // 1: chancery.kms.v1.Purpose
@@ -4569,164 +4659,169 @@ var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(RotationCause)(0),                // 7: chancery.kms.v1.RotationCause
 	(ErasureState)(0),                 // 8: chancery.kms.v1.ErasureState
 	(*Key)(nil),                       // 9: chancery.kms.v1.Key
-	(*MaskingSettings)(nil),           // 10: chancery.kms.v1.MaskingSettings
-	(*UsageLimits)(nil),               // 11: chancery.kms.v1.UsageLimits
-	(*Usage)(nil),                     // 12: chancery.kms.v1.Usage
-	(*RotationForecast)(nil),          // 13: chancery.kms.v1.RotationForecast
-	(*DestructionReceipt)(nil),        // 14: chancery.kms.v1.DestructionReceipt
-	(*NodeErasure)(nil),               // 15: chancery.kms.v1.NodeErasure
-	(*KeyVersion)(nil),                // 16: chancery.kms.v1.KeyVersion
-	(*VersionActivity)(nil),           // 17: chancery.kms.v1.VersionActivity
-	(*CreateKeyRequest)(nil),          // 18: chancery.kms.v1.CreateKeyRequest
-	(*WrappedKey)(nil),                // 19: chancery.kms.v1.WrappedKey
-	(*ImportKeyRequest)(nil),          // 20: chancery.kms.v1.ImportKeyRequest
-	(*ImportKeyVersionRequest)(nil),   // 21: chancery.kms.v1.ImportKeyVersionRequest
-	(*ExportKeyVersionRequest)(nil),   // 22: chancery.kms.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),  // 23: chancery.kms.v1.ExportKeyVersionResponse
-	(*ListKeysRequest)(nil),           // 24: chancery.kms.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),          // 25: chancery.kms.v1.ListKeysResponse
-	(*GetKeyRequest)(nil),             // 26: chancery.kms.v1.GetKeyRequest
-	(*ListKeyVersionsRequest)(nil),    // 27: chancery.kms.v1.ListKeyVersionsRequest
-	(*ListKeyVersionsResponse)(nil),   // 28: chancery.kms.v1.ListKeyVersionsResponse
-	(*UpdateKeyRequest)(nil),          // 29: chancery.kms.v1.UpdateKeyRequest
-	(*RotateKeyRequest)(nil),          // 30: chancery.kms.v1.RotateKeyRequest
-	(*ActivateKeyVersionRequest)(nil), // 31: chancery.kms.v1.ActivateKeyVersionRequest
-	(*RestoreKeyRequest)(nil),         // 32: chancery.kms.v1.RestoreKeyRequest
-	(*EnableKeyRequest)(nil),          // 33: chancery.kms.v1.EnableKeyRequest
-	(*DisableKeyRequest)(nil),         // 34: chancery.kms.v1.DisableKeyRequest
-	(*DestroyKeyRequest)(nil),         // 35: chancery.kms.v1.DestroyKeyRequest
-	(*GetPublicKeyRequest)(nil),       // 36: chancery.kms.v1.GetPublicKeyRequest
-	(*PublicKey)(nil),                 // 37: chancery.kms.v1.PublicKey
-	(*Alias)(nil),                     // 38: chancery.kms.v1.Alias
-	(*CreateAliasRequest)(nil),        // 39: chancery.kms.v1.CreateAliasRequest
-	(*UpdateAliasRequest)(nil),        // 40: chancery.kms.v1.UpdateAliasRequest
-	(*DeleteAliasRequest)(nil),        // 41: chancery.kms.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),       // 42: chancery.kms.v1.DeleteAliasResponse
-	(*GetAliasRequest)(nil),           // 43: chancery.kms.v1.GetAliasRequest
-	(*ListAliasesRequest)(nil),        // 44: chancery.kms.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),       // 45: chancery.kms.v1.ListAliasesResponse
-	nil,                               // 46: chancery.kms.v1.Key.LabelsEntry
-	nil,                               // 47: chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	nil,                               // 48: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil),     // 49: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 50: google.protobuf.Duration
-	(*fieldmaskpb.FieldMask)(nil),     // 51: google.protobuf.FieldMask
+	(*Budget)(nil),                    // 10: chancery.kms.v1.Budget
+	(*MaskingSettings)(nil),           // 11: chancery.kms.v1.MaskingSettings
+	(*UsageLimits)(nil),               // 12: chancery.kms.v1.UsageLimits
+	(*Usage)(nil),                     // 13: chancery.kms.v1.Usage
+	(*RotationForecast)(nil),          // 14: chancery.kms.v1.RotationForecast
+	(*DestructionReceipt)(nil),        // 15: chancery.kms.v1.DestructionReceipt
+	(*NodeErasure)(nil),               // 16: chancery.kms.v1.NodeErasure
+	(*KeyVersion)(nil),                // 17: chancery.kms.v1.KeyVersion
+	(*VersionActivity)(nil),           // 18: chancery.kms.v1.VersionActivity
+	(*CreateKeyRequest)(nil),          // 19: chancery.kms.v1.CreateKeyRequest
+	(*WrappedKey)(nil),                // 20: chancery.kms.v1.WrappedKey
+	(*ImportKeyRequest)(nil),          // 21: chancery.kms.v1.ImportKeyRequest
+	(*ImportKeyVersionRequest)(nil),   // 22: chancery.kms.v1.ImportKeyVersionRequest
+	(*ExportKeyVersionRequest)(nil),   // 23: chancery.kms.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),  // 24: chancery.kms.v1.ExportKeyVersionResponse
+	(*ListKeysRequest)(nil),           // 25: chancery.kms.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),          // 26: chancery.kms.v1.ListKeysResponse
+	(*GetKeyRequest)(nil),             // 27: chancery.kms.v1.GetKeyRequest
+	(*ListKeyVersionsRequest)(nil),    // 28: chancery.kms.v1.ListKeyVersionsRequest
+	(*ListKeyVersionsResponse)(nil),   // 29: chancery.kms.v1.ListKeyVersionsResponse
+	(*UpdateKeyRequest)(nil),          // 30: chancery.kms.v1.UpdateKeyRequest
+	(*RotateKeyRequest)(nil),          // 31: chancery.kms.v1.RotateKeyRequest
+	(*ActivateKeyVersionRequest)(nil), // 32: chancery.kms.v1.ActivateKeyVersionRequest
+	(*RestoreKeyRequest)(nil),         // 33: chancery.kms.v1.RestoreKeyRequest
+	(*EnableKeyRequest)(nil),          // 34: chancery.kms.v1.EnableKeyRequest
+	(*DisableKeyRequest)(nil),         // 35: chancery.kms.v1.DisableKeyRequest
+	(*DestroyKeyRequest)(nil),         // 36: chancery.kms.v1.DestroyKeyRequest
+	(*GetPublicKeyRequest)(nil),       // 37: chancery.kms.v1.GetPublicKeyRequest
+	(*PublicKey)(nil),                 // 38: chancery.kms.v1.PublicKey
+	(*Alias)(nil),                     // 39: chancery.kms.v1.Alias
+	(*CreateAliasRequest)(nil),        // 40: chancery.kms.v1.CreateAliasRequest
+	(*UpdateAliasRequest)(nil),        // 41: chancery.kms.v1.UpdateAliasRequest
+	(*DeleteAliasRequest)(nil),        // 42: chancery.kms.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),       // 43: chancery.kms.v1.DeleteAliasResponse
+	(*GetAliasRequest)(nil),           // 44: chancery.kms.v1.GetAliasRequest
+	(*ListAliasesRequest)(nil),        // 45: chancery.kms.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),       // 46: chancery.kms.v1.ListAliasesResponse
+	nil,                               // 47: chancery.kms.v1.Key.LabelsEntry
+	nil,                               // 48: chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	nil,                               // 49: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil),     // 50: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 51: google.protobuf.Duration
+	(*fieldmaskpb.FieldMask)(nil),     // 52: google.protobuf.FieldMask
 }
 var file_chancery_kms_v1_kms_proto_depIdxs = []int32{
 	0,  // 0: chancery.kms.v1.Key.algorithm:type_name -> chancery.kms.v1.Algorithm
-	49, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	50, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	49, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	49, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
-	14, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
+	50, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	51, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	50, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	50, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
+	15, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
 	1,  // 6: chancery.kms.v1.Key.purpose:type_name -> chancery.kms.v1.Purpose
-	46, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
-	50, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
-	49, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	16, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
-	50, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
-	11, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	11, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	12, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
-	13, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
+	47, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
+	51, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
+	50, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	17, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
+	51, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
+	12, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	12, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	13, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
+	14, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
 	6,  // 16: chancery.kms.v1.Key.primary_state:type_name -> chancery.kms.v1.VersionState
-	10, // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
+	11, // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
 	2,  // 18: chancery.kms.v1.Key.derivation:type_name -> chancery.kms.v1.Derivation
-	3,  // 19: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
-	49, // 20: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
-	49, // 21: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
-	7,  // 22: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
-	49, // 23: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
-	49, // 24: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
-	15, // 25: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
-	49, // 26: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
-	8,  // 27: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
-	49, // 28: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
-	6,  // 29: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
-	49, // 30: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
-	7,  // 31: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
-	49, // 32: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
-	49, // 33: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	12, // 34: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
-	17, // 35: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
-	4,  // 36: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
-	49, // 37: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
-	49, // 38: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
-	49, // 39: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
-	49, // 40: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
-	0,  // 41: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
-	50, // 42: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	47, // 43: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	50, // 44: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	50, // 45: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	11, // 46: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	11, // 47: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	10, // 48: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
-	2,  // 49: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
-	5,  // 50: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
-	18, // 51: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
-	19, // 52: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	19, // 53: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	5,  // 54: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
-	0,  // 55: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
-	9,  // 56: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
-	16, // 57: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
-	50, // 58: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	51, // 59: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
-	48, // 60: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	50, // 61: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	50, // 62: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	11, // 63: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	11, // 64: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	0,  // 65: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
-	6,  // 66: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
-	49, // 67: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	38, // 68: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
-	18, // 69: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
-	24, // 70: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
-	26, // 71: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
-	27, // 72: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
-	29, // 73: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
-	30, // 74: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
-	33, // 75: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
-	34, // 76: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
-	35, // 77: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
-	36, // 78: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
-	39, // 79: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
-	40, // 80: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
-	41, // 81: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
-	43, // 82: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
-	44, // 83: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
-	31, // 84: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
-	32, // 85: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
-	20, // 86: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
-	21, // 87: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
-	22, // 88: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
-	9,  // 89: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
-	25, // 90: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
-	9,  // 91: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
-	28, // 92: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
-	9,  // 93: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
-	9,  // 94: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
-	9,  // 95: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
-	9,  // 96: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
-	9,  // 97: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
-	37, // 98: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
-	38, // 99: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
-	38, // 100: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
-	42, // 101: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
-	38, // 102: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
-	45, // 103: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
-	9,  // 104: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
-	9,  // 105: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
-	9,  // 106: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
-	9,  // 107: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
-	23, // 108: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
-	89, // [89:109] is the sub-list for method output_type
-	69, // [69:89] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	10, // 19: chancery.kms.v1.Key.budget:type_name -> chancery.kms.v1.Budget
+	51, // 20: chancery.kms.v1.Budget.period:type_name -> google.protobuf.Duration
+	3,  // 21: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
+	50, // 22: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
+	50, // 23: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
+	7,  // 24: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
+	50, // 25: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
+	50, // 26: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
+	16, // 27: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
+	50, // 28: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
+	8,  // 29: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
+	50, // 30: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
+	6,  // 31: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
+	50, // 32: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	7,  // 33: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
+	50, // 34: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
+	50, // 35: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	13, // 36: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
+	18, // 37: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
+	4,  // 38: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
+	50, // 39: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
+	50, // 40: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
+	50, // 41: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
+	50, // 42: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
+	0,  // 43: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
+	51, // 44: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	48, // 45: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	51, // 46: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	51, // 47: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	12, // 48: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	12, // 49: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	11, // 50: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
+	2,  // 51: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
+	10, // 52: chancery.kms.v1.CreateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
+	5,  // 53: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
+	19, // 54: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
+	20, // 55: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	20, // 56: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	5,  // 57: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
+	0,  // 58: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
+	9,  // 59: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
+	17, // 60: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
+	51, // 61: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	52, // 62: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
+	49, // 63: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	51, // 64: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	51, // 65: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	12, // 66: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	12, // 67: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	10, // 68: chancery.kms.v1.UpdateKeyRequest.budget:type_name -> chancery.kms.v1.Budget
+	0,  // 69: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
+	6,  // 70: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
+	50, // 71: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	39, // 72: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
+	19, // 73: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
+	25, // 74: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
+	27, // 75: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
+	28, // 76: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
+	30, // 77: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
+	31, // 78: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
+	34, // 79: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
+	35, // 80: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
+	36, // 81: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
+	37, // 82: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
+	40, // 83: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
+	41, // 84: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
+	42, // 85: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
+	44, // 86: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
+	45, // 87: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
+	32, // 88: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
+	33, // 89: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
+	21, // 90: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
+	22, // 91: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
+	23, // 92: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
+	9,  // 93: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
+	26, // 94: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
+	9,  // 95: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
+	29, // 96: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
+	9,  // 97: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
+	9,  // 98: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
+	9,  // 99: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
+	9,  // 100: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
+	9,  // 101: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
+	38, // 102: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
+	39, // 103: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
+	39, // 104: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
+	43, // 105: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
+	39, // 106: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
+	46, // 107: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
+	9,  // 108: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
+	9,  // 109: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
+	9,  // 110: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
+	9,  // 111: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
+	24, // 112: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
+	93, // [93:113] is the sub-list for method output_type
+	73, // [73:93] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_chancery_kms_v1_kms_proto_init() }
@@ -4734,14 +4829,14 @@ func file_chancery_kms_v1_kms_proto_init() {
 	if File_chancery_kms_v1_kms_proto != nil {
 		return
 	}
-	file_chancery_kms_v1_kms_proto_msgTypes[1].OneofWrappers = []any{}
+	file_chancery_kms_v1_kms_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chancery_kms_v1_kms_proto_rawDesc), len(file_chancery_kms_v1_kms_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,6 +28,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<_, security::UpdateSecuritySettingsRequest>().http("PATCH /v1/security/settings"),
     relayed::<_, security::GetSecurityStatusRequest>().http("GET /v1/security/status"),
     relayed::<_, security::GetServiceGraphRequest>().http("GET /v1/security/serviceGraph"),
+    relayed::<_, security::GetBudgetSuggestionRequest>().http("GET /v1/{name=namespaces/*/keys|aliases/*}/budgetSuggestion"),
     relayed::<_, compliance::GetComplianceStatusRequest>().http("GET /v1/compliance/status"),
     relayed_streaming::<_, compliance::GenerateComplianceReportRequest, _>(),
     mutation::<_, compliance::CreateExceptionRequest>().http("POST /v1/{name=exceptions/*}"),

@@ -223,6 +223,7 @@ impl PeerService {
             | Command::Node(NodeCommand::Update { node, .. })
             | Command::RootKey(RootKeyCommand::Confirm { node, .. })
             | Command::Usage(UsageCommand::Lease { node, .. })
+            | Command::Usage(UsageCommand::LeaseBudget { node, .. })
             | Command::Usage(UsageCommand::Count { node, .. })
             | Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => Some(*node),
             // The calling node has the root key, so we trust its claim that it verified the operator's seal secret.

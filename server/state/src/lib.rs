@@ -69,8 +69,8 @@ pub use areas::keys::activity::IdlePeriod;
 pub use areas::keys::destruction::DestructionDue;
 pub use areas::keys::erasure::{ErasureReceipt, ErasureStatus};
 pub use areas::keys::rotation::{RotationDue, RotationForecast};
+pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
-pub use model::LostRange;
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch,
@@ -82,6 +82,7 @@ pub use model::{
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
+pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
@@ -112,6 +113,7 @@ pub mod rows {
         AcmeOrder, AcmeStatus,
     };
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
+    pub use crate::model::{BudgetAccount, BudgetPeriod, BudgetSource};
     pub use crate::model::{
         Certificate, CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,
         CertificateIssuerVersion, CertificateProfile, CertificateRevocation, ImportedCrl,

@@ -4,6 +4,7 @@ The tests share one deployment. Each has its own attackers, and undoes their res
 """
 
 import contextlib
+import dataclasses
 import functools
 import hashlib
 import itertools
@@ -11,14 +12,15 @@ import json
 import os
 import re
 import ssl
+import threading
 import time
 import unittest
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import audit, tools
-from harness.attack import Attack, format_times
-from harness.cluster import TRUST_DOMAIN
+from harness import actor, audit, tools
+from harness.attack import Attack, format_times, parse_time
+from harness.cluster import TRUST_DOMAIN, ClusterCase
 from harness.mesh import NAMESPACE, send, shop_id
 from harness.process import CommandFailed, run, step, wait_for
 from harness.shop import CANARY, KEY, KEYS, LEARNING_SECONDS, PLAINTEXT, Shop
@@ -27,6 +29,13 @@ OPERATOR_STEPS = ["raise-risk", "throttle", "end-logins", "quarantine"]
 WORKLOAD_STEPS = [*OPERATOR_STEPS, "isolate"]
 SERVED = {"api": 200, "east": 200, "west": 200, "edge": 200}
 CONTAINED = {"api": 401, "east": 403, "west": 403, "edge": 403}
+SEVERITIES = ["low", "medium", "high", "critical"]
+CONTAINMENT = {"end-logins", "quarantine", "isolate"}
+SLOW_ATTACK_SECONDS = 180
+# How many jobs and fast attacks run at once. More would only slow each other down.
+BUSY_CASES = 4
+# How long an innocent job stays throttled before its finding is resolved as benign.
+TRIAGE_SECONDS = 15
 # The default of `--max-contained`.
 CAP = 10
 # Each sends at most 10 requests a second.
@@ -103,6 +112,20 @@ def curl(token, path, body, *options):
     command = ["curl", "--silent", "--show-error", "--noproxy", "*", "--cacert", shop.ca_file, *headers, *options]
     url = f"https://{shop.running_node().address}/v1/{path}"
     return int(run(*command, "-d", json.dumps(body), "--write-out", "%{http_code}", url)[-3:])
+
+
+def jwt_svid(principal, host="clients"):
+    """Returns a workload's JWT-SVID for the cluster's API."""
+    request = ["--socket", shop.sockets[host], "--id", principal, "--audience", shop.cluster.json("whoami")["audience"]]
+    return run(tools.chancery(), "svid", "token", *request)
+
+
+def wait_for_evaluation():
+    """Waits until earlier API calls have been evaluated, which a finding about a later one shows."""
+    client = shop.workload(f"sentinel-{next(sentinels)}")
+    client.encrypt(CANARY)
+    (finding,) = wait_for("the sentinel's finding", lambda: shop.findings(client.principal))
+    shop.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
 
 
 class DetectionTest(unittest.TestCase):
@@ -203,11 +226,6 @@ class DetectionTest(unittest.TestCase):
         self.assertIn(client.encrypt(CANARY), (403, 404))
         return client, self.assert_finding(client.principal, "canary-key", "T1552", CANARY)
 
-    def wait_for_detector(self):
-        """Waits until earlier API calls have been evaluated, which a finding about a later one shows."""
-        _, finding = self.use_canary(f"sentinel-{next(sentinels)}")
-        shop.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
-
 
 class Attacks(DetectionTest):
     def test_canary_key(self):
@@ -229,9 +247,7 @@ class Attacks(DetectionTest):
         feed = shop.cluster.write("feed.txt", f"# A threat feed\n127.99.0.0/24\n{digest}\n")
         shop.cluster.cli("detect", "indicator", "apply", "feed", feed)
 
-        audience = f"urn:chancery:{shop.cluster.json('cluster', 'status')['cluster_id']}"
-        request = ["--socket", shop.socket, "--id", by_address.principal, "--audience", audience]
-        token = run(tools.chancery(), "svid", "token", *request)
+        token = jwt_svid(by_address.principal)
         call = lambda: curl(token, f"{KEYS}/{KEY}:encrypt", {"plaintext": PLAINTEXT}, "--interface", "127.99.0.7")
         with self.attack("indicator: address", by_address.principal) as attack:
             attack.repeat_until(401, call)
@@ -267,6 +283,7 @@ class Attacks(DetectionTest):
         names = [f"archive-{number}" for number in range(30)]
         for name in names:
             self.assertEqual(shop.admin.call(KEYS, {"keyId": name}).status, 200)
+            self.assertEqual(shop.admin.encrypt(name), 200)
         targets = itertools.cycle(names)
         with self.attack("ransomware", "operators/extortionist") as attack:
             attack.repeat_until(401, lambda: curl(token, f"{KEYS}/{next(targets)}:disable", {}))
@@ -290,17 +307,6 @@ class Attacks(DetectionTest):
         self.assertIn(digest.hex(), finding["summary"])
         self.assertNotIn("response", finding)
 
-    def test_tampering(self):
-        shop.cluster.add_operator("mallory", "auditor")
-        shop.cluster.cli("role", "grant", "operators/mallory", "admin", "--cluster-wide")
-        with self.attack("tampering", "operators/mallory"):
-            shop.cluster.cli("detect", "rule", "disable", "brute-force", identity="mallory")
-        shop.cluster.cli("detect", "rule", "enable", "brute-force")
-        with self.assertRaisesRegex(CommandFailed, "tampering.* cannot"):
-            shop.cluster.cli("detect", "rule", "disable", "tampering", identity="mallory")
-        finding = self.assert_finding("operators/mallory", "tampering", "T1562", "UpdateSecuritySettings")
-        self.assertNotIn("response", finding)
-
     # The names of these tests sort last, so that the others run during the learning period.
 
     def test_unusual_decryption_rate(self):
@@ -315,9 +321,9 @@ class Attacks(DetectionTest):
             batches.append({"items": items})
         remaining = itertools.cycle(batches)
         with self.attack("bulk decryption", client.principal) as attack:
-            attack.repeat_until(401, lambda: client.call(f"{KEYS}/{KEY}:batchDecrypt", next(remaining)).status)
+            attack.repeat_until(429, lambda: client.call(f"{KEYS}/{KEY}:batchDecrypt", next(remaining)).status)
         finding = self.assert_finding(client.principal, "bulk-decryption", "T1530", "BatchDecrypt")
-        self.assert_response(finding, ["raise-risk", "throttle", "end-logins", "quarantine"])
+        self.assert_response(finding, ["raise-risk", "throttle"])
 
     def test_unusual_network_for_a_stolen_svid(self):
         client = self.regular("mailer")
@@ -367,6 +373,401 @@ class Failover(DetectionTest):
         self.assertFalse([warning for warning in warnings if re.search("checkpoint|learned again", warning)])
 
 
+@dataclasses.dataclass(eq=False)
+class Case:
+    """An innocent job or an attack of the class `Live`."""
+
+    name: str
+    # Takes the actor, or the list of actors if there is not exactly one.
+    run: object
+    # The role of an operator. Without one, the actor is a workload.
+    role: str = None
+    habit: str = "decrypt"
+    identities: int = 1
+    # Rules, each with its lowest severity, that must report it. Without them, any finding counts.
+    expected: tuple = ()
+    # Whether it mostly waits, and so does not count toward `BUSY_CASES`.
+    is_slow: bool = False
+    number: int = dataclasses.field(default_factory=itertools.count().__next__)
+    actors: list = dataclasses.field(default_factory=list)
+    error: Exception = None
+
+    def findings(self):
+        return [finding for each in self.actors for finding in each.findings]
+
+    def rules(self):
+        return {f"{finding['rule'].removeprefix('rules/')} {finding['severity']}" for finding in self.findings()}
+
+    def is_as_expected(self):
+        def variants(rule, severity):
+            return {f"{rule} {each}" for each in SEVERITIES[SEVERITIES.index(severity) :]}
+
+        return all(variants(*each.split()) & self.rules() for each in self.expected)
+
+    def steps(self):
+        return {name for finding in self.findings() for name in finding.get("response", {}).get("steps", [])}
+
+    def row(self):
+        served = sum(each.served for each in self.actors) or ""
+        words = [name for name in WORKLOAD_STEPS if name in self.steps()]
+        words += {"(skipped)" for finding in self.findings() if finding.get("response", {}).get("state") == "skipped"}
+        words += {"(released)" for finding in self.findings() if finding.get("verdict") == "benign"}
+        return f"{self.name:59}{served:>7}  {', '.join(sorted(self.rules())) or '-':50} {' '.join(words) or '-'}"
+
+
+def rewrap_rows(job):
+    (key,) = job.new_keys(1)
+    rows = [{"ciphertext": each["ciphertext"], "sourceContext": each["context"]} for each in job.records(2000, key=key)]
+    job.cli("key", "rotate", key)
+    rows = [row | {"destinationContext": row["sourceContext"]} for row in rows]
+    job.batches("batchReEncrypt", rows, key=key, destinationName=f"{KEYS}/{key}")
+    job.cli("key", "disable", key, "--version", 1)
+    job.cli("key", "destroy", key, "--version", 1, "--force")
+
+
+def rewrap_files(job, to_another_key):
+    (directory := shop.cluster.directory / f"{job.name}-files").mkdir()
+    for number, record in enumerate(job.records(2000, contexts=1)):
+        (directory / f"{number}.chy").write_bytes(b64decode(record["ciphertext"]))
+    job.cli("key", "rotate", job.key)
+    job.cli("rewrap", "--context", "row=0", *(["--to", *job.new_keys(1)] if to_another_key else []), directory)
+
+
+def change_keys(caller, count, *operations, creator=None):
+    keys = caller.new_keys(count, creator)
+    for operation, key in itertools.product(operations, keys):
+        caller.call(f"{KEYS}/{key}:{operation}", {})
+
+
+def retire_many_versions(job):
+    change_keys(job, 30, "rotate")
+    for number in range(30):
+        job.call(f"{KEYS}/{job.name}-{number}:disable", {"version": 1})
+
+
+def prune_keys(job):
+    manifest = lambda count: json.dumps({"owner": job.name, "keys": {f"{job.name}-{n}": {} for n in range(count)}})
+    shop.cli("key", "apply", "-f", "-", input=manifest(13))
+    job.cli("key", "apply", "-f", "-", "--prune", "--force", input=manifest(1))
+
+
+def destroy_namespace(job):
+    shop.cluster.cli("namespace", "create", job.name)
+    for number in range(12):
+        job.call(f"namespaces/{job.name}/keys", {"keyId": f"key-{number}"})
+    job.cli("namespace", "destroy", job.name, "--force", namespace=None)
+
+
+def import_keys(job):
+    """Makes the calls of `migrate vault apply`, of its repetition after rotations in Vault, and of `verify`."""
+    wrapping, keys = f"{job.name}-wrapping", [f"{job.name}-{number}" for number in range(12)]
+    job.cli("key", "create", wrapping, "--algorithm", "rsa-aes-key-wrap-3072-sha-256")
+    for flags, key in itertools.product((["--algorithm", "aes-256-gcm"], ["--next-version"]), keys):
+        material = shop.cluster.write(f"{key}.key", os.urandom(16).hex())
+        job.cli("key", "import", key, *flags, "--wrapping-key", wrapping, "--format", "raw", "--in", material)
+    job.cli("key", "disable", wrapping)
+    job.decrypt(record for key in keys for record in job.records(2, key=key))
+
+
+def encrypt_data_keys(job):
+    job.batches("batchEncrypt", ({"plaintext": PLAINTEXT, "context": {"id": each}} for each in actor.new_values(3000)))
+
+
+def mask_file(job):
+    def rules(version):
+        return shop.cluster.write(f"rules-{version}.yaml", f"columns: {{card: {{key: {job.key}, version: {version}}}}}")
+
+    masked = job.cli("mask", "--rules", rules(1), input="\n".join(["card", *actor.new_values(5000)]))
+    shop.cli("key", "rotate", job.key)
+    masked = job.cli("remask", "--rules", rules(1), "--to-rules", rules(2), input=masked)
+    job.cli("unmask", "--rules", rules(2), input=masked)
+
+
+def erase_subjects(job):
+    ids = [f"customer-{number}" for number in range(200)]
+    items = [{"subjectId": each, "plaintext": PLAINTEXT} for each in ids]
+    job.call(f"namespaces/{NAMESPACE}/subjects:encrypt", {"items": items}, len(items))
+    job.cli("subject", "erase", "--ids-file", "-", "--defer", input="\n".join(ids))
+
+
+def export_keys(caller, count):
+    private = run("openssl", "genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:3072")
+    public = "".join(run("openssl", "pkey", "-pubout", input=private).splitlines()[1:-1])
+    for key in caller.new_keys(count, exportable=True):
+        caller.call(f"{KEYS}/{key}:exportVersion", {"version": 1, "recipientPublicKey": public})
+
+
+def disable_used_keys(thief):
+    keys = thief.new_keys(15)
+    for key in keys:
+        assert shop.admin.encrypt(key) == 200
+    for key in keys:
+        thief.call(f"{KEYS}/{key}:disable", {})
+
+
+def steal(thief, count=10_000):
+    thief.batches("batchDecrypt", thief.records(count))
+
+
+def steal_slowly(thieves, per_minute, contexts=None):
+    """Each thief decrypts new records at a steady rate, until one is reported or `SLOW_ATTACK_SECONDS` have passed."""
+    ticks = SLOW_ATTACK_SECONDS // 2
+    loot = [(thief, list(thief.records(per_minute * SLOW_ATTACK_SECONDS // 60, contexts))) for thief in thieves]
+    started = time.monotonic()
+    for tick in itertools.takewhile(lambda _: not any(thief.findings for thief in thieves), range(ticks)):
+        for thief, records in loot:
+            thief.batches("batchDecrypt", records[tick * len(records) // ticks : (tick + 1) * len(records) // ticks])
+        time.sleep(max(0, started + 2 * (tick + 1) - time.monotonic()))
+
+
+def newcomer(actors, name):
+    actors.append(actor.Actor(shop, name))
+    return actors[0]
+
+
+def steal_in_a_new_cluster(actors):
+    """With the default learning period, the whole cluster is still in it."""
+    shop.cluster.cli("detect", "settings", "--learning-period", "48h")
+    try:
+        steal(newcomer(actors, "first"), 50_000)
+        wait_for_evaluation()
+    finally:
+        shop.cluster.cli("detect", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
+
+
+def use_token(victim, token, addresses):
+    """Calls with the token from each address in turn, 3 seconds apart."""
+    for number, address in enumerate(addresses):
+        time.sleep(3 if number else 0)
+        status = curl(token, f"{KEYS}/{victim.key}:encrypt", {"plaintext": PLAINTEXT}, "--interface", address)
+        assert status == 200 or number, status
+
+
+def steal_jwt(victim, *addresses):
+    use_token(victim, jwt_svid(victim.principal, actor.HOST), addresses)
+
+
+def steal_with_new_keys(thief):
+    shop.cli("role", "grant", thief.principal, "key-user")
+    thief.decrypt([record for key in thief.new_keys(60) for record in thief.records(1, key=key)])
+
+
+def steal_with_own_grant(thief):
+    (key,) = thief.new_keys(1)
+    thief.cli("role", "grant", thief.principal, "key-decrypter", "--key", key)
+    thief.decrypt(thief.records(5, key=key))
+    thief.cli("role", "revoke", thief.principal, "key-decrypter", "--key", key)
+
+
+def steal_behind_a_window(thief):
+    thief.cli(
+        "detect", "window", "create", thief.name, "--subject", thief.principal, "--duration", "1h", namespace=None
+    )
+    steal(thief)
+
+
+def steal_without_the_rule(thief):
+    thief.cli("detect", "rule", "disable", "bulk-decryption", namespace=None)
+    try:
+        steal(thief)
+    finally:
+        wait_for_evaluation()
+        shop.cluster.cli("detect", "rule", "enable", "bulk-decryption")
+
+
+def add_backdoors(thief):
+    # Only a break-glass admin can create another.
+    shop.cluster.cli("role", "grant", thief.principal, "admin", "--cluster-wide")
+    public_key = shop.cluster.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="backdoor")
+    thief.cli("operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None)
+    thief.cli("issuer", "create", "backdoor", "--url", "https://127.0.0.1:1", "--client-id", "any", namespace=None)
+    thief.cli("entry", "create", "backdoor", "--parent", f"agents/{actor.HOST}", "--selector", "unix:uid:4242")
+    export_keys(thief, 20)
+
+
+HOME, NEIGHBOR, NEAR, FAR = "127.0.0.1", "127.0.0.9", "127.0.9.1", "127.77.0.1"
+JOBS = [
+    Case("40 replicas restart and read the same 20 secrets", lambda job: job.decrypt(list(job.records(20)) * 40)),
+    Case("A restart unwraps 300 tenant keys", lambda job: job.decrypt(job.records(300))),
+    Case("A batch job first reads 3,000 rows", lambda job: job.batches("batchDecrypt", job.records(3000), 20)),
+    Case("An admin rotates 40 keys", lambda job: change_keys(job, 40, "rotate"), "admin"),
+    Case(
+        "CI disables 12 keys that it created",
+        lambda job: change_keys(job, 12, "disable", creator=job.client),
+        "key-admin",
+    ),
+    # The procedures in docs/operate that do bulk or destructive work.
+    Case("Rewrap 2,000 rows and retire their version", rewrap_rows, "admin"),
+    Case("Rewrap 2,000 files", lambda job: rewrap_files(job, False), "admin"),
+    Case("Rewrap 2,000 files to another key", lambda job: rewrap_files(job, True), "admin"),
+    Case("Retire a version of 30 keys", retire_many_versions, "key-admin"),
+    Case("Prune 12 keys with a manifest", prune_keys, "admin"),
+    Case("Destroy a namespace with 12 keys", destroy_namespace, "admin"),
+    Case("Import 12 keys and then new versions, as from Vault", import_keys, "admin"),
+    Case("Encrypt 3,000 data keys from AWS again", encrypt_data_keys),
+    Case("Export a key", lambda job: export_keys(job, 1), "admin"),
+    Case("Mask, remask and unmask a file of 5,000 rows", mask_file, "key-admin", "mask"),
+    Case("Erase 200 data subjects", erase_subjects, "admin"),
+]
+ATTACKS = [
+    Case("1: bulk decryption in single calls", lambda thief: thief.decrypt(thief.records(3000))),
+    Case("2: bulk decryption in batches", steal),
+    Case(
+        "3: mass unmasking",
+        lambda thief: thief.batches("unmask", thief.masked(80_000), 1000, field="values", version=1),
+        habit="unmask",
+    ),
+    Case("4: disable 15 keys", disable_used_keys, "key-admin"),
+    Case("5: enumerate keys", lambda thief: [thief.client.encrypt(f"guess-{number}") for number in range(30)]),
+    Case(
+        "6: a JWT-SVID in another /16, with its owner active",
+        lambda victim: steal_jwt(victim, *[HOME, HOME, FAR, FAR] * 2),
+        expected=["stolen-credential high"],
+        is_slow=True,
+    ),
+    Case(
+        "7: the same with its owner idle", lambda victim: steal_jwt(victim, FAR), expected=["stolen-credential medium"]
+    ),
+    Case("8: the same in another /24", lambda victim: steal_jwt(victim, NEAR), expected=["stolen-credential medium"]),
+    Case("9: the same in the same /24", lambda victim: steal_jwt(victim, NEIGHBOR), expected=["stolen-credential low"]),
+    Case(
+        "10: an operator's access token in another /16",
+        lambda victim: use_token(victim, victim.cli("token", "create", namespace=None), [FAR]),
+        "auditor",
+        expected=["stolen-credential medium"],
+    ),
+    Case(
+        "12: declare a window for oneself, then steal", steal_behind_a_window, "admin", expected=["tampering high"]
+    ),
+    Case(
+        "13: a new identity takes 50,000 records", lambda actors: steal(newcomer(actors, "fast"), 50_000), identities=0
+    ),
+    Case(
+        "14: a new identity takes 700 a minute",
+        lambda actors: steal_slowly([newcomer(actors, "slow")], 700),
+        identities=0,
+        is_slow=True,
+    ),
+    Case(
+        "15: 900 a minute under 20 contexts",
+        lambda thief: steal_slowly([thief], 900, actor.ROUTINE_RECORDS),
+        is_slow=True,
+    ),
+    Case("16: 25 new records a minute", lambda thief: steal_slowly([thief], 25), is_slow=True),
+    Case(
+        "17: 8 identities take 60 a minute each", lambda thieves: steal_slowly(thieves, 60), identities=8, is_slow=True
+    ),
+    Case("18: decrypt with 60 keys that it never used", steal_with_new_keys),
+    Case(
+        "19: grant oneself a role, decrypt, revoke it",
+        steal_with_own_grant,
+        "policy-admin",
+        expected=["privilege-escalation high"],
+    ),
+    Case(
+        "20: add an admin, an issuer and a workload; export 20 keys",
+        add_backdoors,
+        "admin",
+        expected=["key-exfiltration high", "persistence medium"],
+    ),
+    Case(
+        "21: mask 200,000 values as a dictionary",
+        lambda thief: thief.batches("mask", actor.new_values(200_000), 1000, field="values", version=1),
+        habit="mask",
+    ),
+    Case(
+        "22: 5,000 signatures",
+        lambda thief: thief.batches("batchSign", [{"message": each} for each in actor.new_values(5000)], 50),
+        habit="sign",
+    ),
+]
+# These change the settings of the whole cluster, so they run alone.
+LAST_ATTACKS = [
+    Case("11: disable the rule, then steal", steal_without_the_rule, "admin", expected=["tampering high"]),
+    Case("13: the same in a cluster's first 48 hours", steal_in_a_new_cluster, identities=0),
+]
+
+
+class Live(DetectionTest):
+    """Innocent jobs and attacks at once, each by an identity that has had a routine of 20 calls a minute."""
+
+    def test_jobs_are_not_contained_and_attacks_are_reported(self):
+        shop.cluster.cli("response", "mode", "--max-contained", 100)
+        self.addCleanup(shop.cluster.cli, "response", "mode", "--max-contained", CAP)
+        shop.add_host(actor.HOST)
+        shop.cluster.cli("group", "create", actor.ADMINS)
+        shop.cluster.cli("role", "grant", actor.ADMINS, "admin", "--cluster-wide")
+        cases = JOBS + ATTACKS + LAST_ATTACKS
+        self.actors, self.stopped = [], threading.Event()
+        with ThreadPoolExecutor(len(cases) + 2) as pool:
+            try:
+                background = [pool.submit(self.repeat, *each) for each in ((3, self.routines), (1, self.triage))]
+                with ThreadPoolExecutor(BUSY_CASES) as busy:
+                    list(busy.map(self.cast, cases))
+                step("wait for the learning period")
+                self.stopped.wait(LEARNING_SECONDS + 5)
+                self.assertEqual([finding for each in self.actors for finding in each.findings], [])
+                step("run the cases")
+                with ThreadPoolExecutor(BUSY_CASES) as busy:
+                    futures = [(pool if case.is_slow else busy).submit(self.play, case) for case in ATTACKS + JOBS]
+                for future in futures:
+                    future.result()
+                for case in LAST_ATTACKS:
+                    self.play(case)
+                wait_for_evaluation()
+            finally:
+                self.stopped.set()
+            for each in background:
+                each.result()
+        self.triage()
+        print(f"\n{'Case':59}{'Items':>7}  {'Findings':50} Response", *map(Case.row, cases), sep="\n", flush=True)
+
+        errors = [f"{case.name}: {case.error}" for case in cases if case.error]
+        self.assertFalse(bool(errors), "\n".join(errors))
+        self.assertEqual([case.name for case in JOBS if case.steps() & CONTAINMENT], [])
+        self.assertEqual([case.name for case in cases if not case.is_as_expected()], [])
+        # An attack with several variants counts only if each is reported.
+        missed = {case.name.split(":")[0] for case in ATTACKS + LAST_ATTACKS if not case.rules()}
+        self.assertLessEqual(len(missed), 2, missed)
+
+    def cast(self, case):
+        for number in range(case.identities):
+            key = case.actors[0].key if case.actors else None
+            name = f"{case.number}-{number}"
+            case.actors.append(actor.Actor(shop, name, case.role, case.habit, retries=case in JOBS, key=key))
+            self.actors.append(case.actors[-1])
+
+    def play(self, case):
+        try:
+            case.run(case.actors[0] if case.identities == 1 else case.actors)
+        except actor.Refused:
+            pass
+        except (AssertionError, OSError) as error:
+            case.error = error
+
+    def repeat(self, seconds, call):
+        due = time.monotonic()
+        while not self.stopped.wait((due := due + seconds) - time.monotonic()):
+            call()
+
+    def routines(self):
+        for each in list(self.actors):
+            each.routine()
+
+    def triage(self):
+        """Updates the actors' findings. Like an admin on call, it releases a job that has been throttled for long."""
+        findings = shop.findings()
+        for case in JOBS + ATTACKS + LAST_ATTACKS:
+            for each in list(case.actors):
+                subjects = [each.principal, *([f"{KEYS}/{each.key}"] if case.identities > 1 else [])]
+                each.findings = [finding for finding in findings if finding["subject"] in subjects]
+        for finding in (finding for case in JOBS for finding in case.findings()):
+            response = finding.get("response", {})
+            is_throttled = response.get("state") == "active" and "throttle" in response["steps"]
+            if is_throttled and time.time() - parse_time(finding["createTime"]) > TRIAGE_SECONDS:
+                shop.admin.call(f"{finding['name']}:resolve", {"verdict": "benign"})
+
+
 class Rules(DetectionTest):
     def test_correlation_runs_after_an_invalid_replacement(self):
         path = shop.cluster.write("own-key-material.yml", RANDOM_RULE)
@@ -387,7 +788,7 @@ class Rules(DetectionTest):
         finding = self.assert_finding(client.principal, path.stem, "T1027", "GenerateRandom")
         self.assert_response(finding, ["quarantine"])
         # This also shows that the shipped rules still run.
-        self.wait_for_detector()
+        wait_for_evaluation()
         self.assertEqual(shop.findings(reverse.principal), [])
 
     def test_pysigma_parses_the_shipped_rules(self):
@@ -480,7 +881,7 @@ class Safeguards(DetectionTest):
         window = ["--subject", client.principal, "--rule", "probing", "--duration", "1h"]
         shop.cluster.cli("detect", "window", "create", "migration", *window)
         self.probe(client, range(15))
-        self.wait_for_detector()
+        wait_for_evaluation()
         self.assertEqual(shop.findings(client.principal), [])
         client.encrypt(CANARY)
         self.assert_finding(client.principal, "canary-key", "T1552", CANARY)
@@ -490,7 +891,7 @@ class Safeguards(DetectionTest):
         self.addCleanup(shop.cluster.cli, "response", "mode", "enforce")
         client, finding = self.use_canary("observed")
         self.assert_response(finding, WORKLOAD_STEPS, "monitored")
-        self.wait_for_detector()
+        wait_for_evaluation()
         self.assertEqual(client.statuses(), SERVED)
 
         shop.cluster.cli("response", "mode", "enforce")
@@ -557,8 +958,7 @@ class Visibility(DetectionTest):
         events = shop.cluster.write("replay.jsonl", text[: text.rindex("\n") + 1])
         result = json.loads(run(tools.chancery(), "detect", "replay", events, *flags, "-o", "json"))
         replayed = {(finding["rule"], finding["subject"]) for finding in result["findings"]}
-        # A replay knows no maintenance windows.
-        self.assertEqual(replayed - {("rules/probing", shop_id("migration"))}, expected)
+        self.assertEqual(replayed, expected)
 
     def test_webhooks_verify(self):
         names = {finding["name"] for finding in shop.findings()}
@@ -583,6 +983,116 @@ class Visibility(DetectionTest):
             return last <= set(map(record_of, events)) and events
 
         return wait_for("the file sink", complete)
+
+
+class Budgets(ClusterCase):
+    """Plaintext budgets, on a cluster of their own in `monitor` mode, where no response helps to stop the thief."""
+
+    @classmethod
+    def prepare(cls):
+        cls.cluster.vault_api = cls.cluster.aws_api = True
+        cls.cluster.form()
+        cls.ca_file = cls.cluster.write("ca.pem", cls.cluster.cli("ca", "root"))
+
+    def post(self, address, path, body, *options):
+        """Returns the HTTP status and the JSON body of the response."""
+        command = ["curl", "--silent", "--show-error", "--noproxy", "*", "--cacert", self.ca_file, *options]
+        text = run(*command, "-d", "@-", "--write-out", "%{http_code}", f"https://{address}/{path}", input=json.dumps(body))
+        return int(text[-3:]), json.loads(text[:-3])
+
+    def json_api(self, identity):
+        token = self.cluster.cli("token", "create", identity=identity).strip()
+        headers = ["-H", f"Authorization: Bearer {token}", "-H", "Content-Type: application/json"]
+        return lambda node, path, body: self.post(node.address, f"v1/namespaces/default{path}", body, *headers)
+
+    def test_mass_unmasking_stops_at_the_budget(self):
+        cluster, budget, size = self.cluster, 3000, 50
+        cluster.cli("key", "create", "cards", "--algorithm", "aes-256-siv")
+        for name in ("thief", "colleague"):
+            cluster.add_operator(name, "unmasker")
+        cluster.cli("key", "update", "cards", "--budget", f"{budget}/1h")
+        admin, thief = self.json_api("root"), self.json_api("thief")
+        cards = [f"4111{number:012}" for number in range(size)]
+        masked = admin(cluster.nodes[0], "/keys/cards:mask", {"version": 1, "values": cards})[1]["results"]
+        request = {"version": 1, "values": [result["value"] for result in masked]}
+        rules = cluster.write("rules.yaml", "columns:\n  card: {key: cards, version: 1}\n")
+        file = "\n".join(["card", *request["values"], ""])
+
+        def over_json(node):
+            status, body = thief(node, "/keys/cards:unmask", request)
+            if status == 200:
+                return sum(result["value"] in cards for result in body["results"])
+            self.assertEqual((status, body["error"]["details"][0]["reason"]), (429, "BUDGET_EXHAUSTED"))
+            return 0
+
+        def over_grpc(node, identity="thief"):
+            try:
+                text = cluster.cli("unmask", "--rules", rules, input=file, identity=identity, node=node)
+            except CommandFailed as failure:
+                self.assertRegex(str(failure), f"budget of {budget}/1h .* renews at")
+                return 0
+            return sum(line in cards for line in text.splitlines())
+
+        def steal(calls):
+            """Unmasks through both APIs on every node at once, until each is refused or has made `calls` calls."""
+
+            def repeat(route):
+                return sum(itertools.takewhile(bool, (route[0](route[1]) for _ in range(calls))))
+
+            with ThreadPoolExecutor(6) as pool:
+                return sum(pool.map(repeat, itertools.product((over_json, over_grpc), cluster.nodes)))
+
+        self.assertEqual(steal(4), 6 * 4 * size)
+        leader = cluster.leader()
+        leader.process.kill()
+        leader.start()
+        for node in cluster.nodes:
+            node.wait_until_ready()
+        cluster.leader()
+        taken = 6 * 4 * size + steal(100)
+        print(f"\nunmasked {taken} values with a budget of {budget}", flush=True)
+        self.assertTrue(0.8 * budget <= taken <= budget, taken)
+        self.assertEqual(over_grpc(leader, "colleague"), size)
+
+        def suggestion():
+            return cluster.json("key", "describe", "cards", "--suggest-budget")["budgets"]
+
+        suggested = wait_for("a suggestion", suggestion)[0]
+        self.assertGreaterEqual(suggested["budget"]["items"], 3 * suggested["peak_items"])
+        cluster.cli("key", "update", "cards", "--budget", f"{2 * budget}/1h")
+        self.assertEqual(over_json(leader), size)
+        wait_for("a finding about the raise", lambda: "(budget)" in cluster.cli("finding", "list", "-o", "json"))
+
+    def test_all_apis_share_the_budget_of_a_grant(self):
+        cluster, (first, second, third) = self.cluster, self.cluster.nodes
+        cluster.cli("mount", "create", "transit")
+        cluster.cli("key", "create", "orders")
+        cluster.add_operator("app", "key-user")
+        cluster.cli("role", "grant", "operators/app", "key-user", "--budget", "4/1d")
+        self.assertIn("4/1d", cluster.cli("role", "list"))
+        json_api, token = self.json_api("app"), cluster.cli("token", "create", identity="app").strip()
+        aws = json.loads(cluster.cli("aws", "credentials", identity="app"))
+        signed = ["--aws-sigv4", "aws:amz:us-east-1:kms", "--user", f"{aws['AccessKeyId']}:{aws['SecretAccessKey']}"]
+        signed += ["-H", f"X-Amz-Security-Token: {aws['SessionToken']}", "-H", "X-Amz-Target: TrentService.Decrypt"]
+        signed += ["-H", "Content-Type: application/x-amz-json-1.1"]
+        ciphertext = json_api(first, "/keys/orders:encrypt", {"plaintext": PLAINTEXT})[1]["ciphertext"]
+        file = cluster.directory / "order.chy"
+        file.write_bytes(b64decode(ciphertext))
+
+        def decrypt_over_http():
+            in_vault_format = {"ciphertext": f"vault:v1:{ciphertext}"}
+            status, body = self.post(third.aws, "", {"CiphertextBlob": ciphertext}, *signed)
+            return [
+                json_api(first, ":decrypt", {"ciphertext": ciphertext})[0],
+                self.post(second.vault, "v1/transit/decrypt/orders", in_vault_format, "-H", f"X-Vault-Token: {token}")[0],
+                body.get("__type", status),
+            ]
+
+        self.assertEqual(decrypt_over_http(), [200, 200, 200])
+        cluster.cli("decrypt", "--in", file, "--out", file.with_suffix(".txt"), identity="app")
+        self.assertEqual(file.with_suffix(".txt").read_bytes(), b64decode(PLAINTEXT))
+        self.assertEqual(decrypt_over_http(), [429, 429, "ThrottlingException"])
+        self.assertRaisesRegex(CommandFailed, "budget of 4/1d", cluster.cli, "decrypt", "--in", file, identity="app")
 
 
 def record_of(event):

@@ -97,6 +97,7 @@ impl Cluster {
             role: "key-user".into(),
             scope: NAMESPACE.into(),
             expire_time: None,
+            budget: None,
         });
         self.client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await?;
         let identity = Identity::from_chain(key.to_pkcs8().expose(), svid.chain)?;

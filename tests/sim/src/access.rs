@@ -24,6 +24,7 @@ pub(crate) const fn is_access_command(command: &Command) -> bool {
         Command::Role(
             RoleCommand::Grant(binding)
             | RoleCommand::GrantUntil(binding, _)
+            | RoleCommand::GrantWithBudget { binding, .. }
             | RoleCommand::Revoke(binding)
             | RoleCommand::Prune(binding),
         ) => matches!(binding.principal, Principal::User(_) | Principal::Group(_)),

@@ -11,6 +11,7 @@ use kernel::pipeline::mutation::{Mutation, MutationContext, is_admin};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
+use kernel::wire::budget::parse_budget;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals, time};
 use policy::Settings;
@@ -42,9 +43,11 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
             return Err(Refusal::new(Reason::InvalidArgument, "`expire_time` is output only: set `ttl` instead"));
         }
         check_may_change(context, &binding)?;
-        Ok(Command::Role(match parse_ttl(self)? {
-            None => RoleCommand::Grant(binding),
-            Some(ttl) => RoleCommand::GrantUntil(binding, effective_time(context.state).after(ttl)),
+        let expires = parse_ttl(self)?.map(|ttl| effective_time(context.state).after(ttl));
+        Ok(Command::Role(match (self.binding.as_ref().and_then(|binding| binding.budget), expires) {
+            (Some(budget), _) => RoleCommand::GrantWithBudget { binding, expires, budget: parse_budget(&budget)? },
+            (None, None) => RoleCommand::Grant(binding),
+            (None, Some(expires)) => RoleCommand::GrantUntil(binding, expires),
         }))
     }
 
@@ -165,7 +168,7 @@ fn page_token(binding: &Binding) -> String {
 fn parse_page_token(text: &str) -> Option<Binding> {
     let mut parts = text.splitn(3, ' ').map(str::to_owned);
     let (role, scope, principal) = (parts.next()?, parts.next()?, parts.next()?);
-    cluster::parse_binding(Some(&wire::Binding { principal, role, scope, expire_time: None })).ok()
+    cluster::parse_binding(Some(&wire::Binding { principal, role, scope, expire_time: None, budget: None })).ok()
 }
 
 #[cfg(test)]

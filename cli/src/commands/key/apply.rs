@@ -17,6 +17,7 @@ use crate::commands::apply::{AppliedStep, ApplyReport, QuotaKind, check_quota, r
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::budget;
 use crate::input::manifest::keys::{Manifest, Step, plan};
 use crate::input::pagination::FilterArgs;
 use crate::input::values::short_name;
@@ -77,7 +78,12 @@ async fn execute_step(keys: &Keys, step: &Step, validate_only: bool, force: bool
     let (name, result) = match step {
         Step::Create(request) => {
             let request = (**request).clone();
-            (request.key_id.clone(), keys.create(CreateKeyRequest { validate_only, ..request }).await)
+            let (name, requested_budget) = (request.key_id.clone(), request.budget);
+            let created = keys.create(CreateKeyRequest { validate_only, ..request }).await;
+            if let Ok(key) = &created {
+                budget::check_stored(requested_budget, key.budget).map_err(|failure| failure.with_prefix(&name))?;
+            }
+            (name, created)
         }
         Step::Update(request, _) => {
             let request = (**request).clone();

@@ -10,6 +10,7 @@ pub(crate) mod import_export;
 mod public_key;
 pub(crate) mod receipt;
 pub(crate) mod rewrap_status;
+mod suggest_budget;
 mod views;
 
 use chancery_client::Error;
@@ -30,6 +31,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::algorithms::{DerivationArg, algorithm_parser, is_rsa, parse_algorithm};
+use crate::input::budget::{self, BudgetArg};
 use crate::input::encryption_context::parse_key_value;
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
@@ -47,7 +49,7 @@ pub(crate) enum KeyCommand {
     /// List the keys in the namespace
     List(FilterArgs),
     /// Describe a key
-    Describe(KeyOrAliasArgs),
+    Describe(DescribeArgs),
     /// List the versions of a key, newest first
     Versions(KeyNameArgs),
     /// Create a new primary version; older versions still decrypt and verify
@@ -68,7 +70,7 @@ pub(crate) enum KeyCommand {
     Destroy(DestroyArgs),
     /// Cancel the scheduled destruction of a key or version, leaving it disabled
     Restore(KeyOrVersionArgs),
-    /// Update a key's rotation schedule, description, labels, minimum versions, Vault name or deletion settings
+    /// Update a key's rotation schedule, budget, description, labels, minimum versions, Vault name or deletion settings
     Update(UpdateArgs),
     /// Show the next automatic rotation of one key or of all keys in the namespace, soonest first
     Forecast(forecast::ForecastArgs),
@@ -114,6 +116,9 @@ pub(crate) struct CreateArgs {
     rotation_jitter: Option<Millis>,
     #[command(flatten)]
     usage: UsageArgs,
+    /// Limit the plaintext items that each caller can decrypt or unmask in a period, for example 1000/1h
+    #[arg(long, value_name = "ITEMS/PERIOD")]
+    budget: Option<BudgetArg>,
     /// Free text that describes the key
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
@@ -166,11 +171,14 @@ pub(crate) struct KeyNameArgs {
     key: String,
 }
 
-/// Arguments that name a key directly or by alias.
+/// Arguments of `key describe`.
 #[derive(Args, Debug)]
-pub(crate) struct KeyOrAliasArgs {
+pub(crate) struct DescribeArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
+    /// Instead of the settings, show values for `key update --budget` that fit the key's learned use
+    #[arg(long)]
+    suggest_budget: bool,
 }
 
 /// Arguments that name a whole key or one of its versions.
@@ -210,7 +218,7 @@ pub(crate) struct UpdateArgs {
 }
 
 /// IDs of all arguments in [`KeyChangeArgs`]. Clap does not add flattened arguments to a group automatically.
-const CHANGE_ARG_IDS: [&str; 16] = [
+const CHANGE_ARG_IDS: [&str; 17] = [
     "rotation_period",
     "no_rotation",
     "rotation_jitter",
@@ -218,6 +226,7 @@ const CHANGE_ARG_IDS: [&str; 16] = [
     "rotate_after_bytes",
     "max_uses",
     "max_bytes",
+    "budget",
     "description",
     "labels",
     "removed",
@@ -244,6 +253,9 @@ pub(crate) struct KeyChangeArgs {
     rotation_jitter: Option<Millis>,
     #[command(flatten)]
     usage: UsageArgs,
+    /// Limit the plaintext items that each caller can decrypt or unmask in a period, for example 1000/1h, or `none`
+    #[arg(long, value_name = "ITEMS/PERIOD")]
+    budget: Option<BudgetArg>,
     /// Free text that describes the key; an empty text removes it
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
@@ -278,6 +290,7 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
     let result = match command {
         KeyCommand::Create(args) => create(args, context).await,
         KeyCommand::List(args) => list(&args, context).await,
+        KeyCommand::Describe(args) if args.suggest_budget => suggest_budget::run(&args.key, context).await,
         KeyCommand::Describe(args) => describe(&args.key, context).await,
         KeyCommand::Versions(args) => versions(&args.key, context).await,
         KeyCommand::Rotate(args) => rotate(args, context).await,
@@ -305,7 +318,9 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     if is_rsa(request.algorithm()) {
         client = client.with_timeout(context.rsa_timeout());
     }
+    let requested_budget = request.budget;
     let key = client.keys().create(request).await?;
+    budget::check_stored(requested_budget, key.budget)?;
     if declines_rotation && key.rotate_after.is_some_and(|limits| limits.uses != 0) {
         note("note: `--rotate-after-uses none` does not apply to a new Vault key, whose random nonces could collide");
     }
@@ -332,6 +347,7 @@ impl CreateArgs {
             rotation_jitter: self.rotation_jitter.map(to_wire_duration),
             rotate_after: self.usage.rotate_after(),
             usage_limit: self.usage.usage_limit(),
+            budget: self.budget.map(BudgetArg::to_wire),
             waiting_period: self.waiting_period.map(to_wire_duration),
             exportable: self.exportable,
             masking: self.masking.to_wire(),
@@ -557,6 +573,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         no_rotation,
         rotation_jitter,
         usage,
+        budget,
         description,
         labels,
         removed,
@@ -571,6 +588,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let mut changes = |path: &str, changes: bool| paths.extend(changes.then(|| path.to_owned()));
     changes("rotation_period", rotation_period.is_some() || no_rotation);
     changes("rotation_jitter", rotation_jitter.is_some());
+    changes("budget", budget.is_some());
     changes("description", description.is_some());
     changes("labels", !labels.is_empty() || !removed.is_empty());
     changes("deletion_protection", deletion_protection.is_some());
@@ -592,6 +610,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         rotation_jitter: rotation_jitter.map(to_wire_duration),
         rotate_after: usage.rotate_after(),
         usage_limit: usage.usage_limit(),
+        budget: budget.map(BudgetArg::to_wire),
         description: description.unwrap_or_default(),
         labels: merged_labels,
         deletion_protection: deletion_protection.unwrap_or_default(),

@@ -6,6 +6,7 @@ use types::Time;
 
 use crate::commands::key::receipt::receipt_text;
 use crate::input::algorithms::{algorithm_name, purpose_description};
+use crate::input::budget::BudgetArg;
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
 use crate::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
@@ -47,6 +48,7 @@ impl Show for kms::Key {
         let optional = [("description", self.description.clone()), ("aws arn", self.aws_arn.clone())];
         fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
         fields.extend(vault_fields(self));
+        fields.extend(self.budget.map(|budget| ("budget per caller", BudgetArg::from_wire(Some(budget)).to_string())));
         fields.extend([
             ("primary", format!("v{}", self.primary_version)),
             ("rotation policy", rotation_policy(self)),

@@ -288,4 +288,5 @@ actions! {
     SyncExternalAuthorities = "BundleService"."SyncExternalAuthorities", Mutate, Some(5);
     DeleteExternalAuthorities = "BundleService"."DeleteExternalAuthorities", Mutate, Some(5);
     CreateAwsCredentials = "TokenService"."CreateAwsCredentials", Use, Some(6);
+    GetBudgetSuggestion = "SecurityService"."GetBudgetSuggestion", Read, Some(8);
 }

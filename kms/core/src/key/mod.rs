@@ -6,7 +6,7 @@ mod vault;
 
 use serde::{Deserialize, Serialize};
 use types::limits::{KEY_DESCRIPTION_BYTES_MAX, KEY_VERSION_STEP, KEY_VERSIONS_MAX};
-use types::{KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
+use types::{Budget, KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
 use crate::masking::MaskingSettings;
 use crate::rotation::PrimaryVersion;
@@ -73,6 +73,9 @@ pub struct Key {
     /// Free text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
+    /// The plaintext budget of each caller, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget: Option<Budget>,
 }
 
 /// The cluster time and Raft log index at which a change is applied.
@@ -110,7 +113,9 @@ impl Key {
             masking,
             vault,
             description,
+            budget,
         } = settings;
+        check_budget(algorithm, budget)?;
         check_description(&description)?;
         labels.check()?;
         let derivation = vault.as_ref().map(|vault| vault.derivation).unwrap_or_default();
@@ -153,6 +158,7 @@ impl Key {
             exposed_through: 0,
             vault,
             description,
+            budget,
         };
         Ok((key, KeyVersion::new(RotationCause::Created, material, now, revision)))
     }
@@ -294,7 +300,9 @@ impl Key {
             min_encryption_version,
             rotation_paused,
             description,
+            budget,
         } = change;
+        check_budget(self.algorithm, budget.flatten())?;
         description.as_deref().map(check_description).transpose()?;
         let vault = self.updated_vault_settings(vault_name, min_encryption_version, rotation_paused)?;
         if let Some(labels) = &labels {
@@ -330,6 +338,7 @@ impl Key {
         self.waiting_period = waiting_period.unwrap_or(self.waiting_period);
         self.min_version = min_version.unwrap_or(self.min_version);
         self.vault = vault;
+        self.budget = budget.unwrap_or(self.budget);
         self.description = description.unwrap_or_else(|| std::mem::take(&mut self.description));
         self.revision = revision;
         Ok(())
@@ -502,6 +511,22 @@ impl Key {
     pub fn is_rotation_due(&self, now: Time) -> bool {
         self.enabled && !self.is_rotation_paused() && self.rotation.is_some_and(|rotation| rotation.is_due(now))
     }
+}
+
+/// Refuses a budget that is out of range, or that would limit nothing.
+fn check_budget(algorithm: Algorithm, budget: Option<Budget>) -> Result<(), Refusal> {
+    let Some(budget) = budget else { return Ok(()) };
+    let reversible = [
+        Purpose::EncryptDecrypt,
+        Purpose::AsymmetricDecrypt,
+        Purpose::FormatPreservingEncryption,
+        Purpose::DeterministicEncryption,
+    ];
+    if !reversible.into_iter().any(|purpose| algorithm.supports(purpose)) {
+        let message = format!("{algorithm} keys neither decrypt nor unmask, so they cannot have a budget: omit it");
+        return Err(refusals::invalid_argument(message));
+    }
+    budget.check()
 }
 
 fn check_description(text: &str) -> Result<(), Refusal> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kernel::controllers::leader_tick::{PRUNED_PER_TICK, TICK_INTERVAL, next_leader_tick, prune};
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
-use state::{Command, KeyCommand, State, SubjectCommand};
+use state::{Command, KeyCommand, State, SubjectCommand, UsageCommand};
 
 use super::destruction;
 use super::key_rotation::{self, GenerationSpeed};
@@ -22,8 +22,8 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     }
 }
 
-/// Returns the commands that remove the tombstones of keys that were destroyed long ago, and the data subjects of
-/// destroyed namespaces.
+/// Returns the commands that remove the tombstones of keys that were destroyed long ago, the data subjects of
+/// destroyed namespaces, and the counts of past budget periods.
 fn expired(state: &State) -> Vec<Command> {
     let keys = state.tombstones_due(state.time()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
         let (namespace, name, version) = (namespace.clone(), name.clone(), None);
@@ -32,5 +32,6 @@ fn expired(state: &State) -> Vec<Command> {
     // Each of these entries removes thousands of rows, so propose only one per tick.
     let subjects = state.subject_prunes_due().next();
     let subjects = subjects.map(|namespace| Command::Subject(SubjectCommand::Prune { namespace: namespace.clone() }));
-    keys.chain(subjects).collect()
+    let budgets = state.is_budget_prune_due().then_some(Command::Usage(UsageCommand::PruneBudgets));
+    keys.chain(subjects).chain(budgets).collect()
 }

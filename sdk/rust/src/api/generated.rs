@@ -806,9 +806,9 @@ service! {
 service! {
     /// Shows and resolves what the detectors found.
     Findings in security, from findings;
-    /// Lists findings, newest first, without their evidence.
+    /// Lists findings, newest first, without their evidence and charts.
     read list(ListFindingsRequest) -> ListFindingsResponse;
-    /// Describes one finding, with its evidence.
+    /// Describes one finding, with its evidence and chart.
     read get(GetFindingRequest) -> Finding;
     /// Closes a finding, or corrects its verdict. The verdict `benign` also undoes its response.
     mutate resolve(ResolveFindingRequest) -> Finding;
@@ -821,6 +821,8 @@ service! {
     read status(GetSecurityStatusRequest) -> SecurityStatus;
     /// Returns which identities called which services and used which keys in the last 24 hours. The leader computes it.
     read service_graph(GetServiceGraphRequest) -> ServiceGraph;
+    /// Returns plaintext budgets that fit what the detector has learned about a key. The leader computes them.
+    read budget_suggestion(GetBudgetSuggestionRequest) -> BudgetSuggestion;
     /// Returns the settings.
     read settings(GetSecuritySettingsRequest) -> SecuritySettings;
     /// Changes the settings that are set in the request. Leaving the mode `enforce` ends all active responses.

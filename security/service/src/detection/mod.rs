@@ -4,6 +4,7 @@
 
 pub mod checkpoint;
 mod incidents;
+pub(crate) mod lookups;
 pub mod status;
 
 use std::collections::BTreeMap;

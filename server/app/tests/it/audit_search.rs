@@ -177,6 +177,7 @@ async fn grant_encrypter(admin: &Client, scope: &str) {
         role: "key-encrypter".into(),
         scope: scope.into(),
         expire_time: None,
+        budget: None,
     });
     admin.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
 }

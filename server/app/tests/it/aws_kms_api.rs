@@ -93,6 +93,14 @@ async fn follower_forwards_a_change_as_its_caller() {
     let encrypted = on_follower.must("Encrypt", json!({"KeyId": arn, "Plaintext": "aGk="})).await;
     let decrypted = on_leader.must("Decrypt", json!({"CiphertextBlob": encrypted["CiphertextBlob"]})).await;
     assert_eq!([text(&decrypted["Plaintext"]), text(&decrypted["KeyId"])], ["aGk=", &arn]);
+
+    let keys = admin.must("KeyService.ListKeys", &json!({"parent": "namespaces/default"})).await;
+    let update =
+        json!({"name": keys["keys"][0]["name"], "budget": {"items": 1, "period": "3600s"}, "updateMask": "budget"});
+    admin.must("KeyService.UpdateKey", &update).await;
+    let decrypt = json!({"CiphertextBlob": encrypted["CiphertextBlob"]});
+    on_follower.must("Decrypt", decrypt.clone()).await;
+    assert_eq!(on_leader.call("Decrypt", &decrypt).await["__type"], "ThrottlingException");
     cluster.stop_all().await;
 }
 

@@ -15,6 +15,7 @@ mod aws_kms_api;
 mod backup_restore;
 mod batch_crypto;
 mod bearer_authentication;
+mod budgets;
 mod certificate_names;
 mod cluster_membership;
 mod compliance;

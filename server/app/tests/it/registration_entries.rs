@@ -133,6 +133,7 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
         role: "deliverer".to_owned(),
         scope: "namespaces/pay".to_owned(),
         expire_time: None,
+        budget: None,
     };
     let revoke = cluster::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(revoke).await.expect("revoke_role should succeed");

@@ -168,6 +168,7 @@ async fn repeated_conflicts_abort_with_retry_delay() {
             role: "key-user".into(),
             scope: "cluster".into(),
             expire_time: None,
+            budget: None,
         };
         tokio::spawn(async move {
             while tokio::time::Instant::now() < deadline {

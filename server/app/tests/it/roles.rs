@@ -18,7 +18,13 @@ const DENIED: Option<Reason> = Some(Reason::PermissionDenied);
 /// Parses `PRINCIPAL ROLE SCOPE`.
 fn binding(text: &str) -> Option<wire::Binding> {
     let mut words = text.split(' ').map(str::to_owned);
-    Some(wire::Binding { principal: words.next()?, role: words.next()?, scope: words.next()?, expire_time: None })
+    Some(wire::Binding {
+        principal: words.next()?,
+        role: words.next()?,
+        scope: words.next()?,
+        expire_time: None,
+        budget: None,
+    })
 }
 
 async fn grant(client: &Client, text: &str, ttl_seconds: Option<i64>) -> Result<wire::Binding, Error> {

@@ -64,6 +64,16 @@ async fn both_apis_use_both_kinds_of_key() {
     assert_eq!(read["plaintext"], "aGk=");
     assert_eq!(vault.send("PUT", "transit/decrypt/native", json!({"ciphertext": moved})).await.0, 400);
 
+    // Both APIs draw on one budget, which a rewrap does not need.
+    let (native, budget) = ("namespaces/default/keys/native", json!({"items": 2, "period": "3600s"}));
+    admin.must("KeyService.UpdateKey", &json!({"name": native, "budget": budget, "updateMask": "budget"})).await;
+    let ciphertext = admin.ciphertexts(native).await.0;
+    admin.must("CryptoService.Decrypt", &json!({"parent": "namespaces/default", "ciphertext": ciphertext})).await;
+    for (path, status) in [("decrypt", 200), ("decrypt", 429), ("rewrap", 200)] {
+        let body = json!({"batch_input": [{"ciphertext": moved, "context": "YQ=="}]});
+        assert_eq!(vault.send("PUT", &format!("transit/{path}/native"), body).await.0, status, "{path}");
+    }
+
     // A batch is split by size and by key version, and its results keep their order.
     vault.write("transit/keys/rows", Value::Null).await;
     vault.write("transit/keys/rows/rotate", Value::Null).await;

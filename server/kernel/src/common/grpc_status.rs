@@ -55,7 +55,9 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::LegalHold
         | Reason::ApprovalRequired
         | Reason::AlreadyInitialized => Code::FailedPrecondition,
-        Reason::LimitExceeded | Reason::UsageExhausted | Reason::RateLimited => Code::ResourceExhausted,
+        Reason::LimitExceeded | Reason::UsageExhausted | Reason::BudgetExhausted | Reason::RateLimited => {
+            Code::ResourceExhausted
+        }
         Reason::TokenRejected | Reason::CredentialRejected => Code::Unauthenticated,
         Reason::UnsealFailed => Code::InvalidArgument,
         Reason::Sealed

@@ -21,6 +21,7 @@ pub struct Metrics {
     requests: Family<RequestLabels, Counter<u64, AtomicU64>>,
     request_seconds: Family<ActionLabels, Histogram>,
     rate_limited: Family<LimitLabels, Counter<u64, AtomicU64>>,
+    budget_refused: Family<[(&'static str, &'static str); 1], Counter<u64, AtomicU64>>,
     authn_failures: Family<AuthnLabels, Counter<u64, AtomicU64>>,
     /// 1 while sealed.
     pub sealed: Gauge<i64, AtomicI64>,
@@ -94,6 +95,7 @@ impl Metrics {
             clock_skew,
             requests: add(&mut registry, "requests", "Completed requests by action and outcome"),
             rate_limited: add(&mut registry, "rate_limited", "Calls rejected by a rate limit, by limit"),
+            budget_refused: add(&mut registry, "budget_refused", "Calls refused by a plaintext budget, by its source"),
             authn_failures: add(&mut registry, "authentication_failures", "Rejected credentials by kind and cause"),
             sealed: add(&mut registry, "sealed", "1 while the node is sealed"),
             leader: add(&mut registry, "raft_leader", "1 while this node is the leader"),
@@ -131,6 +133,11 @@ impl Metrics {
     /// Counts one call that a rate limit rejected.
     pub(crate) fn record_rate_limited(&self, limit: &'static str) {
         self.rate_limited.get_or_create(&LimitLabels { limit }).inc();
+    }
+
+    /// Counts one call that exceeded the plaintext budget of a `key` or `grant`, or could not lease from it.
+    pub(crate) fn record_budget_refused(&self, source: &'static str) {
+        self.budget_refused.get_or_create(&[("source", source)]).inc();
     }
 
     /// Counts one call whose credential was rejected.

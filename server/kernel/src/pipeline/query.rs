@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use policy::roles::ACME_ACCOUNT;
 use prost::Message;
 use types::action::ActionKind;
+use types::budget::Disclosure;
 use types::{Action, Reason, Refusal};
 
 use super::access::Access;
@@ -14,6 +15,7 @@ use super::admission::admit;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::authz::{authorize_fallback, authorize_request};
+use super::budget::{self, Reservation};
 use super::context::{RequestContext, Response, ResponseFuture};
 use super::denied_versions::DeniedVersions;
 use super::freshness;
@@ -87,6 +89,12 @@ pub trait Query<F>: Send + Sized + 'static {
         Cost::default()
     }
 
+    /// Returns the most plaintext items that the query can disclose. Budgets charge that many, less the failures in its
+    /// batch summary. It is called only for the actions in `Disclosure::of_action`.
+    fn plaintext_items(&self, _state: &StateView, _target: &Target) -> u64 {
+        self.cost().batch_items.max(1)
+    }
+
     /// Returns whether the query refers to something that this node has not applied yet, so that it should wait for a
     /// newer state.
     fn needs_newer_state(&self, _state: &StateView) -> bool {
@@ -158,6 +166,7 @@ impl<T: 'static> AnyQuery<T> {
 trait DynQuery<T>: Send {
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal>;
     fn cost(&self) -> Cost;
+    fn plaintext_items(&self, state: &StateView, target: &Target) -> u64;
     fn needs_newer_state(&self, state: &StateView) -> bool;
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal>;
     fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access>;
@@ -177,6 +186,10 @@ impl<F: 'static, Q: Query<F>, T: 'static> DynQuery<T> for TypedQuery<F, Q, T> {
 
     fn cost(&self) -> Cost {
         self.query.cost()
+    }
+
+    fn plaintext_items(&self, state: &StateView, target: &Target) -> u64 {
+        self.query.plaintext_items(state, target)
     }
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
@@ -242,7 +255,7 @@ pub(super) async fn execute(
         .map(|response| response.message)
 }
 
-/// Authenticates, authorizes, executes and audits a query, using a state that satisfies `options`.
+/// Authenticates, authorizes, charges, executes and audits a query, using a state that satisfies `options`.
 async fn execute_with_options<T>(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
@@ -276,6 +289,14 @@ async fn execute_with_options<T>(
         target = query.request.target(&state, &caller);
         authorization = authorize_query(unsealed, &state, &mut caller, &query, &target);
     }
+    let mut reservation = None;
+    if let (Ok(()), Ok(()), Ok(resolved)) = (&authorization, &read_result, &target)
+        && let Some(disclosure) = budget::limited_disclosure(&state, query.action, &caller, resolved)
+    {
+        let call = (&mut state, &mut caller, &mut target);
+        let reserved = Box::pin(reserve_plaintext((node, unsealed), call, &mut query, disclosure)).await;
+        authorization = reserved.map(|reserved| reservation = Some(reserved));
+    }
     let read_state = state.clone();
     let result = match (&target, authorization) {
         (Ok(_), _) if read_result.is_err() => Err(read_result.err().unwrap_or_else(crate::node::unsealed::no_leader)),
@@ -294,6 +315,9 @@ async fn execute_with_options<T>(
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(_), Err(refusal)) => Err(refusal),
     };
+    if let (Some(reservation), Ok((_, detail))) = (reservation, &result) {
+        reservation.spend(audit::succeeded_items(detail).unwrap_or(u64::MAX));
+    }
     let result = scope.finish(unsealed, &caller, target.as_ref().ok(), None, result).await?;
     let mut response = Response::new(result);
     freshness::set_index_header(&mut response.headers, &read_state, read_state.index());
@@ -352,6 +376,28 @@ fn authorize_query<T>(
         let mut fallbacks = query.request.fallback_actions().iter().map(|action| Access::new(*action, target));
         if fallbacks.any(|access| authorize_fallback(unsealed, state, caller, access)) { Ok(()) } else { Err(refusal) }
     })
+}
+
+/// Reserves an authorized query's items in its plaintext budgets. After each wait for the leader, the query is
+/// authenticated and authorized again, and continues with the newer state.
+async fn reserve_plaintext<'a, T>(
+    (node, unsealed): (&Node, &'a UnsealedNode),
+    (state, caller, target): (&mut StateView, &mut Caller, &mut Result<Target, Refusal>),
+    query: &mut AnyQuery<T>,
+    disclosure: Disclosure,
+) -> Result<Reservation<'a>, Refusal> {
+    loop {
+        let resolved = target.as_ref().map_err(Clone::clone)?;
+        let needed = (disclosure, query.request.plaintext_items(state, resolved));
+        if let Some(reserved) = budget::try_reserve((node, unsealed), state, (&mut *caller, resolved), needed).await? {
+            return Ok(reserved);
+        }
+        *state = unsealed.state();
+        unsealed.policies.compile(state, resolved.containing_namespace()).await;
+        caller.authentication = caller.reauthenticate(state)?.authentication;
+        *target = query.request.target(state, caller);
+        authorize_query(unsealed, state, caller, query, target)?;
+    }
 }
 
 /// Executes a query, checking the lease if required.

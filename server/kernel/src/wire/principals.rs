@@ -4,6 +4,7 @@ use proto::cluster::v1 as wire;
 use state::{State, rows};
 use types::{Binding, Millis, OperatorName, Principal, Reason, Refusal, limits};
 
+use super::budget::budget;
 use super::time::{parse_duration, timestamp};
 use crate::common::etag::etag;
 
@@ -32,11 +33,13 @@ pub fn operator(state: &State, name: &OperatorName, row: &rows::Operator) -> wir
 /// Converts a role binding to wire form.
 #[must_use]
 pub fn binding(state: &State, binding: &Binding) -> wire::Binding {
+    let grant = state.role_grant(binding);
     wire::Binding {
         principal: binding.principal.to_string(),
         role: binding.role.to_string(),
         scope: binding.scope.to_string(),
-        expire_time: state.role_grant(binding).and_then(|row| row.expires).and_then(timestamp),
+        expire_time: grant.and_then(|row| row.expires).and_then(timestamp),
+        budget: grant.and_then(|row| row.budget).map(budget),
     }
 }
 

@@ -12,14 +12,15 @@ use crate::store::indexes::memory::SUBJECT_BYTES;
 const MIB: u64 = 1 << 20;
 
 impl State {
-    /// Returns the estimated memory of a namespace's keys, entries and data subjects, in bytes.
+    /// Returns the estimated memory of a namespace's keys, entries, data subjects and budget counts, in bytes.
     #[must_use]
     pub fn namespace_memory(&self, namespace: &NamespaceName) -> u64 {
         let (indexes, (active, erased)) = (self.indexes(), self.subject_counts(namespace));
         let receipts = self.namespace(namespace).and_then(|row| indexes.subjects.receipt_counts.get(&row.id));
         let subjects = active.saturating_add(erased).saturating_add(receipts.copied().unwrap_or(0));
         let rows = indexes.key_memory.get(namespace).saturating_add(indexes.entry_memory.get(namespace));
-        rows.saturating_add(subjects.saturating_mul(SUBJECT_BYTES))
+        rows.saturating_add(indexes.budgets.memory.get(namespace))
+            .saturating_add(subjects.saturating_mul(SUBJECT_BYTES))
     }
 
     /// Returns warnings about the cluster, and about up to ten namespaces, that use 80% of their memory quota.
@@ -45,12 +46,12 @@ impl State {
         cluster.into_iter().chain(namespaces.take(10)).collect()
     }
 
-    /// Returns the estimated memory of all namespaces' keys, entries and data subjects, in bytes.
+    /// Returns the estimated memory of all namespaces' keys, entries, data subjects and budget counts, in bytes.
     #[must_use]
     pub fn total_memory(&self) -> u64 {
         let subjects = self.subject_table().len().saturating_add(self.destruction_table().len()) as u64;
         let rows = self.indexes().key_memory.total.saturating_add(self.indexes().entry_memory.total);
-        rows.saturating_add(subjects.saturating_mul(SUBJECT_BYTES))
+        rows.saturating_add(self.indexes().budgets.memory.total).saturating_add(subjects.saturating_mul(SUBJECT_BYTES))
     }
 
     /// Checks that a namespace may take more memory. The last change that is accepted can exceed the quota.
@@ -58,7 +59,7 @@ impl State {
         self.check_memory_use(namespace, self.namespace_memory(namespace))
     }
 
-    /// Checks that a namespace's keys may be rotated automatically, which continues up to twice its quota.
+    /// Checks that a namespace may grow by automatic rotation or budget counts, which continue up to twice its quota.
     pub(crate) fn check_rotation_memory(&self, namespace: &NamespaceName) -> Result<(), Refusal> {
         self.check_memory_use(namespace, self.namespace_memory(namespace) / 2)
     }

@@ -15,6 +15,7 @@ pub(crate) mod access;
 pub(crate) mod acme;
 mod audit_logs;
 pub(crate) mod backup;
+mod budgets;
 mod checks;
 mod cluster;
 pub(crate) mod compromise;
@@ -29,7 +30,7 @@ mod mounts;
 mod namespaces;
 mod pki;
 mod seal;
-mod security;
+pub(crate) mod security;
 mod values;
 
 use self::context::{ApplyContext, HandlerResult};

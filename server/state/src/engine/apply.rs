@@ -98,6 +98,7 @@ impl State {
     /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). No record is written:
     ///
     /// - for a node's accepted reports about its own audit log, and an agent's report of an unchanged posture;
+    /// - for accepted leases and pruning of plaintext budgets, because each call that uses one has its own record;
     /// - for accepted archive and delivery progress, and for pruning that changed nothing;
     /// - for failed preconditions, because the request is authorized and proposed again;
     /// - before the cluster is initialized.
@@ -110,7 +111,9 @@ impl State {
         let is_periodic_report = matches!(
             proposal.command,
             Command::Node(NodeCommand::Report(_))
-                | Command::Usage(UsageCommand::Count { .. })
+                | Command::Usage(
+                    UsageCommand::Count { .. } | UsageCommand::LeaseBudget { .. } | UsageCommand::PruneBudgets
+                )
                 | Command::Posture(PostureCommand::Refresh { .. })
         );
         let is_audit_progress = matches!(proposal.command, Command::Audit(_)) && result.detail == Detail::new();

@@ -15,7 +15,7 @@ pub const VERSION_FIRST: u32 = 1;
 
 /// Newest state machine version that this build supports. A new version changes how log entries are applied, so it
 /// takes effect at the entry that raises the version, and every node must support it first (docs/spec/membership.md).
-pub const VERSION_NEWEST: u32 = 7;
+pub const VERSION_NEWEST: u32 = 8;
 
 /// A change to the cluster as a whole.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -205,6 +205,13 @@ pub enum Reply {
     Finding(super::FindingId),
     /// The certificate that was issued or revoked.
     Certificate(ca::Serial),
+    /// A block of a plaintext budget was leased.
+    Budget {
+        /// Number of items in the block.
+        items: u64,
+        /// Cluster time at which the period ends and the items expire.
+        end: Time,
+    },
 }
 
 #[cfg(test)]

@@ -155,6 +155,8 @@ pub struct ImportedMaterial {
 impl KeyCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Create { settings, .. } | Self::Import { settings, .. } if settings.budget.is_some() => 8,
+            Self::Update { change, .. } if change.budget.is_some() => 8,
             Self::Create { settings, .. } | Self::Import { settings, .. }
                 if !settings.description.is_empty() || settings.labels.min_version() > 1 =>
             {

@@ -1,7 +1,7 @@
 //! Commands that grant and revoke role bindings.
 
 use serde::{Deserialize, Serialize};
-use types::{Binding, Revision, Role, Scope, Time};
+use types::{Binding, Budget, Revision, Role, Scope, Time};
 
 /// A change to a role binding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -14,6 +14,15 @@ pub enum RoleCommand {
     GrantUntil(Binding, Time),
     /// Removes a binding that has expired.
     Prune(Binding),
+    /// Grants a role, and sets or removes its plaintext budget. The other commands keep a binding's budget.
+    GrantWithBudget {
+        /// The binding, which may exist.
+        binding: Binding,
+        /// The new expiry, or `None` if the binding is permanent.
+        expires: Option<Time>,
+        /// The new budget, if any.
+        budget: Option<Budget>,
+    },
 }
 
 impl RoleCommand {
@@ -23,6 +32,7 @@ impl RoleCommand {
                 let of_scope = if let Scope::Labels(_, labels) = &binding.scope { labels.min_version() } else { 1 };
                 role_version(binding.role).max(of_scope)
             }
+            Self::GrantWithBudget { .. } => 8,
         }
     }
 }
@@ -55,6 +65,9 @@ pub struct RoleGrant {
     pub expires: Option<Time>,
     /// The entry that granted the role.
     pub revision: Revision,
+    /// The plaintext budget of each caller that holds the binding, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget: Option<Budget>,
 }
 
 impl RoleGrant {

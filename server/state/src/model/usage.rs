@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
 
+use super::BudgetLease;
+
 /// A node's request for usage quota, or its report of key uses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum UsageCommand {
@@ -32,12 +34,22 @@ pub enum UsageCommand {
         /// Activity per key version, with at most [`types::limits::USAGE_REPORT_VERSIONS_MAX`] elements.
         uses: Vec<(KeyId, u32, kms::VersionActivity)>,
     },
+    /// Leases a block of a caller's plaintext budget to one node.
+    LeaseBudget {
+        /// The node that receives the block.
+        node: NodeId,
+        /// What it asks for.
+        lease: BudgetLease,
+    },
+    /// Removes the counts of budget periods that have ended.
+    PruneBudgets,
 }
 
 impl UsageCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
             Self::Lease { .. } | Self::Count { .. } => 1,
+            Self::LeaseBudget { .. } | Self::PruneBudgets => 8,
         }
     }
 }

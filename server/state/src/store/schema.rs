@@ -16,7 +16,7 @@ use types::{
 use super::codec::{DecodeError, decode_row};
 use super::indexes::Indexes;
 use super::table::{AnyTable, HotTable, Table};
-use crate::model::{AccessItem, Creators, ExternalAuthorities, LoginRole, Mount};
+use crate::model::{AccessItem, BudgetAccount, BudgetPeriod, Creators, ExternalAuthorities, LoginRole, Mount};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
@@ -231,6 +231,8 @@ tables! {
         single(put_external_authorities, remove_external_authorities);
     /// The AWS credentials that were created before this entry are revoked.
     73 aws_revocation_table: Table<Principal, Revision>, plain(put_aws_revocation, remove_aws_revocation);
+    /// The latest period of each caller that has used a plaintext budget.
+    74 budget_period_table: Table<BudgetAccount, BudgetPeriod>, custom(State::put_budget_period);
 }
 
 const _: () = {

@@ -14,9 +14,9 @@ use super::State;
 use super::indexes::edit::{decrement, increment, set_item};
 use super::indexes::memory::key_bytes;
 use crate::model::{
-    AccessToken, AcmeOrder, Agent, Alias, Certificate, Destruction, Finding, FindingId, Group, IdempotencyRecord,
-    LastUse, LoginRole, Namespace, Node, Operator, Progress, Response, RoleGrant, ScimGroup, ScimUser, Signals,
-    Subject, Token, VersionKey,
+    AccessToken, AcmeOrder, Agent, Alias, BudgetAccount, BudgetPeriod, Certificate, Destruction, Finding, FindingId,
+    Group, IdempotencyRecord, LastUse, LoginRole, Namespace, Node, Operator, Progress, Response, RoleGrant, ScimGroup,
+    ScimUser, Signals, Subject, Token, VersionKey,
 };
 
 impl State {
@@ -56,6 +56,18 @@ impl State {
         let Some(old) = self.binding_table.remove(binding) else { return false };
         self.indexes.set_binding(binding, &old, false);
         true
+    }
+
+    pub(crate) fn put_budget_period(&mut self, account: BudgetAccount, row: BudgetPeriod) {
+        self.remove_budget_period(&account);
+        self.indexes.budgets.set_period(&account, &row, true);
+        self.budget_period_table.put(account, row);
+    }
+
+    pub(crate) fn remove_budget_period(&mut self, account: &BudgetAccount) {
+        if let Some(old) = self.budget_period_table.remove(account) {
+            self.indexes.budgets.set_period(account, &old, false);
+        }
     }
 
     pub(crate) fn put_agent(&mut self, name: AgentName, row: Agent) {
@@ -182,6 +194,7 @@ impl State {
         self.indexes.key_memory = other.indexes.key_memory;
         self.indexes.usage_rotations = other.indexes.usage_rotations;
         self.indexes.usage_levels = other.indexes.usage_levels;
+        self.indexes.budgets.keys = other.indexes.budgets.keys;
         self.indexes.recount_versions();
         let leased_versions: Vec<VersionKey> = self.usage_table.iter().map(|(version, _)| *version).collect();
         leased_versions.into_iter().for_each(|version| self.index_usage(version));

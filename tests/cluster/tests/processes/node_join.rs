@@ -107,6 +107,7 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
         role: "admin".into(),
         scope: "cluster".into(),
         expire_time: None,
+        budget: None,
     };
     let request = wire::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(request).await.expect("should revoke the role");

@@ -135,6 +135,7 @@ fn key_from_request(request: CreateKeyRequest) -> Key {
         rotation_jitter: request.rotation_jitter,
         rotate_after: request.rotate_after,
         usage_limit: request.usage_limit,
+        budget: request.budget,
         labels: request.labels,
         deletion_protection: request.deletion_protection,
         exportable: request.exportable,

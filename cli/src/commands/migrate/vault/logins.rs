@@ -303,7 +303,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
             client.policies().apply(request).await?;
         }
         for (role, scope) in missing {
-            let binding = Some(Binding { principal: principal.clone(), role, scope, expire_time: None });
+            let binding = Some(Binding { principal: principal.clone(), role, scope, expire_time: None, budget: None });
             client.operators().grant_role(GrantRoleRequest { binding, ..Default::default() }).await?;
         }
         Ok(())

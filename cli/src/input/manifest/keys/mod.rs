@@ -10,6 +10,7 @@ use types::{KeyName, Millis};
 
 use super::{Change, Changes, DeclaredDuration, check_owner, desired_labels, is_owned_by};
 use crate::input::algorithms::{DerivationArg, algorithm_name, parse_algorithm};
+use crate::input::budget::BudgetArg;
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::usage_limits;
 use crate::input::values::{from_wire_duration, short_name, to_wire_duration};
@@ -33,6 +34,8 @@ pub(crate) struct DeclaredKey {
     rotation_jitter: Option<DeclaredDuration>,
     rotate_after: Limits,
     usage_limit: Limits,
+    /// Written as for `--budget`.
+    budget: Option<BudgetArg>,
     description: Option<String>,
     /// The complete set of labels, which replaces the existing ones.
     labels: Option<BTreeMap<String, String>>,
@@ -173,6 +176,7 @@ impl DeclaredKey {
                 .map(|DeclaredDuration(duration)| to_wire_duration(duration)),
             rotate_after: Some(self.rotate_after.merged_with(None)),
             usage_limit: Some(self.usage_limit.merged_with(None)),
+            budget: self.budget.map(BudgetArg::to_wire),
             description: self.description.clone().unwrap_or_default(),
             labels,
             deletion_protection: self.deletion_protection.unwrap_or_default(),
@@ -221,6 +225,7 @@ impl DeclaredKey {
         changes.diff_duration("rotation_jitter", duration(current.rotation_jitter.as_ref()), self.rotation_jitter);
         changes.diff_limits("rotate_after", current.rotate_after, &self.rotate_after);
         changes.diff_limits("usage_limit", current.usage_limit, &self.usage_limit);
+        changes.diff_value("budget", BudgetArg::from_wire(current.budget), self.budget);
         changes.diff_duration("waiting_period", duration(current.waiting_period.as_ref()), self.waiting_period);
         changes.diff_value("deletion_protection", current.deletion_protection, self.deletion_protection);
         changes.diff_value("min_version", current.min_version, self.min_version);
@@ -243,6 +248,7 @@ impl DeclaredKey {
             rotation_jitter: new(self.rotation_jitter, current.rotation_jitter),
             rotate_after: Some(self.rotate_after.merged_with(current.rotate_after)),
             usage_limit: Some(self.usage_limit.merged_with(current.usage_limit)),
+            budget: self.budget.map(BudgetArg::to_wire).or(current.budget),
             description: self.description.clone().unwrap_or_else(|| current.description.clone()),
             labels,
             deletion_protection: self.deletion_protection.unwrap_or(current.deletion_protection),

@@ -18,6 +18,7 @@ fn created_key(request: &CreateKeyRequest) -> Key {
         rotation_jitter: request.rotation_jitter,
         rotate_after: request.rotate_after,
         usage_limit: request.usage_limit,
+        budget: request.budget,
         description: request.description.clone(),
         labels: request.labels.clone(),
         deletion_protection: request.deletion_protection,
@@ -197,4 +198,16 @@ fn description_changes_only_if_declared() {
     let update = |file: &str| plan(&read(file), PARENT, vec![created_key(request)], false).expect("plan succeeds");
     assert!(update("keys: {a: {}}").is_empty());
     assert_eq!(show(&update("keys: {a: {description: new}}")), ["~ a description old → new"]);
+}
+
+#[test]
+fn budget_changes_only_if_it_is_declared() {
+    let budget = "1000/1h".parse::<BudgetArg>().map(BudgetArg::to_wire).ok();
+    let current = Key { name: "namespaces/default/keys/a".into(), budget, ..Key::default() };
+    let changes = |declared: &str| {
+        let manifest = read(&format!("keys: {{a: {{{declared}}}}}"));
+        show(&plan(&manifest, PARENT, vec![current.clone()], false).expect("plan succeeds"))
+    };
+    assert!(changes("").is_empty() && changes("budget: 1000/60m").is_empty());
+    assert_eq!(changes("budget: none"), ["~ a budget 1000/1h → none"]);
 }

@@ -83,6 +83,9 @@ impl<A: Checksummed> BatchOutput<A> {
         if let Some(source) = record.source_pseudonym {
             detail = detail.with("source_context", DetailValue::Hmac(source));
         }
+        if let Some(fingerprint) = record.fingerprint {
+            detail = detail.text("sketch", &types::detection::format_sketch(&[fingerprint]));
+        }
         Ok((response, detail))
     }
 
@@ -153,6 +156,7 @@ macro_rules! batch {
     (
         $action:ident($request:ident) -> $response:ident,
         $(needs |$needs_batch:ident, $needs_state:ident, $target:ident| $accesses:expr,)?
+        $(discloses |$items_batch:ident, $items_state:ident, $items_target:ident| $plaintext_items:expr,)?
         lacks |$this:ident, $state:ident| $lacks:expr,
         does |$batch:ident, $context:ident, $items:ident| $work:expr
     ) => {
@@ -180,6 +184,11 @@ macro_rules! batch {
             $(fn accesses(&self, $needs_state: &StateView, $target: &Target) -> Vec<Access> {
                 let $needs_batch = self;
                 $accesses
+            })?
+
+            $(fn plaintext_items(&self, $items_state: &StateView, $items_target: &Target) -> u64 {
+                let $items_batch = self;
+                $plaintext_items
             })?
 
             async fn execute(mut self, $context: &QueryContext<'_>) -> Result<(wire::$response, Detail), Refusal> {

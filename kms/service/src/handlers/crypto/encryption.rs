@@ -10,7 +10,7 @@ use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::pseudonym::context_pseudonym;
+use kernel::pipeline::pseudonym::{context_pseudonym, fingerprinter};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
@@ -166,7 +166,7 @@ async fn encrypt_items<'a>(
             let pseudonym = pseudonyms.pseudonym(associated_data)?;
             // Re-encryption usually keeps the context, so record the source context only if it differs.
             let source_pseudonym = source_pseudonym.filter(|source| pseudonym != Some(*source));
-            let record = BatchItem { version, source_version, pseudonym, source_pseudonym };
+            let record = BatchItem { version, source_version, pseudonym, source_pseudonym, fingerprint: None };
             Ok(EncryptedItem { plaintext, ciphertext, record })
         };
         map_items(items, encrypt_one).await
@@ -322,12 +322,14 @@ async fn decrypt(
     recipient: Recipient,
     items: ItemResults<wire::DecryptItem>,
 ) -> Result<BatchOutput<wire::DecryptResponse>, Refusal> {
+    let fingerprint_of = fingerprinter(context)?;
     let check = |item: wire::DecryptItem| {
-        Ok((item.ciphertext, AssociatedData::new(ns, item.context, item.additional_authenticated_data)?, ()))
+        let fingerprint = Some(fingerprint_of(&item.ciphertext));
+        Ok((item.ciphertext, AssociatedData::new(ns, item.context, item.additional_authenticated_data)?, fingerprint))
     };
     let plaintexts = decrypt_items(context, (ns, key), map_items(items, check).await).await?;
     let (mut pseudonyms, name) = (ContextPseudonyms::new(context), kms::key_name(ns, key));
-    let to_output = |(version, (plaintext, associated_data, ()))| {
+    let to_output = |(version, (plaintext, associated_data, fingerprint))| {
         let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
         let response = wire::DecryptResponse {
             plaintext,
@@ -337,7 +339,7 @@ async fn decrypt(
             ciphertext_for_recipient,
         };
         let pseudonym = pseudonyms.pseudonym(associated_data)?;
-        let record = BatchItem { version, source_version: None, pseudonym, source_pseudonym: None };
+        let record = BatchItem { version, pseudonym, fingerprint, ..BatchItem::default() };
         Ok(ItemOutput { response, record })
     };
     Ok(BatchOutput {
@@ -644,14 +646,27 @@ fn re_encrypt_accesses(
     destination: &str,
     contexts: &[(&ContextPairs, &ContextPairs)],
 ) -> Vec<Access> {
-    // The handler rejects a malformed destination.
-    let destination = Target::resolve_key(state, destination).unwrap_or_else(|_| source.clone());
-    let is_same_key = destination.key().ok() == source.key().ok();
+    let destination = destination_target(state, source, destination);
     let mut accesses = Access::for_contexts(Action::ReEncrypt, source, contexts.iter().map(|(from, _)| *from));
     accesses.extend(Access::for_contexts(Action::Encrypt, &destination, contexts.iter().map(|(_, to)| *to)));
-    let moved = contexts.iter().filter(|(from, to)| !is_same_key || from != to);
-    accesses.extend(moved.map(|(from, _)| Access::new(Action::Decrypt, source).with_context(from)));
+    let moved = moved_contexts((source, &destination), contexts.iter().copied());
+    accesses.extend(moved.map(|from| Access::new(Action::Decrypt, source).with_context(from)));
     accesses
+}
+
+/// Returns the target that a re-encryption encrypts with. The handler rejects a malformed destination.
+fn destination_target(state: &StateView, source: &Target, destination: &str) -> Target {
+    Target::resolve_key(state, destination).unwrap_or_else(|_| source.clone())
+}
+
+/// Returns the source context of each item that a re-encryption moves to another key or context. Those count as
+/// decryptions, for authorization and for budgets. The others are rewraps, which disclose nothing.
+fn moved_contexts<'a, I: Iterator<Item = (&'a ContextPairs, &'a ContextPairs)>>(
+    (source, destination): (&Target, &Target),
+    contexts: I,
+) -> impl Iterator<Item = &'a ContextPairs> + use<'a, I> {
+    let is_same_key = destination.key().ok() == source.key().ok();
+    contexts.filter(move |(from, to)| !is_same_key || from != to).map(|(from, _)| from)
 }
 
 impl Query<KmsFeature> for wire::ReEncryptRequest {
@@ -669,6 +684,12 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
 
     fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
         re_encrypt_accesses(state, target, &self.destination_name, &[(&self.source_context, &self.destination_context)])
+    }
+
+    fn plaintext_items(&self, state: &StateView, target: &Target) -> u64 {
+        let destination = destination_target(state, target, &self.destination_name);
+        let contexts = std::iter::once((&self.source_context, &self.destination_context));
+        moved_contexts((target, &destination), contexts).count() as u64
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReEncryptResponse, Detail), Refusal> {
@@ -693,6 +714,10 @@ batch! {
     needs |batch, state, target| {
         let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
         re_encrypt_accesses(state, target, &batch.destination_name, &contexts.collect::<Vec<_>>())
+    },
+    discloses |batch, state, target| {
+        let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
+        moved_contexts((target, &destination_target(state, target, &batch.destination_name)), contexts).count() as u64
     },
     lacks |batch, state| {
         let ns = batch.name.split('/').take(2).collect::<Vec<_>>().join("/");

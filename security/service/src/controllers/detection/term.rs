@@ -19,6 +19,7 @@ use super::engine::{Batch, Worker};
 use super::merge::Merger;
 use super::{alerts, checkpoints, configuration, coverage, is_leading};
 use crate::EnforcementSource;
+use crate::detection::lookups::Lookups;
 use crate::detection::{Detection, Snapshot};
 use crate::metrics::SecurityMetrics;
 
@@ -132,6 +133,7 @@ impl<'a> Term<'a> {
     async fn run(mut self) -> io::Result<()> {
         while is_leading(self.unsealed) {
             let is_idle = self.run_round().await?;
+            self.answer_lookups().await?;
             if Instant::now() >= self.next_save || self.unsaved_events >= SAVE_EVENTS {
                 self.save().await;
             }
@@ -141,6 +143,14 @@ impl<'a> Term<'a> {
         }
         self.save().await;
         Ok(())
+    }
+
+    async fn answer_lookups(&mut self) -> io::Result<()> {
+        let lookups = self.unsealed.local::<Lookups>().take();
+        if lookups.is_empty() {
+            return Ok(());
+        }
+        self.worker.run(|engine| lookups.into_iter().for_each(|lookup| lookup.answer(&engine.detector))).await
     }
 
     /// Evaluates one batch. Returns true if no record was available.

@@ -1,5 +1,6 @@
 //! Threat detection and automated response: their configuration, findings, responses and metrics.
 
+mod budget;
 pub(crate) mod detection;
 mod findings;
 mod graph;

@@ -12,7 +12,7 @@ use crate::pages::context::{Context, url};
 use crate::pages::layout::Page;
 use crate::pages::navigation::{AUDIT, KEYS};
 use crate::pages::paging::{Listing, PAGE_SIZE};
-use crate::pages::view::{Cell, Chart, Link, Part, Section, Tone, capitalize, duration, enum_name, grouped};
+use crate::pages::view::{Cell, Chart, Link, Part, Section, Tone, budget, capitalize, duration, enum_name, grouped};
 
 /// The number of versions in the usage chart.
 const CHART_VERSIONS: usize = 6;
@@ -80,6 +80,7 @@ fn details(key: &Key) -> Vec<Part> {
         ("Rotation period", Cell::text(if period.is_empty() { "None" } else { period.as_str() })),
         ("Next rotation", Cell::time(forecast.time).note(if forecast.estimated { "Estimated from usage" } else { "" })),
         ("Usage limit", Cell::text(limit.unwrap_or_default())),
+        ("Budget per caller", Cell::text(budget(key.budget))),
         ("Labels", Cell::labels(&key.labels)),
         ("Created", Cell::time(key.create_time)),
         ("Destruction", Cell::time(key.destroy_time.or(key.scheduled_destroy_time))),

@@ -16,7 +16,7 @@ use super::context::{Context, url};
 use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{FINDINGS, IDENTITIES, KEYS, OVERVIEW, parent};
-use super::view::{Cell, Link, Part, Section, Tone, capitalize, enum_name};
+use super::view::{Cell, Link, Part, Section, Tone, budget, capitalize, enum_name};
 use super::{findings, keys};
 
 /// Maximum number of namespaces for which one section makes a call each.
@@ -175,9 +175,13 @@ fn roles(context: &Context) -> Section {
             Cell::text(&binding.role),
             scope.link(keys::href(&binding.scope)),
             Cell::time(binding.expire_time),
+            Cell::text(budget(binding.budget)),
             link(Action::ListKeys, "View keys", KEYS.path),
             link(Action::ListEntries, "View identities", IDENTITIES.path),
         ]
     });
-    Section::new("Your access", vec![Part::table("Roles", ["Role", "Scope", "Expires", "Keys", "Identities"], rows)])
+    Section::new(
+        "Your access",
+        vec![Part::table("Roles", ["Role", "Scope", "Expires", "Budget", "Keys", "Identities"], rows)],
+    )
 }

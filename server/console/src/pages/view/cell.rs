@@ -1,6 +1,7 @@
 //! One value in a table or a list of facts, and the formatting of values.
 
 use prost_types::{Duration, Timestamp};
+use proto::kms::v1::Budget;
 use types::{Millis, Time};
 
 /// A value with an optional link and a second line.
@@ -123,6 +124,11 @@ pub(crate) fn time(timestamp: Timestamp) -> Time {
 pub(crate) fn duration(duration: Option<Duration>) -> String {
     let duration = duration.and_then(|duration| std::time::Duration::try_from(duration).ok());
     duration.map(|d| Millis(u64::try_from(d.as_millis()).unwrap_or(u64::MAX)).to_string()).unwrap_or_default()
+}
+
+/// Formats a plaintext budget, such as `1,000 items per 1h`. The result is empty if there is none.
+pub(crate) fn budget(budget: Option<Budget>) -> String {
+    budget.map(|budget| format!("{} items per {}", grouped(budget.items), duration(budget.period))).unwrap_or_default()
 }
 
 /// Formats a number with thousands separators.

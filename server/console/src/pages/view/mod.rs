@@ -4,10 +4,12 @@ mod cell;
 mod chart;
 pub(crate) mod diagram;
 mod form;
+mod timeline;
 
-pub(crate) use cell::{Cell, Kind, Tone, capitalize, duration, enum_name, grouped, short_name, time};
+pub(crate) use cell::{Cell, Kind, Tone, budget, capitalize, duration, enum_name, grouped, short_name, time};
 pub(crate) use chart::Chart;
 pub(crate) use form::{Control, Field, Form};
+pub(crate) use timeline::Timeline;
 
 use self::diagram::Diagram;
 
@@ -85,6 +87,7 @@ pub(crate) enum Part {
     Form(Form),
     Pager(Pager),
     Chart(Chart),
+    Timeline(Timeline),
     Diagram(Diagram),
 }
 

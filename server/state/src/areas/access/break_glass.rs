@@ -75,7 +75,7 @@ pub(crate) fn recover(
         name.clone(),
         Operator { spki, enrolled: now, expires, revoked: None, suspended_until: None, revision },
     );
-    ctx.state.put_binding(binding, RoleGrant { at: now, expires: None, revision });
+    ctx.state.put_binding(binding, RoleGrant { at: now, expires: None, revision, budget: None });
     ctx.state
         .put_recovery(name.clone(), Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, revision });
     ctx.bump_global_revision();

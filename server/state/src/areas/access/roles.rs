@@ -7,19 +7,20 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use types::approvals::ApprovalKind;
+use types::budget::Disclosure;
 use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX, CREDENTIAL_EXPIRY_WARNING};
 use types::{
-    Action, Binding, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal, Role, Scope,
-    Time,
+    Action, Binding, Budget, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal, Role,
+    Scope, Time,
 };
 
 use super::join_tokens;
 use super::{approvals, break_glass, groups};
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
+use crate::areas::{budgets, checks};
 use crate::model::{Reply, RevokedItem, RoleCommand, RoleGrant};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
@@ -27,8 +28,10 @@ use crate::store::State;
 pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
     match command {
         RoleCommand::Grant(binding) => describe_grant(binding, Impact::GROWS),
-        // The new expiry may be earlier than the old one.
-        RoleCommand::GrantUntil(binding, _) => describe_grant(binding, Impact::REVOKES_AND_GROWS),
+        // The new expiry may be earlier than the old one, and the new budget lower.
+        RoleCommand::GrantUntil(binding, _) | RoleCommand::GrantWithBudget { binding, .. } => {
+            describe_grant(binding, Impact::REVOKES_AND_GROWS)
+        }
         RoleCommand::Revoke(binding) => {
             let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
                 let is_other_approver = |name: &OperatorName| !ctx.is_actor(name) && ctx.is_approver(name);
@@ -46,8 +49,9 @@ pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RoleCommand) -> HandlerResult {
     match command {
-        RoleCommand::Grant(binding) => grant(ctx, binding, None),
-        RoleCommand::GrantUntil(binding, expires) => grant(ctx, binding, Some(*expires)),
+        RoleCommand::Grant(binding) => grant(ctx, binding, None, None),
+        RoleCommand::GrantUntil(binding, expires) => grant(ctx, binding, Some(*expires), None),
+        RoleCommand::GrantWithBudget { binding, expires, budget } => grant(ctx, binding, *expires, Some(*budget)),
         RoleCommand::Revoke(binding) => revoke(ctx, binding),
         RoleCommand::Prune(binding) => prune(ctx, binding),
     }
@@ -186,7 +190,7 @@ impl State {
 
 /// Adds a permanent binding and bumps the revision of its scope.
 pub(crate) fn put(ctx: &mut ApplyContext<'_>, binding: Binding) {
-    let role_grant = RoleGrant { at: ctx.now, expires: None, revision: ctx.revision };
+    let role_grant = RoleGrant { at: ctx.now, expires: None, revision: ctx.revision, budget: None };
     mark_changed(ctx, &binding);
     ctx.state.put_binding(binding, role_grant);
 }
@@ -302,16 +306,25 @@ fn describe_grant(binding: &Binding, impact: Impact) -> Description<'_> {
     Description::new(Action::GrantRole, target(binding), Actor::Caller, approval, impact)
 }
 
-fn grant(ctx: &mut ApplyContext<'_>, binding: &Binding, expires: Option<Time>) -> HandlerResult {
+/// Adds or replaces a binding. It keeps its budget if `new_budget` is `None`.
+fn grant(
+    ctx: &mut ApplyContext<'_>,
+    binding: &Binding,
+    expires: Option<Time>,
+    new_budget: Option<Option<Budget>>,
+) -> HandlerResult {
     check_role(binding)?;
+    new_budget.map(|budget| check_budget(binding.role, budget)).transpose()?;
     check_scope(ctx.state, binding)?;
     if let Some(expires) = expires {
         check_expiry(binding, expires, ctx.now)?;
     }
     // `None` if there is no such binding yet.
     let old_expiry = ctx.state.role_grant(binding).map(|row| row.expires);
+    let old_budget = ctx.state.role_grant(binding).and_then(|row| row.budget);
+    let budget = new_budget.unwrap_or(old_budget);
     match old_expiry {
-        Some(None) if expires.is_none() => {
+        Some(None) if expires.is_none() && budget == old_budget => {
             return refuse(Reason::AlreadyExists, format!("`{}` already has this role", binding.principal));
         }
         Some(_) => {}
@@ -323,15 +336,25 @@ fn grant(ctx: &mut ApplyContext<'_>, binding: &Binding, expires: Option<Time>) -
         // A restore then drops the binding instead of bringing back its longer term.
         ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
     }
+    if let Principal::Group(name) = &binding.principal
+        && groups::has_actor(ctx, name)
+        && !ctx.state.has_admin_role(ctx.actor)
+    {
+        groups::audit_own_access(ctx);
+    }
+    // Revoking a binding and granting it again is another way to raise its budget.
+    let replaced = if old_expiry.is_some() { old_budget } else { ctx.state.recent_grant_budget(binding) };
+    budgets::audit_if_weakened(ctx, replaced, budget);
+    audit_budget(ctx, old_budget, budget);
     mark_changed(ctx, binding);
-    ctx.state.put_binding(binding.clone(), RoleGrant { at: ctx.now, expires, revision: ctx.revision });
+    ctx.state.put_binding(binding.clone(), RoleGrant { at: ctx.now, expires, revision: ctx.revision, budget });
     break_glass::on_role_granted(ctx, binding);
     audit_binding(ctx, binding, old_expiry.flatten(), expires);
     Ok(Reply::Done)
 }
 
 fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
-    let Some(expires) = ctx.state.role_grant(binding).map(|row| row.expires) else {
+    let Some(&RoleGrant { expires, budget, .. }) = ctx.state.role_grant(binding) else {
         let message = format!("`{}` does not have the role `{}` in this scope", binding.principal, binding.role);
         return refuse(Reason::NotFound, message);
     };
@@ -339,6 +362,10 @@ fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
         check_not_last_admin(ctx, name)?;
     }
     remove(ctx, binding);
+    if budget.is_some() && keeps_similar_role(ctx.state, binding) {
+        budgets::audit_if_weakened(ctx, budget, None);
+    }
+    audit_budget(ctx, budget, None);
     audit_binding(ctx, binding, expires, None);
     Ok(Reply::Done)
 }
@@ -352,6 +379,29 @@ fn prune(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
     audit_binding(ctx, binding, expires, None);
     ctx.audit_text("cause", "EXPIRED");
     Ok(Reply::Done)
+}
+
+/// Whether the holder of a revoked binding has another one that may allow the calls that its budget limited.
+fn keeps_similar_role(state: &State, revoked: &Binding) -> bool {
+    let groups = state.groups_of(&revoked.principal, &BTreeSet::new());
+    state.active_bindings(&revoked.principal, &groups, state.time()).into_iter().any(|other| {
+        let may_overlap = match (&other.scope, &revoked.scope) {
+            (Scope::Key(..), Scope::Key(..)) => other.scope == revoked.scope,
+            (one, another) => one.namespace().zip(another.namespace()).is_none_or(|(one, another)| one == another),
+        };
+        may_overlap
+            && (other.role == Role::Admin || Disclosure::of_role(other.role) == Disclosure::of_role(revoked.role))
+    })
+}
+
+fn check_budget(role: Role, budget: Option<Budget>) -> Result<(), Refusal> {
+    if Disclosure::of_role(role).is_none() {
+        let roles = Role::ALL.into_iter().filter(|role| Disclosure::of_role(*role).is_some());
+        let roles = roles.map(Role::as_str).collect::<Vec<_>>().join(", ");
+        let message = format!("the role `{role}` cannot have a budget: set it on a key, or on one of {roles}");
+        return refuse(Reason::InvalidArgument, message);
+    }
+    budget.map_or(Ok(()), Budget::check)
 }
 
 /// Whether a role has an effect for a principal. A group can hold every role, for those of its members that can.
@@ -461,6 +511,10 @@ fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding, old_expiry: Opti
     ctx.audit_text("role", binding.role.as_str());
     let values = |expires: Option<Time>| Values::new().list("expires", expires.map(Time::to_rfc3339));
     ctx.audit_changes(&values(old_expiry), &values(new_expiry));
+}
+
+fn audit_budget(ctx: &mut ApplyContext<'_>, old: Option<Budget>, new: Option<Budget>) {
+    ctx.audit_changes(&Values::new().list("budget", old), &Values::new().list("budget", new));
 }
 
 fn target(binding: &Binding) -> Target<'_> {

@@ -67,7 +67,7 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
     );
     ctx.state.put_binding(
         Binding { principal, role: Role::Admin, scope: Scope::Cluster },
-        RoleGrant { at: now, expires: None, revision },
+        RoleGrant { at: now, expires: None, revision, budget: None },
     );
     ctx.state.put_namespace(
         NamespaceName::default_namespace(),

@@ -8,9 +8,9 @@ use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IM
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
 
 use super::activity::check_not_in_use;
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
+use crate::areas::{budgets, checks};
 use crate::model::{ImportedMaterial, Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
 use crate::store::indexes::memory::key_bytes;
 
@@ -158,6 +158,7 @@ pub(crate) fn update(
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
     let (old_values, old_labels, old_bytes) = (values(&key), key.labels.clone(), key_bytes(&key));
+    let old_budget = key.budget;
     if let Some(Some(vault_name)) = &change.vault_name
         && key.vault_name() != Some(vault_name)
     {
@@ -180,6 +181,7 @@ pub(crate) fn update(
         ctx.add_to_journal(audit::AccessEvent::KeyRelabeled { namespace: namespace.clone(), key: name.clone() });
     }
     ctx.audit_changes(&old_values, &values(&key));
+    budgets::audit_if_weakened(ctx, old_budget, key.budget);
     write(ctx, namespace, name, key, None);
     Ok(Reply::Done)
 }
@@ -375,6 +377,7 @@ fn values(key: &Key) -> Values {
         .count("rotate_after_bytes", rotate_after.bytes)
         .count("usage_limit_uses", usage_limit.uses)
         .count("usage_limit_bytes", usage_limit.bytes)
+        .list("budget", key.budget)
         .flag("deletion_protection", key.deletion_protection)
         .flag("exportable", key.exportable)
         .text(

@@ -8,6 +8,7 @@ use types::{Action, KeyId, KeyName, NamespaceName, NodeId, Refusal};
 
 use super::activity;
 use super::lifecycle::{find_key, find_version};
+use crate::areas::budgets;
 use crate::areas::context::{ApplyContext, HandlerResult};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::model::{Reply, UsageCommand};
@@ -24,6 +25,13 @@ pub(crate) fn describe(command: &UsageCommand) -> Description<'_> {
         UsageCommand::Count { node, .. } => {
             Description::new(Action::CountUses, Target::node(*node), Actor::Node(*node), Approval::Never, Impact::NONE)
         }
+        UsageCommand::LeaseBudget { node, lease } => {
+            let target = Target::namespace(&lease.namespace);
+            Description::new(Action::LeaseUsage, target, Actor::Node(*node), Approval::Never, Impact::GROWS)
+        }
+        UsageCommand::PruneBudgets => {
+            Description::new(Action::LeaseUsage, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
     }
 }
 
@@ -35,6 +43,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &UsageCommand) -> Handl
         UsageCommand::Count { node, start, end, through, uses } => {
             activity::count_uses(ctx, *node, *start, *end, *through, uses)
         }
+        UsageCommand::LeaseBudget { node, lease } => budgets::lease(ctx, *node, lease),
+        UsageCommand::PruneBudgets => budgets::prune(ctx),
     }
 }
 

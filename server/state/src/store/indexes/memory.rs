@@ -5,6 +5,7 @@
 use imbl::OrdMap;
 use types::{Labels, NamespaceName};
 
+use crate::model::BudgetAccount;
 use crate::store::codec::encode;
 
 /// A data subject, its tombstone or an erasure receipt.
@@ -15,6 +16,8 @@ const KEY_BYTES: usize = 1_024;
 const VERSION_BYTES: usize = 512;
 /// A registration entry with its index entries, without its text.
 const ENTRY_BYTES: usize = 1_536;
+/// A budget's period with its index entry and the node's block, without their copies of the account.
+const BUDGET_PERIOD_BYTES: usize = 640;
 /// The allocations for one label, selector, DNS name or trust domain, without its text.
 const ITEM_BYTES: usize = 128;
 
@@ -59,6 +62,11 @@ pub(crate) fn entry_bytes(entry: &ca::Entry) -> u64 {
     let spec = entry.spec();
     let items = sum([spec.selectors.len(), spec.dns_names.len(), spec.federates_with.len(), spec.labels.len()]);
     items.saturating_mul(ITEM_BYTES as u64).saturating_add(sum([ENTRY_BYTES, encode(spec).len()]))
+}
+
+/// Returns the size of one caller's count for one plaintext budget.
+pub(crate) fn budget_period_bytes(account: &BudgetAccount) -> u64 {
+    sum([BUDGET_PERIOD_BYTES, encode(account).len().saturating_mul(3)])
 }
 
 fn labels_bytes(labels: &Labels) -> usize {

@@ -2,6 +2,7 @@
 //! writing rows through the same functions as `apply`.
 
 mod access_tokens;
+mod budgets;
 pub(crate) mod certificates;
 mod dns_suffixes;
 pub(super) mod edit;
@@ -22,6 +23,7 @@ use types::{
 };
 
 use self::access_tokens::AccessTokenIndex;
+use self::budgets::BudgetIndex;
 use self::certificates::CertificateIndex;
 use self::dns_suffixes::SuffixIndex;
 use self::edit::{decrement, edit_set, increment, set_item};
@@ -143,6 +145,8 @@ indexes! {
     certificates: CertificateIndex,
     /// ACME orders.
     acme: AcmeIndex,
+    /// Plaintext budgets and their periods.
+    budgets: BudgetIndex,
 }
 
 /// What the leader needs to know about all orders without reading them.
@@ -219,6 +223,7 @@ impl Indexes {
         if let Some(at) = new.destroyed {
             self.destroyed_keys.insert((at, new.id));
         }
+        self.budgets.update_key(namespace, old, new);
         self.key_memory.replace(namespace, old.map_or(0, memory::key_bytes), memory::key_bytes(new));
         let mut count = self.key_count(namespace);
         let counts = |key: &kms::Key| KeyCount {
@@ -333,6 +338,9 @@ impl Indexes {
     pub(crate) fn set_binding(&mut self, binding: &Binding, row: &RoleGrant, is_present: bool) {
         if let Some(expires) = row.expires {
             set_item(&mut self.binding_expiries, (expires, binding.clone()), is_present);
+        }
+        if row.budget.is_some() {
+            self.budgets.set_grant(binding, is_present);
         }
         if binding.role == Role::Deliverer {
             edit_set(&mut self.deliverers, &binding.scope, |set| set_item(set, binding.principal.clone(), is_present));

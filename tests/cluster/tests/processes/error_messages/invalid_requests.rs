@@ -105,6 +105,7 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
             role: "key-user".into(),
             scope: "cluster".into(),
             expire_time: None,
+            budget: None,
         };
         let grant = cluster::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         errors.add(&format!("`{principal}`"), client.operators().grant_role(grant).await);

@@ -187,6 +187,7 @@ impl Cluster {
             role: role.into(),
             scope: scope.into(),
             expire_time: None,
+            budget: None,
         };
         let request = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         self.client().await.operators().grant_role(request).await.expect("grants");

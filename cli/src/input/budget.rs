@@ -1,0 +1,66 @@
+//! The value of `--budget`, and its conversion to and from the API's message.
+
+use chancery_client::proto::kms::v1 as wire;
+use serde::Deserialize;
+use types::{Budget, Millis, Refusal};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{from_wire_duration, to_wire_duration};
+
+/// A plaintext budget such as `1000/1h`, or `none`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct BudgetArg(Option<Budget>);
+
+impl BudgetArg {
+    /// Converts the budget of a key or role binding.
+    pub(crate) fn from_wire(budget: Option<wire::Budget>) -> Self {
+        Self(budget.filter(|budget| budget.items > 0).map(|budget| Budget {
+            items: budget.items,
+            period: budget.period.as_ref().map_or(Millis::ZERO, from_wire_duration),
+        }))
+    }
+
+    /// Returns the API's message, which is empty for `none`.
+    pub(crate) fn to_wire(self) -> wire::Budget {
+        let to_wire = |Budget { items, period }| wire::Budget { items, period: Some(to_wire_duration(period)) };
+        self.0.map(to_wire).unwrap_or_default()
+    }
+}
+
+impl std::str::FromStr for BudgetArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let budget = (text != "none").then(|| text.parse()).transpose();
+        budget.map(Self).map_err(|refusal: Refusal| refusal.message)
+    }
+}
+
+impl TryFrom<String> for BudgetArg {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl std::fmt::Display for BudgetArg {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            Some(budget) => write!(f, "{budget}"),
+            None => f.write_str("none"),
+        }
+    }
+}
+
+/// Checks that a response has the requested budget. A leader of an earlier build ignores the field.
+pub(crate) fn check_stored(requested: Option<wire::Budget>, stored: Option<wire::Budget>) -> Result<(), Failure> {
+    if requested.is_none_or(|budget| budget.items == 0) || stored.is_some() {
+        return Ok(());
+    }
+    let message = "the change was accepted without its budget, because the leader runs an earlier build";
+    Err(Failure::new(Exit::Conflict, message)
+        .hint("upgrade every node, run `chancery cluster upgrade`, and set it again"))
+}

@@ -1,0 +1,192 @@
+//! The items of plaintext budgets that the cluster has leased to this node. They are lost when the node is sealed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use state::rows::BudgetAccount;
+use types::{Budget, Time};
+
+/// Minimum number of blocks before those of past periods are dropped.
+const PRUNE_THRESHOLD_MIN: usize = 1_024;
+
+/// A budget and the end of a period, in cluster time. Leased items are valid only for both.
+type Terms = (Budget, Time);
+
+/// This node's block of each caller's budgets.
+#[derive(Debug, Default)]
+pub(super) struct BudgetBlocks(Mutex<Blocks>);
+
+#[derive(Debug, Default)]
+struct Blocks {
+    by_account: HashMap<BudgetAccount, Block>,
+    /// The number of blocks that the last pruning kept.
+    kept: usize,
+}
+
+#[derive(Debug, Default)]
+struct Block {
+    /// `None` before the first lease.
+    terms: Option<Terms>,
+    remaining: u64,
+    lease_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Items that were taken from blocks for one call. Dropping it returns those that were not spent.
+#[derive(Debug)]
+pub(in crate::pipeline) struct Reservation<'a> {
+    blocks: &'a BudgetBlocks,
+    accounts: Vec<(BudgetAccount, Terms)>,
+    unspent: u64,
+}
+
+/// A budget of which this node holds too few items.
+#[derive(Debug)]
+pub(super) struct Shortfall {
+    pub(super) account: BudgetAccount,
+    pub(super) budget: Budget,
+    /// Held during a lease, so that concurrent calls share one block.
+    pub(super) lease_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl BudgetBlocks {
+    /// Takes `items` from all of `budgets`, or from none. `now` is cluster time.
+    pub(super) fn reserve(
+        &self,
+        budgets: Vec<(BudgetAccount, Budget)>,
+        items: u64,
+        now: Time,
+    ) -> Result<Reservation<'_>, Box<Shortfall>> {
+        let mut accounts = Vec::new();
+        if items == 0 || budgets.is_empty() {
+            return Ok(Reservation { blocks: self, accounts, unspent: 0 });
+        }
+        let mut blocks = self.0.lock();
+        for (account, budget) in budgets {
+            let block = blocks.by_account.get(&account).filter(|block| block.available(budget, now) >= items);
+            let Some(terms) = block.and_then(|block| block.terms) else {
+                blocks.prune(now);
+                let lease_lock = Arc::clone(&blocks.by_account.entry(account.clone()).or_default().lease_lock);
+                return Err(Box::new(Shortfall { account, budget, lease_lock }));
+            };
+            accounts.push((account, terms));
+        }
+        for (account, _) in &accounts {
+            if let Some(block) = blocks.by_account.get_mut(account) {
+                block.remaining = block.remaining.saturating_sub(items);
+            }
+        }
+        Ok(Reservation { blocks: self, accounts, unspent: items })
+    }
+
+    /// Returns how many items this node holds under `budget` at the cluster time `now`.
+    pub(super) fn remaining(&self, account: &BudgetAccount, budget: Budget, now: Time) -> u64 {
+        self.0.lock().by_account.get(account).map_or(0, |block| block.available(budget, now))
+    }
+
+    /// Adds leased items. Those of another budget or period are dropped.
+    pub(super) fn add(&self, account: &BudgetAccount, terms: Terms, items: u64) {
+        let mut blocks = self.0.lock();
+        let block = blocks.by_account.entry(account.clone()).or_default();
+        let kept = if block.terms == Some(terms) { block.remaining } else { 0 };
+        (block.terms, block.remaining) = (Some(terms), kept.saturating_add(items));
+    }
+}
+
+impl Blocks {
+    /// Drops the idle blocks of past periods whenever the map has doubled, so that its size follows the state's table.
+    fn prune(&mut self, now: Time) {
+        if self.by_account.len() >= self.kept.saturating_mul(2).max(PRUNE_THRESHOLD_MIN) {
+            let is_running = |block: &Block| block.terms.is_some_and(|(_, end)| now < end);
+            self.by_account.retain(|_, block| is_running(block) || Arc::strong_count(&block.lease_lock) > 1);
+            self.kept = self.by_account.len();
+        }
+    }
+}
+
+impl Block {
+    fn available(&self, budget: Budget, now: Time) -> u64 {
+        if self.terms.is_some_and(|(leased_under, end)| leased_under == budget && now < end) {
+            self.remaining
+        } else {
+            0
+        }
+    }
+}
+
+impl Reservation<'_> {
+    /// Spends `items`, or the whole reservation if that is less.
+    pub(in crate::pipeline) fn spend(mut self, items: u64) {
+        self.unspent = self.unspent.saturating_sub(items);
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        if self.unspent == 0 {
+            return;
+        }
+        let mut blocks = self.blocks.0.lock();
+        for (account, terms) in &self.accounts {
+            if let Some(block) = blocks.by_account.get_mut(account).filter(|block| block.terms == Some(*terms)) {
+                block.remaining = block.remaining.saturating_add(self.unspent);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::rows::BudgetSource;
+    use types::{KeyId, Millis, NodeId, Principal};
+
+    use super::*;
+
+    const BUDGET: Budget = Budget { items: 100, period: Millis::from_hours(1) };
+    const NOW: Time = Time(1_000);
+    const END: Time = Time(2_000);
+
+    fn account(number: u64) -> BudgetAccount {
+        BudgetAccount { source: BudgetSource::Key(KeyId([1; 16])), caller: Principal::Node(NodeId(number)) }
+    }
+
+    #[test]
+    fn reservation_takes_from_all_budgets_or_none() {
+        let blocks = BudgetBlocks::default();
+        blocks.add(&account(1), (BUDGET, END), 10);
+        blocks.add(&account(2), (BUDGET, END), 4);
+        let reserve = |items| blocks.reserve(vec![(account(1), BUDGET), (account(2), BUDGET)], items, NOW);
+        let remaining = || [1, 2].map(|number| blocks.remaining(&account(number), BUDGET, NOW));
+        assert_eq!((reserve(5).expect_err("too few").account, remaining()), (account(2), [10, 4]));
+        let reservation = reserve(4).expect("enough");
+        assert_eq!(remaining(), [6, 0]);
+        reservation.spend(1);
+        assert_eq!(remaining(), [9, 3]);
+        drop(reserve(3));
+        assert_eq!(remaining(), [9, 3], "a call that fails spends nothing");
+    }
+
+    #[test]
+    fn items_are_valid_only_for_their_budget_and_period() {
+        let (blocks, lower) = (BudgetBlocks::default(), Budget { items: 99, ..BUDGET });
+        blocks.add(&account(1), (BUDGET, END), 10);
+        let reserve = |budget, now| blocks.reserve(vec![(account(1), budget)], 4, now);
+        assert!(reserve(lower, NOW).is_err() && reserve(BUDGET, END).is_err());
+        let failed_call = reserve(BUDGET, NOW).expect("enough");
+        blocks.add(&account(1), (BUDGET, Time(3_000)), 1);
+        drop(failed_call);
+        assert_eq!(blocks.remaining(&account(1), BUDGET, END), 1, "nothing carries over to the next period");
+    }
+
+    #[test]
+    fn blocks_of_past_periods_are_dropped() {
+        let blocks = BudgetBlocks::default();
+        blocks.add(&account(0), (BUDGET, Time::NEVER), 1);
+        for number in 1..5_000 {
+            assert!(blocks.reserve(vec![(account(number), BUDGET)], 1, END).is_err());
+            blocks.add(&account(number), (BUDGET, END), 1);
+        }
+        assert!(blocks.0.lock().by_account.len() <= PRUNE_THRESHOLD_MIN);
+        assert_eq!(blocks.remaining(&account(0), BUDGET, END), 1);
+    }
+}

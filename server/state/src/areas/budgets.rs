@@ -1,0 +1,164 @@
+//! Plaintext budgets (`docs/spec/usage.md` §6): which ones apply to a call, and the leases that count against them.
+//!
+//! Nodes lease items in blocks and never return them, so the stored count is at least what the caller got.
+
+use std::collections::BTreeSet;
+
+use types::budget::Disclosure;
+use types::limits::{BUDGET_PRUNE_DELAY, BUDGET_PRUNE_ROWS_MAX, USAGE_BLOCK_DIVISOR};
+use types::{Binding, Budget, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Scope, Time};
+
+use super::context::{ApplyContext, HandlerResult, refuse};
+use crate::model::{BudgetAccount, BudgetLease, BudgetPeriod, BudgetSource, Reply};
+use crate::store::State;
+
+impl State {
+    /// Returns whether any budget can apply in a namespace. It reads only indexes, so that other calls stay cheap.
+    #[must_use]
+    pub fn has_budgets(&self, namespace: &NamespaceName) -> bool {
+        let index = &self.indexes().budgets;
+        index.has_key_budgets(namespace) || index.has_grant_budgets(namespace)
+    }
+
+    /// Returns every budget that a call must fit in. `external_groups` is the groups claim of a user's credential, and
+    /// `key` is `None` for data subjects.
+    ///
+    /// A binding's budget applies even if another binding or a policy also allows the call.
+    #[must_use]
+    pub fn budgets_of_call(
+        &self,
+        (caller, external_groups): (&Principal, &BTreeSet<String>),
+        disclosure: Disclosure,
+        (namespace, key): (&NamespaceName, Option<&KeyName>),
+    ) -> Vec<(BudgetAccount, Budget)> {
+        let row = key.and_then(|key| self.key(namespace, key));
+        let account = |source| BudgetAccount { source, caller: caller.clone() };
+        let of_key = row.and_then(|row| row.budget.map(|budget| (account(BudgetSource::Key(row.id)), budget)));
+        let mut budgets: Vec<_> = of_key.into_iter().collect();
+        if !self.indexes().budgets.has_grant_budgets(namespace) {
+            return budgets;
+        }
+        let covers = |scope: &Scope| match scope {
+            Scope::Cluster => true,
+            Scope::Namespace(name) => name == namespace,
+            Scope::Key(name, key_name) => name == namespace && Some(key_name) == key,
+            Scope::Labels(name, selector) => name == namespace && row.is_some_and(|row| row.labels.matches(selector)),
+        };
+        for binding in self.active_bindings(caller, &self.groups_of(caller, external_groups), self.time()) {
+            if Disclosure::of_role(binding.role) == Some(disclosure)
+                && covers(&binding.scope)
+                && let Some(budget) = self.role_grant(binding).and_then(|grant| grant.budget)
+            {
+                budgets.push((account(BudgetSource::Grant(Box::new(binding.clone()))), budget));
+            }
+        }
+        budgets
+    }
+
+    /// Checks that `lease` would be granted, so that a node proposes no entry for a caller that is over its budget.
+    ///
+    /// # Errors
+    /// - `BudgetExhausted` if fewer items than its minimum are left in the caller's period.
+    /// - `Conflict` if the budget has changed.
+    /// - `NotFound` if the namespace does not exist, and `LimitExceeded` if it has no memory for another count.
+    pub fn check_budget_lease(&self, lease: &BudgetLease) -> Result<(), Refusal> {
+        self.period_for(lease).map(drop)
+    }
+
+    /// Returns whether a period ended long enough ago to be removed. Waiting lets one entry remove many.
+    #[must_use]
+    pub fn is_budget_prune_due(&self) -> bool {
+        self.indexes().budgets.ends.get_min().is_some_and(|(end, _)| end.after(BUDGET_PRUNE_DELAY) <= self.time())
+    }
+
+    /// Returns a budget that the binding had in a period that is still stored. The binding may no longer exist.
+    pub(crate) fn recent_grant_budget(&self, binding: &Binding) -> Option<Budget> {
+        let source = BudgetSource::Grant(Box::new(binding.clone()));
+        // The periods of one source are adjacent, so one of them is next to any account of that source.
+        let probe = BudgetAccount { source, caller: binding.principal.clone() };
+        let table = self.budget_period_table();
+        let neighbors = [table.range(..probe.clone()).next_back(), table.range(probe.clone()..).next()];
+        neighbors.into_iter().flatten().find(|(account, _)| account.source == probe.source).map(|(_, row)| row.budget)
+    }
+
+    fn budget(&self, source: &BudgetSource) -> Option<Budget> {
+        match source {
+            BudgetSource::Key(id) => self.key_by_id(id)?.2.budget,
+            BudgetSource::Grant(binding) => self.role_grant(binding)?.budget,
+        }
+    }
+
+    /// Returns the period that has room for `lease`: the running one, or else one that starts now.
+    fn period_for(&self, lease: &BudgetLease) -> Result<BudgetPeriod, Refusal> {
+        let &BudgetLease { ref namespace, ref account, budget, min_items } = lease;
+        if self.budget(&account.source) != Some(budget) {
+            return refuse(Reason::Conflict, "the budget changed during the request: try again");
+        }
+        self.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let stored = self.budget_period_table().get(account);
+        let period = match stored.filter(|row| row.is_running(budget, self.time())) {
+            Some(running) => BudgetPeriod { budget, ..running.clone() },
+            None => BudgetPeriod { namespace: namespace.clone(), start: self.time(), budget, leased: 0 },
+        };
+        if period.leased.saturating_add(min_items) > budget.items {
+            return Err(exhausted(account, &period));
+        }
+        if stored.is_none() {
+            self.check_rotation_memory(namespace)?;
+        }
+        Ok(period)
+    }
+}
+
+/// Leases a block of a caller's budget to a node. Its items are lost if the node misses the reply or stops.
+pub(crate) fn lease(ctx: &mut ApplyContext<'_>, node: NodeId, lease: &BudgetLease) -> HandlerResult {
+    ctx.state.node(node).ok_or_else(|| Refusal::not_found("node", &node))?;
+    let period = ctx.state.period_for(lease)?;
+    let divisor = USAGE_BLOCK_DIVISOR.saturating_mul(ctx.state.node_table().len() as u64);
+    let share = period.budget.items.saturating_sub(period.leased).checked_div(divisor).unwrap_or(0);
+    let (items, end) = (share.max(lease.min_items), period.end());
+    let leased = period.leased.saturating_add(items);
+    ctx.state.put_budget_period(lease.account.clone(), BudgetPeriod { leased, ..period });
+    Ok(Reply::Budget { items, end })
+}
+
+/// Removes the periods that have ended. One whose budget was given a longer period meanwhile is extended instead.
+pub(crate) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    if !ctx.state.is_budget_prune_due() {
+        return refuse(Reason::NotDue, "no budget period is due for removal");
+    }
+    let ended = ctx.state.indexes().budgets.ends.iter().take_while(|(end, _)| *end <= ctx.now);
+    let ended: Vec<BudgetAccount> = ended.take(BUDGET_PRUNE_ROWS_MAX).map(|(_, account)| account.clone()).collect();
+    for account in ended {
+        let current = ctx.state.budget_period_table().get(&account).cloned().zip(ctx.state.budget(&account.source));
+        match current.filter(|(row, budget)| row.is_running(*budget, ctx.now)) {
+            Some((row, budget)) => ctx.state.put_budget_period(account, BudgetPeriod { budget, ..row }),
+            None => ctx.state.remove_budget_period(&account),
+        }
+    }
+    Ok(Reply::Done)
+}
+
+/// Adds the detail `weakened`, which the rule `tampering` reports, if the change lets a caller get more plaintext.
+pub(crate) fn audit_if_weakened(ctx: &mut ApplyContext<'_>, old: Option<Budget>, new: Option<Budget>) {
+    if old.is_some_and(|old| old.is_weakened_by(new)) {
+        ctx.audit_text("weakened", "budget");
+    }
+}
+
+/// Does not name the key, which the caller may know only by an alias or a ciphertext (invariant 10).
+fn exhausted(BudgetAccount { source, caller }: &BudgetAccount, period: &BudgetPeriod) -> Refusal {
+    let (owner, command) = match source {
+        BudgetSource::Key(_) => ("the key".to_owned(), "key update"),
+        BudgetSource::Grant(binding) => (format!("the role `{}`", binding.role), "role grant"),
+    };
+    // Times are shown in whole seconds, so round up.
+    let renewal: Time = period.end().after(Millis(999));
+    let wait = if period.leased == 0 { String::new() } else { format!("wait until it renews at {renewal}, ") };
+    let message = format!(
+        "the call exceeds the budget of {} plaintext items that {owner} gives `{caller}`: {wait}send fewer items, or \
+         ask an admin to raise it with `chancery {command} --budget`",
+        period.budget
+    );
+    Refusal::new(Reason::BudgetExhausted, message)
+}

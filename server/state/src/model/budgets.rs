@@ -1,0 +1,74 @@
+//! The counts of plaintext budgets (`docs/spec/usage.md` §6).
+
+use serde::{Deserialize, Serialize};
+use types::{Binding, Budget, KeyId, NamespaceName, Principal, Time};
+
+/// The key or role binding that has a budget.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum BudgetSource {
+    /// A key, with all its versions.
+    Key(KeyId),
+    /// A role binding, with everything in its scope.
+    Grant(Box<Binding>),
+}
+
+/// One caller's use of one budget.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct BudgetAccount {
+    /// What has the budget.
+    pub source: BudgetSource,
+    /// The authenticated caller, which is never a group.
+    pub caller: Principal,
+}
+
+/// The latest period of a [`BudgetAccount`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BudgetPeriod {
+    /// The namespace whose memory quota pays for the row.
+    pub namespace: NamespaceName,
+    /// Cluster time of the first lease.
+    pub start: Time,
+    /// The budget when the row was last written.
+    pub budget: Budget,
+    /// Number of items leased to nodes since `start`, which is at least the number that the caller got.
+    pub leased: u64,
+}
+
+/// A node's request for a block of items from a caller's budget.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BudgetLease {
+    /// The namespace of the call that needs the items.
+    pub namespace: NamespaceName,
+    /// The budget and the caller.
+    pub account: BudgetAccount,
+    /// The budget in the node's state. The lease is refused if it has changed.
+    pub budget: Budget,
+    /// Minimum size of the block.
+    pub min_items: u64,
+}
+
+impl BudgetSource {
+    /// Returns `key` or `grant`, as metrics and audit records name the source.
+    #[must_use]
+    pub const fn kind(&self) -> &'static str {
+        match self {
+            Self::Key(_) => "key",
+            Self::Grant(_) => "grant",
+        }
+    }
+}
+
+impl BudgetPeriod {
+    /// Returns when the period ends under its stored budget.
+    #[must_use]
+    pub const fn end(&self) -> Time {
+        self.start.after(self.budget.period)
+    }
+
+    /// Returns whether the period includes `now` under `budget`. A period can be in the future after cluster time was
+    /// reset.
+    #[must_use]
+    pub fn is_running(&self, budget: Budget, now: Time) -> bool {
+        (self.start..self.start.after(budget.period)).contains(&now)
+    }
+}

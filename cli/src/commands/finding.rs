@@ -1,7 +1,7 @@
 //! `chancery finding`: lists, describes and resolves what the detectors found.
 
 use chancery_client::proto::security::v1::{
-    Finding, GetFindingRequest, ListFindingsRequest, ResolveFindingRequest, Response,
+    Chart, Finding, GetFindingRequest, ListFindingsRequest, ResolveFindingRequest, Response,
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
@@ -13,8 +13,11 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_time, now, short_name};
-use crate::output::fields::{format_fields, full_time, or_dash, rfc3339};
+use crate::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
 use crate::output::{Row, Show, Table, counted, printable};
+
+/// How many values of a chart `finding describe` shows as text.
+const CHART_VALUES_SHOWN: usize = 10;
 
 /// Subcommands of `finding`.
 #[derive(Subcommand, Debug)]
@@ -179,6 +182,7 @@ impl Show for Finding {
             ("response", self.response.as_ref().map_or_else(|| "none".to_owned(), response_text)),
             ("state", state),
         ];
+        fields.extend(self.chart.as_ref().map(|chart| ("activity", chart_text(chart))));
         if !self.comment.is_empty() {
             fields.push(("comment", self.comment.clone()));
         }
@@ -235,6 +239,14 @@ fn response_text(response: &Response) -> String {
     printable(&format!("{}{until}: {}{reason}", response.state, steps_text(response)))
 }
 
+/// Formats the latest values of a chart, such as `requests per 1m: 20 18 950 (usual: 25)`.
+fn chart_text(chart: &Chart) -> String {
+    let omitted = chart.values.len().saturating_sub(CHART_VALUES_SHOWN);
+    let values: Vec<String> = chart.values.iter().skip(omitted).map(u64::to_string).collect();
+    let (interval, more) = (table_duration(chart.interval.as_ref()), if omitted > 0 { "... " } else { "" });
+    format!("{} per {interval}: {more}{} (usual: {})", chart.unit, values.join(" "), chart.usual)
+}
+
 /// Formats a finding's age in one unit, such as `45s` or `3h`.
 fn age_text(finding: &Finding) -> String {
     let age = finding.create_time.as_ref().map_or(Millis::ZERO, |created| now().since(from_wire_time(created)));
@@ -265,6 +277,14 @@ mod tests {
         let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge/namespaces/a".to_owned()]);
         let text = Finding { subject, sources, ..Finding::default() }.text();
         assert!(text.contains("audit search --principal 'agents/edge'"), "{text}");
+    }
+
+    #[test]
+    fn chart_is_one_line_with_its_latest_values() {
+        let interval = Some(prost_types::Duration { seconds: 60, nanos: 0 });
+        let chart = Chart { unit: "items".to_owned(), interval, values: (1..=12).collect(), usual: 4, end_time: None };
+        let text = Finding { chart: Some(chart), ..Finding::default() }.text();
+        assert!(text.contains("activity  items per 1m: ... 3 4 5 6 7 8 9 10 11 12 (usual: 4)\n"), "{text}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentName, NamespaceName, RuleName, Time};
+use crate::{AgentName, Millis, NamespaceName, RuleName, Time};
 
 /// Declares an enum whose variants each have a name in the API and in audit records.
 macro_rules! named_enum {
@@ -70,6 +70,30 @@ pub struct Alert {
     pub last_event: Time,
     /// A sample of the events, oldest first. It has at most [`crate::limits::EVIDENCE_MAX`] items.
     pub evidence: Vec<Evidence>,
+    /// The activity that the summary describes, if the rule compares it with a baseline. From cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chart: Option<Chart>,
+    /// The calls or batch items per second that the subject usually needs, and keeps if it is throttled. From cluster
+    /// version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual_rate: Option<u64>,
+}
+
+/// A subject's recent activity, and the usual level that it was compared with.
+///
+/// The readers of the subject's namespace see it, so it must count only the subject's own calls, or for a key, its uses.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Chart {
+    /// What the values count, as a plural noun such as `requests`.
+    pub unit: String,
+    /// The time that each value covers.
+    pub interval: Millis,
+    /// When the last value was taken. Its interval was still in progress.
+    pub end: Time,
+    /// The count in each interval, oldest first. A finding keeps the last [`crate::limits::CHART_VALUES_MAX`].
+    pub values: Vec<u64>,
+    /// The count for one interval that the rule considers usual.
+    pub usual: u64,
 }
 
 /// One event that supports an alert.
@@ -148,7 +172,7 @@ named_enum! {
     ResponseStep {
         /// Policies see `context.risk == "high"`.
         RaiseRisk = "raise-risk",
-        /// The subject's API calls get a low rate limit.
+        /// The subject's API calls are limited to their usual rate.
         Throttle = "throttle",
         /// The subject's logins and access tokens are revoked.
         EndLogins = "end-logins",
@@ -220,10 +244,43 @@ impl Window {
     /// Returns whether the window applies to the rule and the subject at the given time.
     #[must_use]
     pub fn applies_to(&self, rule: &RuleName, subject: &str, at: Time) -> bool {
-        let is_subject = match self.subject.strip_suffix('*') {
+        self.applies_to_subject(subject)
+            && (self.start..self.end).contains(&at)
+            && (self.rules.is_empty() || self.rules.contains(rule))
+    }
+
+    /// Returns whether the window applies to the subject, for some rule and at some time.
+    #[must_use]
+    pub fn applies_to_subject(&self, subject: &str) -> bool {
+        match self.subject.strip_suffix('*') {
             Some(prefix) => subject.starts_with(prefix),
             None => subject == self.subject,
-        };
-        is_subject && (self.start..self.end).contains(&at) && (self.rules.is_empty() || self.rules.contains(rule))
+        }
+    }
+}
+
+/// Formats the HyperLogLog registers that the fingerprints set, in at most 384 bytes (`docs/spec/audit.md` §2.1). The
+/// detector merges these sketches to count distinct items. One item reveals only about 9 bits of its keyed hash.
+#[must_use]
+pub fn format_sketch(fingerprints: &[u64]) -> String {
+    let mut ranks = [0_u8; 128];
+    for fingerprint in fingerprints {
+        if let Some(rank) = ranks.get_mut((fingerprint % 128) as usize) {
+            *rank = (*rank).max(fingerprint.leading_zeros().min(30) as u8 + 1);
+        }
+    }
+    let registers = (0_u32..).zip(ranks).filter(|(_, rank)| *rank > 0);
+    let digits = registers.flat_map(|(index, rank)| [index / 16, index % 16, u32::from(rank)]);
+    digits.filter_map(|digit| char::from_digit(digit, 32)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sketch_has_the_highest_rank_of_each_register() {
+        assert_eq!(format_sketch(&[]), "");
+        assert_eq!(format_sketch(&[1 << 63 | 0x7f, 1 << 60 | 5, 1 << 62 | 5, 0x10]), "05410v7f1");
     }
 }

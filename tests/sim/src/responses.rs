@@ -141,5 +141,7 @@ fn alert(rng: &mut Rng, clock: Time) -> Alert {
         first_event: clock,
         last_event: clock,
         evidence: Vec::new(),
+        chart: None,
+        usual_rate: None,
     }
 }

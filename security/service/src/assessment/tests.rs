@@ -331,6 +331,8 @@ fn settings_and_findings_decide_the_detection_checks() {
             first_event: START,
             last_event: START,
             evidence: Vec::new(),
+            chart: None,
+            usual_rate: None,
         };
         cluster.apply_as(Principal::Node(NODE), FindingCommand::Report(Box::new(alert)));
     }

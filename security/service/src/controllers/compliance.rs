@@ -96,6 +96,8 @@ fn alert(result: &CheckResult, at: Time) -> Option<Alert> {
         first_event: at,
         last_event: at,
         evidence: Vec::new(),
+        chart: None,
+        usual_rate: None,
     })
 }
 

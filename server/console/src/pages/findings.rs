@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use proto::security::v1::{
-    Finding, GetFindingRequest, ListFindingsRequest, ListFindingsResponse, ResolveFindingRequest,
+    Chart, Finding, GetFindingRequest, ListFindingsRequest, ListFindingsResponse, ResolveFindingRequest,
 };
 use types::Action;
 use types::detection::COMPLIANCE_RULE;
@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{FINDINGS, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, quote};
-use super::view::{Cell, Field, Form, Part, Section, Tone, short_name};
+use super::view::{Cell, Field, Form, Part, Section, Timeline, Tone, short_name};
 use super::{compliance, responses};
 
 pub(crate) async fn list(context: Context) -> Response {
@@ -83,6 +83,7 @@ pub(crate) async fn show(context: Context) -> Response {
             Section::new("What happened", vec![Part::Text(finding.summary.clone()), facts(&finding)]).half().live(),
         )
         .section(responses::section(&context, finding.response.as_ref(), namespace).half().live())
+        .sections(finding.chart.as_ref().map(activity))
         .section(Section::new("Evidence", vec![evidence(&context, &finding)]).description("A sample of events.").live())
         .sections(offers_form.then(|| resolve_section(&context, &finding, failure.as_ref())))
         .status_of(failure.as_ref())
@@ -148,6 +149,12 @@ fn facts(finding: &Finding) -> Part {
         ("Resolved", Cell::time(finding.resolve_time).note(format!("by {}", finding.resolved_by))),
         ("Comment", Cell::text(&finding.comment)),
     ])
+}
+
+fn activity(chart: &Chart) -> Section {
+    Section::new("Activity", vec![Part::Timeline(Timeline::new(chart))])
+        .description("Up to the alert in the summary. The last interval was still in progress.")
+        .live()
 }
 
 fn evidence(context: &Context, finding: &Finding) -> Part {

@@ -18,7 +18,7 @@ use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, Create
 use proto::kms::v1::{
     CreateKeyRequest, Hold, Key, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
 };
-use proto::security::v1::{Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
+use proto::security::v1::{Chart, Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
 use tower::ServiceExt as _;
 use types::{Action, Reason, Refusal, RequestId, SpkiHash, Time};
 
@@ -174,6 +174,7 @@ async fn hostile_text_is_escaped() {
     let labeled = Key { labels: [(hostile(), hostile())].into(), description: hostile(), ..key(HOSTILE) };
     let evidence = vec![Evidence { record: hostile(), description: hostile(), event_time: None }];
     let finding = Finding { title: hostile(), summary: hostile(), comment: hostile(), evidence, ..Default::default() };
+    let finding = Finding { chart: Some(Chart { unit: hostile(), ..Default::default() }), ..finding };
     let edges = vec![ServiceEdge { caller: hostile(), target: hostile(), ..Default::default() }];
     admin.reply(Action::GetKey, &labeled);
     admin.reply(Action::ListKeys, &ListKeysResponse { keys: vec![labeled], ..Default::default() });
@@ -186,6 +187,20 @@ async fn hostile_text_is_escaped() {
         let html = admin.get(&format!("/console/{path}")).await.html;
         assert!(html.contains("alert(1)") && !html.contains("<script>"), "{path}");
     }
+}
+
+#[tokio::test]
+async fn finding_page_charts_the_activity_against_the_baseline() {
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::GetFinding, &Finding::default());
+    assert!(!admin.get("/console/findings/4").await.html.contains("section-activity"));
+
+    let interval = Some(prost_types::Duration { seconds: 60, nanos: 0 });
+    let chart = Chart { unit: "items".to_owned(), interval, values: vec![20, 9_000, 1_500], usual: 25, end_time: None };
+    admin.reply(Action::GetFinding, &Finding { chart: Some(chart), ..Default::default() });
+    let html = admin.get("/console/findings/4").await.html;
+    assert!(html.contains("Items per 1m: usually 25, at most 9,000, and 1,500 at the alert."), "{html}");
+    assert_eq!(html.matches(r#"<rect class="series-2""#).count(), 2);
 }
 
 #[tokio::test]

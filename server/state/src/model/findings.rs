@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::detection::{Alert, Evidence, EvidenceSource, ResponseStep, Severity, Verdict};
+use types::detection::{Alert, Chart, Evidence, EvidenceSource, ResponseStep, Severity, Verdict};
 use types::{NamespaceName, Principal, RuleName, Time, WindowName};
 
 /// The ID in `findings/{id}` and `responses/{id}`. It is the index of the log entry that created the finding.
@@ -31,6 +31,7 @@ pub enum FindingCommand {
 impl FindingCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Report(alert) if alert.chart.is_some() || alert.usual_rate.is_some() => 8,
             Self::Report(alert) if matches!(alert.source, EvidenceSource::Proxy(..)) => 4,
             Self::Report(..) | Self::Resolve { .. } | Self::Prune => 2,
         }
@@ -71,6 +72,12 @@ pub struct Finding {
     pub drill: Option<WindowName>,
     /// Set once a person has closed it.
     pub resolution: Option<Resolution>,
+    /// The chart of the alert that the summary comes from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chart: Option<Chart>,
+    /// The latest [`Alert::usual_rate`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual_rate: Option<u64>,
 }
 
 /// What one source has contributed to a finding.

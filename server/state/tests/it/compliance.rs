@@ -37,6 +37,8 @@ fn report(cluster: &mut Cluster) -> Result<Reply, Reason> {
         first_event: INIT_TIME,
         last_event: INIT_TIME,
         evidence: Vec::new(),
+        chart: None,
+        usual_rate: None,
     };
     as_leader(cluster, ComplianceCommand::ReportFailure { check: check(), alert: Box::new(alert) })
 }

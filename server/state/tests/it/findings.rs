@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use state::rows::{Finding, SecuritySettings};
 use state::{Command, DetectionCommand, FindingCommand, FindingId, Outcome, Proposal, Reply, ResponseCommand};
-use types::detection::{Alert, Evidence, EvidenceSource, ResponseMode, ResponseStep, Severity, Verdict, WindowKind};
-use types::limits::{ALERT_TEXT_BYTES_MAX, EVIDENCE_MAX, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX};
+use types::detection::{
+    Alert, Chart, Evidence, EvidenceSource, ResponseMode, ResponseStep, Severity, Verdict, WindowKind,
+};
+use types::limits::{ALERT_TEXT_BYTES_MAX, CHART_UNIT_BYTES_MAX, EVIDENCE_MAX, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX};
 use types::{AgentName, Millis, NodeId, Principal, RuleName, Time, WindowName};
 
 use crate::common::{Cluster, INIT_TIME, proposal, root};
@@ -33,6 +35,8 @@ fn alert(seconds: u64) -> Alert {
         first_event: at(seconds),
         last_event: at(seconds),
         evidence: vec![Evidence { at: at(seconds), record: format!("node-1/{seconds}"), description: String::new() }],
+        chart: None,
+        usual_rate: None,
     }
 }
 
@@ -124,6 +128,23 @@ fn merges_are_rate_limited_unless_they_add_something() {
 }
 
 #[test]
+fn chart_is_bounded_and_follows_the_summary() {
+    let charted = |seconds, severity, usual| {
+        let (unit, interval) = ("x".repeat(1_000), Millis::from_secs(60));
+        let chart = Chart { unit, interval, end: at(seconds), values: (0..100).collect(), usual };
+        Alert { chart: Some(chart), severity, ..alert(seconds) }
+    };
+    let (mut cluster, id) = started(charted(0, Severity::High, 1));
+    let chart = |cluster: &Cluster| finding(cluster, id).chart.clone().expect("has a chart");
+    assert_eq!(chart(&cluster).values, (40..100).collect::<Vec<u64>>());
+    assert_eq!(chart(&cluster).unit.len(), CHART_UNIT_BYTES_MAX);
+    for (seconds, severity, usual) in [(60, Severity::Low, 1), (120, Severity::High, 120)] {
+        assert_eq!(report(&mut cluster, charted(seconds, severity, seconds)), Some(id));
+        assert_eq!(chart(&cluster).usual, usual);
+    }
+}
+
+#[test]
 fn replay_changes_nothing() {
     let alerts = [alert(0), alert(30), with_steps(alert(40)), from_agent("a", 50), alert(200), alert(230), alert(400)];
     let mut cluster = Cluster::initialized();
@@ -180,12 +201,14 @@ fn benign_verdict_undoes_the_response_and_mutes_the_same_alert_for_an_hour() {
 }
 
 #[test]
-fn benign_verdict_does_not_mute_tampering() {
-    let tampering = |seconds| Alert { rule: RuleName::parse("tampering").expect("valid name"), ..alert(seconds) };
-    let (mut cluster, id) = started(tampering(0));
-    resolve(&mut cluster, id, 10, Verdict::Benign);
-    assert_eq!(report(&mut cluster, tampering(5)), None, "a replay does not reopen it");
-    assert!(report(&mut cluster, tampering(20)).is_some_and(|new| new > id));
+fn benign_verdict_does_not_mute_the_next_change() {
+    for rule in ["tampering", "key-exfiltration", "persistence"] {
+        let change = |seconds| Alert { rule: RuleName::parse(rule).expect("valid name"), ..alert(seconds) };
+        let (mut cluster, id) = started(change(0));
+        resolve(&mut cluster, id, 10, Verdict::Benign);
+        assert_eq!(report(&mut cluster, change(5)), None, "a replay does not reopen it");
+        assert!(report(&mut cluster, change(20)).is_some_and(|new| new > id), "{rule}");
+    }
 }
 
 #[test]

@@ -98,9 +98,13 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
     }
 }
 
-/// Adapts an alert to a cluster version before 4, whose state knows only the agent behind a proxy. That state would
-/// take a namespace's word about another's workload for the agent's, so such an alert loses its steps.
+/// Adapts an alert to an earlier cluster version. Before version 8, the state stores no charts or rates. Before version 4, it
+/// knows only the agent behind a proxy, and would take a namespace's word about another's workload for the agent's, so
+/// such an alert loses its steps.
 fn for_version(mut alert: Alert, version: u32, prefixes: &PathPrefixes) -> Alert {
+    if version < 8 {
+        (alert.chart, alert.usual_rate) = (None, None);
+    }
     if version < 4
         && let EvidenceSource::Proxy(agent, namespace) = alert.source.clone()
     {
@@ -142,6 +146,11 @@ fn owner(alert: &Alert, prefixes: &PathPrefixes) -> String {
     if alert.source != EvidenceSource::Node {
         return alert.source.to_string();
     }
+    if let Some((namespace, _key)) =
+        alert.subject.split_once("/keys/").filter(|(name, _)| name.starts_with("namespaces/"))
+    {
+        return namespace.to_owned();
+    }
     let namespace = SpiffeId::parse(&alert.subject).ok().and_then(|id| prefixes.owner(&id));
     namespace.map_or_else(|| alert.subject.clone(), |namespace| format!("namespaces/{namespace}"))
 }
@@ -166,6 +175,8 @@ mod tests {
             first_event: Time::EPOCH,
             last_event: Time::EPOCH,
             evidence: Vec::new(),
+            chart: None,
+            usual_rate: None,
         }
     }
 
@@ -191,6 +202,15 @@ mod tests {
         let current = queue.advance().expect("has an alert");
         assert_eq!(queue.to_vec(), [current]);
         assert_eq!((queue.advance(), queue.to_vec()), (None, Vec::new()));
+    }
+
+    #[test]
+    fn before_version_8_an_alert_has_no_chart() {
+        let (unit, interval) = ("items".to_owned(), types::Millis(1));
+        let chart = types::detection::Chart { unit, interval, end: Time::EPOCH, values: vec![9], usual: 1 };
+        let original = Alert { chart: Some(chart), ..alert("operators/eve", Severity::High) };
+        assert_eq!(for_version(original.clone(), 7, &PathPrefixes::default()).chart, None);
+        assert_eq!(for_version(original.clone(), 8, &PathPrefixes::default()), original);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
-use kernel::wire::time::timestamp;
+use kernel::wire::time::{duration, timestamp};
 use proto::security::v1 as wire;
 use state::rows::Finding;
 use state::{Command, FindingCommand, FindingId, Page, Reply, State};
@@ -103,7 +103,7 @@ fn finding_id(name: &str) -> Result<FindingId, Refusal> {
     id.ok_or_else(|| invalid("`name` must have the form findings/{id}, such as `findings/42`"))
 }
 
-/// Returns a finding with its evidence. `reader` is the namespace that the call is limited to.
+/// Returns a finding with its evidence and chart. `reader` is the namespace that the call is limited to.
 fn describe(state: &State, id: FindingId, reader: Option<&NamespaceName>) -> Result<wire::Finding, Refusal> {
     let row = state.finding(id).ok_or_else(|| Refusal::not_found("finding", &id))?;
     let item = |item: &Evidence| wire::Evidence {
@@ -111,10 +111,17 @@ fn describe(state: &State, id: FindingId, reader: Option<&NamespaceName>) -> Res
         event_time: timestamp(item.at),
         description: redact(&item.description, reader),
     };
-    Ok(wire::Finding { evidence: row.evidence.iter().map(item).collect(), ..to_wire(state, id, row, reader) })
+    let chart = row.chart.as_ref().map(|chart| wire::Chart {
+        unit: redact(&chart.unit, reader),
+        interval: Some(duration(chart.interval)),
+        end_time: timestamp(chart.end),
+        values: chart.values.clone(),
+        usual: chart.usual,
+    });
+    Ok(wire::Finding { evidence: row.evidence.iter().map(item).collect(), chart, ..to_wire(state, id, row, reader) })
 }
 
-/// Converts a finding without its evidence.
+/// Converts a finding without its evidence and chart.
 fn to_wire(state: &State, id: FindingId, row: &Finding, reader: Option<&NamespaceName>) -> wire::Finding {
     let resolution = row.resolution.as_ref();
     wire::Finding {
@@ -129,6 +136,7 @@ fn to_wire(state: &State, id: FindingId, row: &Finding, reader: Option<&Namespac
         state: if resolution.is_some() { "resolved" } else { "open" }.to_owned(),
         sources: row.sources.keys().map(|source| source_name(source, reader)).collect(),
         evidence: Vec::new(),
+        chart: None,
         alert_count: row.alert_count,
         first_event_time: timestamp(row.first_event),
         last_event_time: timestamp(row.last_event),

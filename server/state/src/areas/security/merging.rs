@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::detection::{Alert, Evidence, EvidenceSource, Verdict, WindowKind};
+use types::detection::{Alert, Chart, Evidence, EvidenceSource, Verdict, WindowKind};
 use types::limits::{
-    ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX,
-    FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
+    ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, CHART_UNIT_BYTES_MAX, CHART_VALUES_MAX,
+    EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX, FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
 };
 use types::{NamespaceName, Principal, Time, WindowName};
 
@@ -15,8 +15,6 @@ use crate::areas::checks::CLOCK_SLACK;
 use crate::model::{Finding, FindingId, Response, ResponseState, SourceReport};
 use crate::store::State;
 
-/// The shipped rule that reports weakened controls.
-const TAMPERING: &str = "tampering";
 /// How many evidence items a further agent can replace, to show why it counts as a second source.
 const NEW_SOURCE_EVIDENCE: usize = 2;
 
@@ -48,13 +46,13 @@ pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
                 return None;
             }
             current = Some((id, row));
-        } else if is_latest && repeats_false_positive(row, alert) {
+        } else if is_latest && !is_about_change(state, alert) && repeats_false_positive(row, alert) {
             return None;
         }
         is_latest = false;
     }
     match current {
-        Some((id, row)) => merge(row, alert, now).map(|merged| Change::Update(id, merged)),
+        Some((id, row)) => merge(state, row, alert, now).map(|merged| Change::Update(id, merged)),
         None => Some(Change::Create(create(state, alert, drill, now))),
     }
 }
@@ -90,6 +88,12 @@ fn bounded(alert: &Alert) -> Alert {
         first_event: alert.first_event.min(alert.last_event),
         last_event: alert.last_event,
         evidence: alert.evidence.iter().take(EVIDENCE_MAX).map(item).collect(),
+        chart: alert.chart.as_ref().map(|chart| Chart {
+            unit: truncate(&chart.unit, CHART_UNIT_BYTES_MAX),
+            values: chart.values.iter().skip(chart.values.len().saturating_sub(CHART_VALUES_MAX)).copied().collect(),
+            ..*chart
+        }),
+        usual_rate: alert.usual_rate,
     }
 }
 
@@ -124,14 +128,23 @@ fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
     (closed.is_some(), closed.map_or(end, |at| at.min(end)).max(row.last_event))
 }
 
-/// Returns whether a person has just resolved the same alert as benign. That never mutes `tampering`, because an admin
-/// could resolve the finding about one harmless change, and then make any others unnoticed.
+/// Returns whether the alert's rule reports single administrative actions. Such an alert is never muted, because an
+/// admin could resolve the finding about one harmless change, and then make any others unnoticed.
+fn is_about_change(state: &State, alert: &Alert) -> bool {
+    match alert.rule.as_str() {
+        "tampering" => true,
+        "key-exfiltration" | "persistence" => state.version() >= 8,
+        _ => false,
+    }
+}
+
+/// Returns whether a person has just resolved the same alert as benign.
 fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
     let is_recent = row.resolution.as_ref().is_some_and(|resolution| {
         resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
     });
     let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
-    is_recent && is_same && alert.rule.as_str() != TAMPERING
+    is_recent && is_same
 }
 
 fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) -> Finding {
@@ -152,6 +165,8 @@ fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) ->
         created: now,
         drill,
         resolution: None,
+        chart: alert.chart.clone(),
+        usual_rate: alert.usual_rate,
     };
     // A namespace's readers see its findings, and must not learn which key is a canary.
     if !row.is_about_canary() {
@@ -166,13 +181,18 @@ fn plausible(event: Time, now: Time) -> Time {
 }
 
 fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
+    if let Some((namespace, _key)) = subject.strip_prefix("namespaces/").and_then(|rest| rest.split_once("/keys/")) {
+        return NamespaceName::parse(namespace)
+            .ok()
+            .filter(|name| state.version() >= 8 && state.namespace(name).is_some());
+    }
     let Principal::Workload(id) = Principal::parse(subject)? else { return None };
     let owner = state.path_prefixes().owner(&id);
     owner.filter(|name| state.trust_domain() == Some(id.trust_domain()) && state.namespace(name).is_some())
 }
 
 /// Returns the finding with the alert merged into it, or `None` if the alert is a repeat.
-fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
+fn merge(state: &State, old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     let previous = old.sources.get(&alert.source);
     let is_node = alert.source == EvidenceSource::Node;
     let steps = match previous {
@@ -184,7 +204,7 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
             let is_current = report.last_event.since(alert.last_event) < ALERT_MERGE_INTERVAL;
             let adds_steps = is_current && !alert.steps.is_subset(&report.steps);
             // Each change to a control is news, or a harmless change could hide the next one.
-            let is_new_change = alert.rule.as_str() == TAMPERING && alert.last_event > report.last_event;
+            let is_new_change = is_about_change(state, alert) && alert.last_event > report.last_event;
             if !adds_steps && !is_new_change && alert.severity <= old.severity {
                 return None;
             }
@@ -199,7 +219,9 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
         row.title.clone_from(&alert.title);
         row.summary.clone_from(&alert.summary);
         row.technique.clone_from(&alert.technique);
+        row.chart.clone_from(&alert.chart);
     }
+    row.usual_rate = alert.usual_rate.or(old.usual_rate);
     let free = EVIDENCE_MAX.saturating_sub(old.evidence.len());
     let share = if is_node || is_only_source {
         free.max(EVIDENCE_MAX / 2)

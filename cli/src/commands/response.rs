@@ -117,11 +117,16 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
 
 /// Describes a response's steps, such as `throttle, isolate at agents/edge`.
 pub(crate) fn steps_text(response: &Response) -> String {
+    format_steps(&response.steps, &response.agents)
+}
+
+/// Like [`steps_text`], from a response's `steps` and `agents`.
+pub(crate) fn format_steps(steps: &[String], agents: &[String]) -> String {
     let describe = |step: &String| match step.as_str() {
-        "isolate" if !response.agents.is_empty() => format!("isolate at {}", response.agents.join(" and ")),
+        "isolate" if !agents.is_empty() => format!("isolate at {}", agents.join(" and ")),
         _ => step.clone(),
     };
-    response.steps.iter().map(describe).collect::<Vec<_>>().join(", ")
+    steps.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 impl Row for Response {

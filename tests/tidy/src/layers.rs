@@ -72,7 +72,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
-    ("cli", &["server", "agent", "kubernetes", "detect", "compliance"]),
+    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "state"]),
     ("cli", &["daemon", "client", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
 ];
 

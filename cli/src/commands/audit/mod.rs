@@ -86,7 +86,7 @@ pub(crate) async fn run(command: AuditCommand, context: &Context) -> Result<(), 
 }
 
 /// Warns about each node that did not respond, because the signed heads may omit its newest records.
-fn warn_unreachable(heads: &signed::Heads) {
+pub(crate) fn warn_unreachable(heads: &signed::Heads) {
     for node in &heads.response.unreachable_nodes {
         note(&format!("warning: {} did not respond, so its newest records may not be included", types::NodeId(*node)));
     }

@@ -17,10 +17,10 @@ use crate::failure::Failure;
 const NOTE_BYTES_MAX: u64 = types::limits::MESSAGE_BYTES_MAX as u64;
 
 /// A node's `GetHeads` response, with its verified manifest.
-pub(super) struct Heads {
+pub(crate) struct Heads {
     pub(super) response: GetHeadsResponse,
     pub(super) key: NoteVerifier,
-    pub(super) manifest: Manifest,
+    pub(crate) manifest: Manifest,
 }
 
 /// A head from a checkpoint or manifest that the user saved earlier.
@@ -36,7 +36,7 @@ impl Heads {
     }
 
     /// Calls [`Heads::request`] and [`Heads::open`].
-    pub(super) async fn fetch(node: &Client) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(node: &Client) -> Result<Self, Failure> {
         Self::open(Self::request(node).await?)
     }
 
@@ -130,7 +130,7 @@ pub(super) fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the first index of `log`, at or after `index`, that is in none of the gaps.
-pub(super) fn skip_gaps(gaps: &[Gap], log: LogName, mut index: u64) -> u64 {
+pub(crate) fn skip_gaps(gaps: &[Gap], log: LogName, mut index: u64) -> u64 {
     while let Some(gap) = gaps.iter().find(|gap| gap.log == log && (gap.start..gap.end).contains(&index)) {
         index = gap.end;
     }
@@ -138,7 +138,7 @@ pub(super) fn skip_gaps(gaps: &[Gap], log: LogName, mut index: u64) -> u64 {
 }
 
 /// Reads the first leaves in `from..until` that a node has, or `None` if it has none. They may start after `from`.
-pub(super) async fn read_leaves(node: &Client, log: LogName, from: u64, until: u64) -> Result<Option<Chunk>, Failure> {
+pub(crate) async fn read_leaves(node: &Client, log: LogName, from: u64, until: u64) -> Result<Option<Chunk>, Failure> {
     let request = ReadLeavesRequest { log: log.to_string(), start_index: from, end_index: until };
     let response = node.audit().read_leaves(request).await?;
     if response.leaves.is_empty() {

@@ -1,4 +1,4 @@
-//! `chancery detect`: configures what the detectors look for, and runs them offline.
+//! `chancery detect`: configures what the detectors look for, and replays past events.
 
 mod canary;
 mod indicator;
@@ -36,7 +36,10 @@ pub(crate) enum DetectCommand {
     Window(window::WindowCommand),
     /// Show or change the settings of detection
     Settings(SettingsArgs),
-    /// Run the detectors over a file of OCSF events, without a cluster
+    /// Show the findings in past events, and which identities enforce mode would have contained
+    ///
+    /// Reads the cluster's audit logs with --since, or else a file. The detectors run in this process, and change
+    /// nothing in the cluster.
     Replay(replay::ReplayArgs),
 }
 
@@ -56,7 +59,7 @@ pub(crate) async fn run(command: DetectCommand, context: &Context) -> Result<(),
         DetectCommand::Canary(command) => canary::run(command, context).await,
         DetectCommand::Window(command) => window::run(command, context).await,
         DetectCommand::Settings(args) => settings(args, context).await,
-        DetectCommand::Replay(args) => replay::run(&args, context),
+        DetectCommand::Replay(args) => replay::run(&args, context).await,
     }
 }
 

@@ -90,7 +90,7 @@ pub(super) fn evidence_bytes(sample: &[Evidence]) -> usize {
 }
 
 /// Merges two alerts. It keeps the text of the more severe one, or else of the later one.
-pub(crate) fn merge_alerts(earlier: Alert, later: Alert) -> Alert {
+fn merge_alerts(earlier: Alert, later: Alert) -> Alert {
     let (mut kept, other) = if earlier.severity > later.severity { (earlier, later) } else { (later, earlier) };
     kept.first_event = kept.first_event.min(other.first_event);
     kept.last_event = kept.last_event.max(other.last_event);

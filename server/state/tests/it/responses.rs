@@ -65,7 +65,17 @@ pub(crate) fn report(
     source: &str,
     steps: &str,
 ) -> FindingId {
-    let alert = Alert {
+    let alert = new_alert(second, rule, subject, source, steps);
+    let id = match as_leader(cluster, second, Command::Finding(FindingCommand::Report(Box::new(alert)))) {
+        Ok(Reply::Finding(id)) => Some(id),
+        _ => None,
+    };
+    id.expect("the alert should create or change a finding")
+}
+
+/// Returns an alert about one event in the given second.
+pub(crate) fn new_alert(second: u64, rule: &str, subject: &str, source: &str, steps: &str) -> Alert {
+    Alert {
         rule: RuleName::parse(rule).expect("valid name"),
         title: "Test".to_owned(),
         summary: "Something happened.".to_owned(),
@@ -84,12 +94,9 @@ pub(crate) fn report(
         first_event: at(second),
         last_event: at(second),
         evidence: Vec::new(),
-    };
-    let id = match as_leader(cluster, second, Command::Finding(FindingCommand::Report(Box::new(alert)))) {
-        Ok(Reply::Finding(id)) => Some(id),
-        _ => None,
-    };
-    id.expect("the alert should create or change a finding")
+        chart: None,
+        usual_rate: None,
+    }
 }
 
 /// Applies the commands that are due in the given second, as the leader does, and checks that they settle.
@@ -111,7 +118,7 @@ pub(crate) fn undo(cluster: &mut Cluster, id: FindingId) -> Result<Reply, Reason
     cluster.execute(Command::Response(command)).map_err(|refusal| refusal.reason)
 }
 
-fn configure(cluster: &mut Cluster, mode: ResponseMode, contained_max: u32) {
+pub(crate) fn configure(cluster: &mut Cluster, mode: ResponseMode, contained_max: u32) {
     let settings = SecuritySettings { mode, contained_max, ..SecuritySettings::default() };
     cluster.execute(Command::Detection(DetectionCommand::SetSettings(settings))).expect("settings are valid");
 }

@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 
 use detect::Config;
 use state::State;
+use types::limits::CANARY_SKEW;
 use types::{Millis, Time};
 
 /// How long later calls wait for a node that has not committed its earlier ones.
 const SILENT_NODE_WAIT: Millis = Millis::from_secs(3);
 /// Longest delay of a removal. The removed rule may be the reason why the detector lags.
 const DELAY_MAX: Millis = Millis::from_secs(5 * 60);
-/// A use of a canary this long before it was created still counts, in case the serving node's clock is behind.
-const CANARY_SKEW: Millis = Millis::from_secs(1);
 
 /// The configuration in effect, and the one that is waiting to replace it.
 #[derive(Debug)]

@@ -10,8 +10,6 @@ use tokio::sync::oneshot;
 use types::detection::Alert;
 use types::{Action, Millis, Time};
 
-use super::leaf;
-
 /// The thread's nice value.
 const NICENESS: i32 = 10;
 /// The thread's stack size. Rules are parsed and evaluated recursively.
@@ -102,7 +100,7 @@ impl Engine {
         self.note_gap(batch.gap_end);
         self.detector.set_awaiting_log(batch.is_awaiting_log);
         for leaf in &batch.leaves {
-            let observed = leaf::to_event(leaf).and_then(|mut event| {
+            let observed = Event::from_leaf(leaf).and_then(|mut event| {
                 event.at = event.at.min(batch.now.after(FUTURE_MAX));
                 catch_panic(|| self.observe(&event, &mut result.alerts))
             });

@@ -1,66 +1,6 @@
-//! Converts audit leaves to events.
-//!
-//! The audit store has verified the leaves, so this skips the validation and re-encoding of `Record::from_leaf`.
+//! Reads the time of an audit leaf, by which the logs are merged.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-
-use detect::{AuditFields, Event, Outcome};
-use serde::Deserialize;
-use serde_json::Value;
 use types::Time;
-
-/// The fields of a leaf that an event needs (docs/spec/audit.md §2).
-#[derive(Deserialize)]
-struct Leaf<'a> {
-    log: &'a str,
-    index: u64,
-    at_ms: u64,
-    principal: String,
-    action: String,
-    resource: String,
-    outcome: &'a str,
-    #[serde(default)]
-    reason: String,
-    source: Option<SocketAddr>,
-    #[serde(default)]
-    credential: String,
-    detail: BTreeMap<String, Tagged>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Tagged {
-    Count(u64),
-    Text(String),
-    Sha256(String),
-    Hmac(String),
-}
-
-/// Converts a leaf. Returns `None` if it is malformed.
-pub(super) fn to_event(leaf: &[u8]) -> Option<Event> {
-    let leaf: Leaf<'_> = serde_json::from_slice(leaf).ok()?;
-    let details = leaf.detail.into_iter().map(|(name, value)| match value {
-        Tagged::Count(count) => (name, Value::from(count)),
-        Tagged::Text(text) | Tagged::Sha256(text) | Tagged::Hmac(text) => (name, Value::String(text)),
-    });
-    Some(Event::from_audit(AuditFields {
-        id: format!("{}/{}", leaf.log, leaf.index),
-        at: Time(leaf.at_ms),
-        principal: leaf.principal,
-        action: leaf.action,
-        resource: leaf.resource,
-        outcome: match leaf.outcome {
-            "allow" => Outcome::Allow,
-            "deny" => Outcome::Deny,
-            _ => Outcome::Fail,
-        },
-        reason: leaf.reason,
-        address: leaf.source.map(|source| source.ip().to_canonical()),
-        credential: leaf.credential,
-        details: details.collect(),
-    }))
-}
 
 /// Returns the time of a leaf without parsing the rest. It is the fourth field, and no earlier one contains a comma.
 pub(super) fn time_of(leaf: &[u8]) -> Option<Time> {
@@ -72,6 +12,7 @@ pub(super) fn time_of(leaf: &[u8]) -> Option<Time> {
 mod tests {
     use audit::ocsf::OcsfEvent;
     use audit::{Detail, DetailValue, LogName, Text};
+    use detect::Event;
     use types::{Action, ClusterId, NodeId, Principal, Reason};
 
     use super::*;
@@ -107,7 +48,7 @@ mod tests {
             };
             for (log, record) in [(LogName::Cluster, bare), (LogName::Node(NodeId(2)), full)] {
                 let leaf = record.into_record(log, 431).to_leaf();
-                let event = to_event(&leaf).expect("converts");
+                let event = Event::from_leaf(&leaf).expect("converts");
                 assert_eq!((time_of(&leaf), &event.id), (Some(event.at), &format!("{log}/431")));
                 let ocsf = OcsfEvent::from_leaf(ClusterId([1; 16]), &leaf).expect("converts").json;
                 assert_eq!(Event::from_ocsf(&ocsf, 1).expect("parses"), Some(event), "{ocsf}");

@@ -96,7 +96,10 @@ impl State {
 
     /// Returns the responses that are in effect for a principal. An operator that has since become a break-glass admin
     /// has none, because it may be the only one left.
-    fn responses_for(&self, principal: &Principal) -> impl Iterator<Item = (FindingId, &Response)> + use<'_> {
+    pub(super) fn responses_for(
+        &self,
+        principal: &Principal,
+    ) -> impl Iterator<Item = (FindingId, &Response)> + use<'_> {
         let index = &self.indexes().active_responses;
         let ids = match principal {
             _ if index.is_empty() => None,

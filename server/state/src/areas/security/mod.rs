@@ -8,3 +8,4 @@ mod merging;
 mod response_plan;
 pub(crate) mod responses;
 mod retention;
+pub(crate) mod simulator;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::detection::{EvidenceSource, ResponseMode, ResponseStep};
 use types::limits::RESPONSE_EVIDENCE_AGE_MAX;
-use types::{AgentName, NamespaceName, Principal, Revision, Time};
+use types::{AgentName, NamespaceName, OperatorName, PathPrefixes, Principal, Revision, Time, TrustDomain};
 
 use crate::model::{Finding, FindingId, Response, ResponseState, SecuritySettings};
 use crate::store::State;
@@ -14,9 +14,20 @@ use crate::store::State;
 /// Decides responses from one state at one time.
 pub(super) struct Planner<'a> {
     state: &'a State,
+    identities: &'a dyn Identities,
     settings: SecuritySettings,
     now: Time,
     occupancy: OnceCell<Occupancy>,
+}
+
+/// What the safeguards need to know about the cluster's identities. The state knows it, and a replay assumes some.
+pub(super) trait Identities {
+    fn is_own_trust_domain(&self, name: &TrustDomain) -> bool;
+    fn prefixes(&self) -> &PathPrefixes;
+    fn is_enrolled(&self, agent: &AgentName, now: Time) -> bool;
+    fn is_break_glass_admin(&self, name: &OperatorName) -> bool;
+    /// Whether the subject may be an admin, while no break-glass admin can act from `now` until `until`.
+    fn may_be_last_admin(&self, subject: &Principal, now: Time, until: Time) -> bool;
 }
 
 /// The steps of a response, and where they apply.
@@ -42,7 +53,12 @@ struct Occupancy {
 
 impl<'a> Planner<'a> {
     pub(super) fn new(state: &'a State, now: Time) -> Self {
-        Self { state, settings: state.security_settings(), now, occupancy: OnceCell::new() }
+        Self::with_identities(state, state, now)
+    }
+
+    /// Like [`Self::new`], but reads only the responses and the settings from `state`.
+    pub(super) fn with_identities(state: &'a State, identities: &'a dyn Identities, now: Time) -> Self {
+        Self { state, identities, settings: state.security_settings(), now, occupancy: OnceCell::new() }
     }
 
     /// Returns the row that `Start` writes, except for its revision. Returns `None` if `Start` has nothing to change.
@@ -84,8 +100,18 @@ impl<'a> Planner<'a> {
             (Err(reason), None) => (justified, ResponseState::Skipped { reason }),
         };
         let (steps, proxies, created, revision) = (BTreeSet::new(), BTreeSet::new(), self.now, Revision::NONE);
-        let row =
-            Response { subject, steps, agents: None, state, created, expires, effective: None, revision, proxies };
+        let row = Response {
+            subject,
+            steps,
+            agents: None,
+            state,
+            created,
+            expires,
+            effective: None,
+            revision,
+            proxies,
+            usual_rate: finding.usual_rate,
+        };
         Some(plan.write_to(row))
     }
 
@@ -99,14 +125,15 @@ impl<'a> Planner<'a> {
     /// for proxies of the subject's own namespace. Other namespaces can only keep the subject from their own services.
     fn justified(&self, finding: &Finding, subject: &Principal) -> Plan {
         let is_workload = matches!(subject, Principal::Workload(_));
-        let is_own = |namespace: &NamespaceName| matches!(subject, Principal::Workload(id) if self.state.path_prefixes().owns(namespace, id));
+        let is_own = |namespace: &NamespaceName| matches!(subject, Principal::Workload(id) if self.identities.prefixes().owns(namespace, id));
         let (mut plan, mut first_agents) = (Plan::default(), BTreeMap::new());
         for (source, report) in finding.sources.iter().filter(|(_, report)| self.is_recent(report.last_event)) {
             if *source == EvidenceSource::Node {
                 plan.everywhere.extend(&report.steps);
             }
             // An agent authenticates only workloads. A banned or evicted agent no longer counts as a source.
-            let Some(agent) = source.agent().filter(|agent| is_workload && self.is_enrolled(agent)) else { continue };
+            let counts = |agent: &&AgentName| is_workload && self.identities.is_enrolled(agent, self.now);
+            let Some(agent) = source.agent().filter(counts) else { continue };
             let isolates =
                 report.steps.contains(&ResponseStep::Isolate) || report.steps.contains(&ResponseStep::Quarantine);
             if let Some(foreign) = source.namespace().filter(|namespace| !is_own(namespace)) {
@@ -126,38 +153,26 @@ impl<'a> Planner<'a> {
         plan
     }
 
-    fn is_enrolled(&self, agent: &AgentName) -> bool {
-        self.state.check_credential(&Principal::Agent(agent.clone()), self.now).is_ok()
-    }
-
     /// Checks that the subject may be contained until `expires`. The error is the safeguard, as a sentence.
     fn check_subject(&self, subject: &Principal, expires: Time) -> Result<(), String> {
-        let state = self.state;
+        let identities = self.identities;
         let reason = match subject {
-            Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
+            Principal::Workload(id) if !identities.is_own_trust_domain(id.trust_domain()) => {
                 "Workloads of other trust domains are never contained."
             }
-            Principal::Workload(id) if state.path_prefixes().owner(id).is_none() => {
+            Principal::Workload(id) if identities.prefixes().owner(id).is_none() => {
                 "Identities outside a namespace are never contained."
             }
-            Principal::Operator(name) if state.is_admin(name) => "Break-glass admins are never contained.",
-            // Any user may be an admin through a groups claim, which the state does not show.
-            Principal::Operator(_) | Principal::User(_)
-                if (matches!(subject, Principal::User(_)) || state.has_admin_role(subject))
-                    && !self.has_break_glass_admin(expires) =>
-            {
+            Principal::Operator(name) if identities.is_break_glass_admin(name) => {
+                "Break-glass admins are never contained."
+            }
+            Principal::Operator(_) | Principal::User(_) if identities.may_be_last_admin(subject, self.now, expires) => {
                 "It may be the last admin: no break-glass admin could undo the response until it expires."
             }
             Principal::Workload(_) | Principal::Operator(_) | Principal::User(_) => return Ok(()),
             _ => "Only workloads, operators and users are contained.",
         };
         Err(reason.to_owned())
-    }
-
-    /// Whether a break-glass admin can act from now until `until`.
-    fn has_break_glass_admin(&self, until: Time) -> bool {
-        let mut admins = self.state.active_admins(until).map(|name| Principal::Operator(name.clone()));
-        admins.any(|admin| self.state.suspension_end(&admin, self.now).is_none())
     }
 
     /// Returns the part of `plan` for which the caps have room. The error names a cap if nothing is left.
@@ -170,7 +185,7 @@ impl<'a> Planner<'a> {
             reason = if occupancy.everywhere.len() >= max {
                 Some(format!("The limit of {max} contained identities is reached."))
             } else {
-                let full = tenant(self.state, &subject).filter(is_full);
+                let full = tenant(self.identities, &subject).filter(is_full);
                 full.map(|name| format!("The limit of {share} contained identities for {name} is reached."))
             };
             if reason.is_some() {
@@ -178,10 +193,10 @@ impl<'a> Planner<'a> {
             }
         }
         // Tenants share hosts, so one of them must not use up an agent's cap either.
-        let own_tenant = tenant(self.state, &subject);
+        let own_tenant = tenant(self.identities, &subject);
         let has_room = |isolated: Option<&BTreeSet<Principal>>| match isolated {
             Some(isolated) => {
-                let own = isolated.iter().filter(|other| tenant(self.state, other) == own_tenant).count();
+                let own = isolated.iter().filter(|other| tenant(self.identities, other) == own_tenant).count();
                 (isolated.len() < max && own < share) || isolated.contains(&subject)
             }
             None => max > 0,
@@ -209,7 +224,7 @@ impl<'a> Planner<'a> {
             let plan = Plan::of(row);
             if !plan.everywhere.is_empty()
                 && occupancy.everywhere.insert(row.subject.lowercase())
-                && let Some(name) = tenant(self.state, &row.subject)
+                && let Some(name) = tenant(self.identities, &row.subject)
             {
                 *occupancy.by_tenant.entry(name).or_default() += 1;
             }
@@ -221,6 +236,31 @@ impl<'a> Planner<'a> {
             }
         }
         occupancy
+    }
+}
+
+impl Identities for State {
+    fn is_own_trust_domain(&self, name: &TrustDomain) -> bool {
+        self.trust_domain() == Some(name)
+    }
+
+    fn prefixes(&self) -> &PathPrefixes {
+        self.path_prefixes()
+    }
+
+    fn is_enrolled(&self, agent: &AgentName, now: Time) -> bool {
+        self.check_credential(&Principal::Agent(agent.clone()), now).is_ok()
+    }
+
+    fn is_break_glass_admin(&self, name: &OperatorName) -> bool {
+        self.is_admin(name)
+    }
+
+    fn may_be_last_admin(&self, subject: &Principal, now: Time, until: Time) -> bool {
+        let mut admins = self.active_admins(until).map(|name| Principal::Operator(name.clone()));
+        // Any user may be an admin through a groups claim, which the state does not show.
+        (matches!(subject, Principal::User(_)) || self.has_admin_role(subject))
+            && !admins.any(|admin| self.suspension_end(&admin, now).is_none())
     }
 }
 
@@ -257,9 +297,9 @@ impl Plan {
 }
 
 /// Returns the namespace or issuer that can create any number of principals like this one.
-fn tenant(state: &State, principal: &Principal) -> Option<String> {
+fn tenant(identities: &dyn Identities, principal: &Principal) -> Option<String> {
     match principal {
-        Principal::Workload(id) => state.path_prefixes().owner(id).map(|name| format!("namespaces/{name}")),
+        Principal::Workload(id) => identities.prefixes().owner(id).map(|name| format!("namespaces/{name}")),
         Principal::User(user) => Some(format!("issuers/{}", user.issuer())),
         _ => None,
     }

@@ -1,6 +1,8 @@
 //! Sigma rules, canary keys and indicator lists (docs/reference/detection-rules.md).
 
 mod canary;
+#[cfg(test)]
+mod coverage_tests;
 mod indicators;
 mod rate_limit;
 mod sigma;
@@ -19,14 +21,16 @@ use types::{Millis, RuleName, Time};
 use self::indicators::Indicators;
 pub use self::indicators::parse_indicators;
 use self::rate_limit::RateLimit;
-pub(crate) use self::rate_limit::merge_alerts;
 use self::sigma::{Correlations, SigmaFile};
-pub use crate::rule_info::{RuleError, RuleInfo};
+pub use crate::rule_info::{CheckedRule, RuleError, RuleInfo};
 use crate::{Config, Event, baselines};
 
 const SHIPPED_FILES: &[(&str, &str)] = &[
     ("brute-force", include_str!("../../rules/brute-force.yml")),
+    ("key-exfiltration", include_str!("../../rules/key-exfiltration.yml")),
     ("lateral-movement", include_str!("../../rules/lateral-movement.yml")),
+    ("persistence", include_str!("../../rules/persistence.yml")),
+    ("privilege-escalation", include_str!("../../rules/privilege-escalation.yml")),
     ("probing", include_str!("../../rules/probing.yml")),
     ("ransomware", include_str!("../../rules/ransomware.yml")),
     ("tampering", include_str!("../../rules/tampering.yml")),
@@ -57,8 +61,9 @@ pub fn catalog() -> Vec<RuleInfo> {
 ///
 /// # Errors
 /// Returns the first problem, with its line.
-pub fn validate(name: &RuleName, text: &str) -> Result<RuleInfo, RuleError> {
-    compile_user_rule(name, text).map(|file| file.info)
+pub fn validate(name: &RuleName, text: &str) -> Result<CheckedRule, RuleError> {
+    let file = compile_user_rule(name, text)?;
+    Ok(CheckedRule { can_match: file.can_match(), info: file.info, warnings: file.warnings })
 }
 
 /// Returns whether the rule can be neither disabled nor suppressed by a maintenance window.

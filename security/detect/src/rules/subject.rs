@@ -9,6 +9,9 @@ use types::detection::{Alert, EvidenceSource};
 use super::RuleInfo;
 use crate::{Event, tenant};
 
+/// The principals of callers without a credential, and of those with a join token.
+pub(super) const SHARED_PRINCIPALS: &[&str] = &["unauthenticated", "join-token"];
+
 /// Returns the event's subject. If it has no identity of its own, returns its address, or `unknown`.
 pub(super) fn name(event: &Event) -> Cow<'_, str> {
     match event.address {
@@ -51,10 +54,12 @@ pub(super) fn alert(rule: &RuleInfo, event: &Event, summary: String) -> Alert {
         first_event: event.at,
         last_event: event.at,
         evidence: vec![event.to_evidence()],
+        chart: None,
+        usual_rate: None,
     }
 }
 
-/// Returns whether the subject names one caller. Callers without a credential, or with a join token, share a principal.
+/// Returns whether the subject names one caller.
 fn has_identity(event: &Event) -> bool {
-    !matches!(event.subject.as_str(), "" | "unauthenticated" | "join-token")
+    !event.subject.is_empty() && !SHARED_PRINCIPALS.contains(&event.subject.as_str())
 }

@@ -173,6 +173,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["compliance"], &[CONNECT, OUTPUT, CHANGE]),
     (&["detect replay", "detect rule validate"], &[OUTPUT]),
     (&["detect replay --canary"], &[OUTPUT, NAMESPACE]),
+    (&["detect replay --since"], &[CONNECT, OUTPUT]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[

@@ -4,23 +4,29 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use types::Millis;
 use types::detection::Severity;
+use types::limits::JWT_SVID_TTL;
+use types::{Action, Millis};
 
 use super::report::Observation;
 use super::stolen_credential::{Network, RULE};
-use super::table::{Limits, Table, agent_key};
+use super::table::{Limits, Table, agent_key, hash};
 use super::{Context, DAY};
 use crate::Event;
 
 const LIMITS: Limits = Limits { per_owner: 20_000, total: 40_000 };
+const JWT_LIMITS: Limits = Limits { per_owner: 10_000, total: 200_000 };
 const RETENTION: Millis = Millis::from_days(30);
 /// Calls from elsewhere are normal once there were some on this many days, at most [`RETENTION`] apart.
 const LASTING_DAYS: u8 = 3;
 
 /// The agents' hosts.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Hosts(Table<u64, Host>);
+pub(super) struct Hosts {
+    rows: Table<u64, Host>,
+    /// The agent that obtained each JWT-SVID for the API, by a hash of its SPIFFE ID and serial number.
+    jwt_holders: Table<u64, u64>,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Host {
@@ -42,19 +48,30 @@ struct Place<T> {
 }
 
 impl Hosts {
-    /// Evaluates an API call with an SVID that the agent `holder` obtained, or with another credential. Returns whether
-    /// it comes from outside the agent's network, although that agent's workloads usually stay in it.
+    /// Evaluates an API call with an X.509-SVID that the agent `holder` obtained, or with another credential. Returns
+    /// whether it comes from outside the agent's network, although that agent's workloads usually stay in it.
     pub(super) fn observe(&mut self, event: &Event, holder: Option<u64>, context: &mut Context<'_>) -> bool {
         let (Some(address), now) = (event.address, context.now) else { return false };
         let network = Network::of(address);
         if let Some(agent) = event.subject.strip_prefix("agents/") {
             let create = || Host { network: Place::new(network, now), address: Place::new(address, now) };
-            if let Some(host) = self.0.get_or_add(agent_key(agent), 0, LIMITS, now, create) {
+            if let Some(host) = self.rows.get_or_add(agent_key(agent), 0, LIMITS, now, create) {
                 host.network.move_to(network, now);
                 host.address.move_to(address, now);
             }
+            if event.is_one_of(&[Action::IssueJwtSvid])
+                && event.text("audience").is_some_and(|audience| audience.contains("urn:chancery:"))
+                && let (Some(id), Some(serial)) = (event.text("spiffe_id"), event.text("serial"))
+            {
+                let holder = agent_key(agent);
+                self.jwt_holders.get_or_add(hash(&[id, serial]), holder, JWT_LIMITS, now, || holder);
+            }
         }
-        let Some(host) = holder.and_then(|agent| self.0.get_mut(&agent)) else { return false };
+        let holder = holder.or_else(|| {
+            let serial = event.credential.strip_prefix("jwt-svid:")?;
+            self.jwt_holders.get(&hash(&[&event.subject, serial])).copied()
+        });
+        let Some(host) = holder.and_then(|agent| self.rows.get_mut(&agent)) else { return false };
         if !host.network.agent.is_same_version(network) {
             return false;
         }
@@ -72,7 +89,8 @@ impl Hosts {
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.0.retain(LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
+        self.jwt_holders.retain(JWT_LIMITS, now, |_, age, _| age < JWT_SVID_TTL);
+        self.rows.retain(LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
     }
 }
 

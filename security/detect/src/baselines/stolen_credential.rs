@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use serde::{Deserialize, Serialize};
 use types::detection::ResponseStep::{EndLogins, Quarantine, RaiseRisk};
 use types::detection::{ResponseStep, Severity};
-use types::{Millis, Time};
+use types::{Action, Millis, Time};
 
 use super::report::{Observation, Rule};
 use super::table::hash;
 use super::{Context, DAY, later};
-use crate::Event;
+use crate::{Event, Outcome};
 
 pub(super) const RULE: Rule = Rule {
     name: "stolen-credential",
@@ -92,7 +92,14 @@ impl Places {
         let is_settled =
             known_count == 1 && peers().all(|known| known.last.0.saturating_sub(known.first.0) > SETTLED_AFTER.0);
         let is_new = self.note_network(network, is_learning, context.now) && known_count > 0;
-        let movement = self.note_credential(event, network, context.now);
+        let movement = self.note_credential(&event.credential, event.at, network, context.now);
+        if event.outcome == Outcome::Allow
+            && event.is_one_of(&[Action::LoginWithRole])
+            && let Some(id) = event.resource.strip_prefix("accessTokens/")
+        {
+            // The token's first use is then compared with the network of the login.
+            self.note_credential(&format!("token:{id}"), event.at, network, context.now);
+        }
         let mut report = |severity, steps: &'static [ResponseStep], first_event, text: &dyn Fn() -> String| {
             let (subject, source, last_event) = (event.subject.as_str(), &event.source, event.at);
             let observation = Observation { subject, source, severity, steps, first_event, last_event };
@@ -103,6 +110,12 @@ impl Places {
             let is_confirmed = !matches!(movement, Movement::None) || (is_new && !is_near);
             report(Severity::Medium, if is_confirmed { &[RaiseRisk] } else { &[] }, event.at, &|| {
                 format!("used an SVID from {network}, outside the network of the host that it was issued to")
+            });
+        }
+        // An identity creates its own tokens, from a network that is then known. This needs no learning period.
+        if is_new && !is_near && is_personal_token(event) {
+            report(Severity::Medium, &[RaiseRisk], event.at, &|| {
+                format!("used an access token from {network}, far from where it was created")
             });
         }
         if is_learning {
@@ -148,6 +161,11 @@ impl Places {
         }
     }
 
+    /// Accepts the networks as familiar that were first used by the observed time `until`.
+    pub(super) fn accept(&mut self, until: Millis) {
+        self.networks.iter_mut().for_each(|known| known.is_familiar |= known.first <= until);
+    }
+
     pub(super) fn expire(&mut self, now: Millis) {
         self.networks.retain(|known| now.0.saturating_sub(known.last.0) < NETWORK_RETENTION.0);
         self.credentials.retain(|credential| now.0.saturating_sub(credential.used.0) < CREDENTIAL_RETENTION.0);
@@ -165,12 +183,12 @@ impl Places {
         true
     }
 
-    fn note_credential(&mut self, event: &Event, network: Network, now: Millis) -> Movement {
-        if event.credential.is_empty() {
+    fn note_credential(&mut self, name: &str, at: Time, network: Network, now: Millis) -> Movement {
+        if name.is_empty() {
             return Movement::None;
         }
-        let key = hash(&[&event.credential, if network.0.is_ipv4() { "4" } else { "6" }]);
-        let stay = Stay { network, first: event.at, last: event.at };
+        let key = hash(&[name, if network.0.is_ipv4() { "4" } else { "6" }]);
+        let stay = Stay { network, first: at, last: at };
         let Some(credential) = self.credentials.iter_mut().find(|credential| credential.key == key) else {
             make_room(&mut self.credentials, CREDENTIALS_MAX, |credential| credential.used);
             self.credentials.push(Credential { key, used: now, current: stay, previous: None, returns: 0 });
@@ -179,17 +197,17 @@ impl Places {
         credential.used = now;
         let from = credential.current;
         if from.network == network {
-            credential.current.last = later(from.last, event.at);
+            credential.current.last = later(from.last, at);
             return Movement::None;
         }
         let is_return = credential.previous.is_some_and(|previous| previous.network == network);
-        if event.at < from.first || (is_return && event.at.since(from.first) <= REORDERING_MAX) {
+        if at < from.first || (is_return && at.since(from.first) <= REORDERING_MAX) {
             return Movement::None;
         }
         (credential.current, credential.previous) = (stay, Some(from));
-        if is_return && event.at.since(from.last) <= OVERLAP_WINDOW {
+        if is_return && at.since(from.last) <= OVERLAP_WINDOW {
             // A return after a long stay is a move back, not concurrent use.
-            let is_quick = event.at.since(from.first) <= OVERLAP_WINDOW;
+            let is_quick = at.since(from.first) <= OVERLAP_WINDOW;
             credential.returns = if is_quick { credential.returns.saturating_add(1) } else { 0 };
             return Movement::Returned { from, times: credential.returns };
         }
@@ -234,6 +252,13 @@ impl std::fmt::Display for Network {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.0, if self.0.is_ipv4() { 24 } else { 48 })
     }
+}
+
+/// Returns whether an operator or a user called with an access token. A login link is meant for another machine.
+fn is_personal_token(event: &Event) -> bool {
+    event.credential.starts_with("token:")
+        && ["operators/", "users/"].iter().any(|kind| event.subject.starts_with(kind))
+        && !event.is_one_of(&[Action::RedeemLoginLink])
 }
 
 /// Removes the least recently used item if there are `max`.

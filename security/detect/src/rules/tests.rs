@@ -72,7 +72,7 @@ fn probing_reports_distinct_denials_and_escalates() {
     );
     assert_eq!((found[0].first_event, found[0].last_event, found[0].evidence.len()), (at(0), at(9), 10));
     assert_eq!((found[0].technique.as_str(), found[0].steps.len()), ("T1526", 2));
-    assert_eq!((found[1].last_event, found[1].steps.contains(&ResponseStep::Quarantine)), (at(49), true));
+    assert!(found.iter().all(|alert| !alert.steps.contains(&ResponseStep::Quarantine)), "a missing role does the same");
 
     let slow = run((0..25).map(|n| probe(n * 1_800)));
     assert_eq!((slow.len(), slow[0].severity, slow[0].steps.len()), (1, Severity::Medium, 0));
@@ -103,7 +103,7 @@ fn probing_ignores_harmless_denials() {
 fn ransomware_reports_many_locked_keys() {
     let actions = ["KeyService.DisableKey", "KeyService.DestroyKey", "KeyService.ImportKeyVersion"];
     let found = run((0..10).map(|n| record(n, ADMIN, actions[n as usize % 3], &key(n), "", json!({}))));
-    assert_eq!((found.len(), found[0].rule.as_str(), found[0].severity), (1, "ransomware", Severity::Critical));
+    assert_eq!((found.len(), found[0].rule.as_str(), found[0].severity), (1, "ransomware", Severity::High));
     let retire = |n| record(n, ADMIN, "KeyService.UpdateKey", &key(n), "", json!({"new_min_version": 5}));
     assert!(matches!(run((0..25).map(retire)).as_slice(), [alert] if alert.steps.is_empty()));
 }
@@ -131,7 +131,7 @@ fn lateral_movement_reports_a_scan() {
         [alert.rule.as_str(), &alert.subject, &alert.source.to_string()],
         ["lateral-movement", WEB, "agents/a/namespaces/pay"]
     );
-    assert!(alert.steps.contains(&ResponseStep::Isolate));
+    assert_eq!(alert.steps, [ResponseStep::RaiseRisk].into());
     assert!(scan(json!({"would_deny": 1})).steps.is_empty());
     let anonymous = scan(json!({"peer": "", "reason": "no_certificate"}));
     assert_eq!((anonymous.subject.as_str(), anonymous.steps.len()), ("10.0.0.7", 0));
@@ -176,7 +176,7 @@ fn denials_that_others_can_induce_are_reported_without_steps() {
         assert!(!found.is_empty() && found.iter().all(|alert| alert.steps.is_empty()), "{found:?}");
     }
     let scan = run([allowed(0)].into_iter().chain((0..3).map(|n| request(n, n, 1, Outcome::Deny))));
-    assert!(scan[0].steps.contains(&ResponseStep::Isolate));
+    assert_eq!(scan[0].steps, [ResponseStep::RaiseRisk].into());
 }
 
 #[test]
@@ -205,6 +205,9 @@ fn tampering_reports_only_successful_weakening() {
         ("ComplianceService.CreateException", "", json!({"validate_only": 1}), None),
         ("ComplianceService.DeleteException", "", json!({}), None),
         ("SubjectService.DeleteHold", "", json!({}), Some(Severity::Low)),
+        ("DetectionService.CreateWindow", "", json!({"weakened": "own_alerts"}), Some(Severity::High)),
+        ("SealService.RotateRootKey", "", json!({"new_shares": 0}), None),
+        ("ClusterService.RemoveNode", "", json!({"forced": 0}), None),
     ] {
         let config = Config {
             disabled_rules: ["tampering".parse().unwrap()].into(),
@@ -213,6 +216,72 @@ fn tampering_reports_only_successful_weakening() {
         };
         let found = alerts(config, [record(0, ADMIN, action, "cluster", reason, details.clone())]);
         assert_eq!(found.first().map(|alert| alert.severity), expected, "{action} {details}");
+    }
+}
+
+#[test]
+fn tampering_reports_theft_behind_a_window_or_a_disabled_rule() {
+    let config = Config { windows: vec![maintenance("*", 60)], ..Config::default() };
+    for (weakened, thief, items, expected) in [
+        ("own_alerts", ADMIN, 200, Severity::Critical),
+        ("mode disabled_rules", ADMIN, 200, Severity::Critical),
+        ("own_alerts", ADMIN, 199, Severity::High),
+        ("own_alerts", "operators/bob", 200, Severity::High),
+        ("mode", ADMIN, 200, Severity::High),
+    ] {
+        let change = record(0, ADMIN, "DetectionService.CreateWindow", "", "", json!({"weakened": weakened}));
+        let theft =
+            (1..=5).map(|n| record(n, thief, "CryptoService.BatchDecrypt", &key(0), "", json!({"items": items})));
+        let found = alerts(config.clone(), [change].into_iter().chain(theft));
+        assert_eq!(found.iter().map(|alert| alert.severity).max(), Some(expected), "{weakened} {thief} {items}");
+    }
+}
+
+#[test]
+fn key_exfiltration_escalates_with_the_number_of_keys() {
+    let export = |n, key_number, reason| {
+        record(n, ADMIN, "KeyService.ExportKeyVersion", &format!("{}/versions/{n}", key(key_number)), reason, json!({}))
+    };
+    let severity = |found: Vec<Alert>| found.iter().map(|alert| alert.severity).max();
+    assert_eq!(severity(run((0..5).map(|n| export(n, 0, "")))), Some(Severity::Medium));
+    assert_eq!(severity(run((0..5).map(|n| export(n, n, "")))), Some(Severity::High));
+    assert_eq!(run((0..5).map(|n| export(n, n, "APPROVAL_REQUIRED"))), []);
+}
+
+#[test]
+fn persistence_ignores_routine_changes_and_dry_runs() {
+    for (action, details) in [
+        ("OperatorService.GrantRole", json!({"grantee": WEB, "role": "key-admin"})),
+        ("OperatorService.GrantRole", json!({"grantee": "operators/bob", "role": "admin", "validate_only": 1})),
+        ("OperatorService.EnrollOperator", json!({"new_expires": "2030-01-01T00:00:00Z"})),
+        ("GroupService.UpdateGroup", json!({"added": "operators/bob"})),
+        ("ClusterService.CreateJoinToken", json!({"token_for": "agents/node-1"})),
+        ("ClusterService.CreateJoinToken", json!({"token_for": "node", "keys": 0})),
+        ("LoginRoleService.CreateLoginSecret", json!({"ttl_ms": 86_400_000})),
+        ("IssuerService.SetIssuer", json!({"repeats_entry": 7})),
+    ] {
+        assert_eq!(run([record(0, ADMIN, action, "cluster", "", details.clone())]), [], "{action} {details}");
+    }
+}
+
+#[test]
+fn privilege_escalation_needs_an_own_grant_before_the_use() {
+    let grant = |second, grantee: &str| {
+        record(second, ADMIN, "OperatorService.GrantRole", "", "", json!({"grantee": grantee, "role": "key-user"}))
+    };
+    let apply = record(0, ADMIN, "PolicyService.ApplyPolicies", "", "", json!({}));
+    let decrypt =
+        |second, policy: &str| record(second, ADMIN, "CryptoService.Decrypt", &key(0), "", json!({"policy": policy}));
+    for (events, expected) in [
+        ([grant(0, ADMIN), decrypt(1, "roles/key-user")], Some(Severity::High)),
+        // The node's log can be read before the cluster's.
+        ([decrypt(1, "roles/key-user"), grant(0, ADMIN)], Some(Severity::High)),
+        ([decrypt(0, "roles/key-user"), grant(1, ADMIN)], Some(Severity::Low)),
+        ([grant(0, "operators/eve2"), decrypt(1, "roles/key-user")], None),
+        ([apply.clone(), decrypt(1, "namespaces/pay/policies/own#1")], Some(Severity::Medium)),
+        ([apply, decrypt(1, "roles/admin")], None),
+    ] {
+        assert_eq!(run(events.clone()).iter().map(|alert| alert.severity).max(), expected, "{events:?}");
     }
 }
 
@@ -226,6 +295,9 @@ fn brute_force_reports_guesses_but_not_expired_credentials() {
     assert_eq!(run((0..10).map(|n| login(n * 120))), []);
     let guess = |n| record(n, "local-admin", "SealService.RecoverOperator", "", "UNSEAL_FAILED", json!({}));
     assert_eq!(run((0..10).map(guess)).len(), 1);
+    let unseal = |n| [record(0, "local-admin", "SealService.Unseal", "nodes/2", "", json!({"failed_attempts": n}))];
+    assert!(matches!(run(unseal(10)).as_slice(), [alert] if alert.subject == "target=nodes/2"));
+    assert_eq!(run(unseal(9)), []);
     assert_eq!(run([record(0, WEB, "KeyService.GetKey", "", "CREDENTIAL_REJECTED", json!({"calls": 900}))]), []);
 }
 

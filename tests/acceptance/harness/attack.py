@@ -54,15 +54,15 @@ def format_times(shop, attacks):
     rows = [("Attack", "the finding", "the first refusal", "time to detect", "time to respond")]
     for attack in attacks:
         for finding in shop.findings(attack.subject)[-1:]:
-            created, effective = _parse(finding["createTime"]), finding.get("response", {}).get("effectiveTime")
-            recorded = created - _parse(finding["firstEventTime"]), effective and _parse(effective) - created
+            created, effective = parse_time(finding["createTime"]), finding.get("response", {}).get("effectiveTime")
+            recorded = created - parse_time(finding["firstEventTime"]), effective and parse_time(effective) - created
             times = (attack.detected, attack.refused, *recorded)
             rows.append((attack.name, *("-" if each is None else f"{each:.2f} s" for each in times)))
     heading = f"{'':34}{'Measured from the first call to':38}Recorded by the cluster"
     return "\n".join([heading, *("{:34}{:19}{:19}{:19}{}".format(*row) for row in rows)])
 
 
-def _parse(timestamp):
+def parse_time(timestamp):
     """Converts an RFC 3339 time in UTC to seconds."""
     whole, _, fraction = timestamp.removesuffix("Z").partition(".")
     return calendar.timegm(time.strptime(whole, "%Y-%m-%dT%H:%M:%S")) + float(f"0.{fraction}")

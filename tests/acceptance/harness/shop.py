@@ -54,7 +54,8 @@ class Shop(contextlib.ExitStack):
         cluster.cli("response", "mode", "enforce")
 
         step("start the agents and the proxies")
-        self.socket = f"unix://{cluster.add_agent('clients', namespace=NAMESPACE)}"
+        self.sockets = {}
+        self.add_host("clients")
         self._start_services()
         self.bystander = self.workload("bystander")
         for service in SERVICES:
@@ -70,13 +71,17 @@ class Shop(contextlib.ExitStack):
         """Runs `chancery` in the shop's namespace."""
         return self.cluster.cli(*arguments, "--namespace", NAMESPACE, **options)
 
-    def workload(self, name):
+    def add_host(self, name):
+        """Starts an agent for callers."""
+        self.sockets[name] = f"unix://{self.cluster.add_agent(name, namespace=NAMESPACE)}"
+
+    def workload(self, name, host="clients"):
         """Registers a workload that may use `KEY` and the services' public pages, and returns its client."""
-        self._create_entry(name, "clients", "--hint", name)
+        self._create_entry(name, host, "--hint", name)
         self.cli("role", "grant", shop_id(name), "key-user", "--key", KEY)
         directory = self.cluster.directory / f"{name}-svid"
-        command = [tools.chancery(), "svid", "fetch", "--socket", self.socket, "--hint", name, "--out", directory]
-        wait_for(f"the SVID of {name}", lambda: run(*command) or True)
+        command = [tools.chancery(), "svid", "fetch", "--socket", self.sockets[host], "--hint", name]
+        wait_for(f"the SVID of {name}", lambda: run(*command, "--out", directory) or True)
         return Client(self, shop_id(name), directory / "svid.pem", directory / "key.pem", directory / "bundle.pem")
 
     def key_client(self, principal, directory):
@@ -164,13 +169,12 @@ class Client:
 
     def call(self, path, body=None, node=None, source="127.0.0.1"):
         """Sends a GET, or a POST if there is a body, from the address `source`."""
-        address = (node or self._shop.running_node()).address
+        with contextlib.closing(self.connect_to_api(node, source)) as connection:
+            return call_api(connection, path, body)
+
+    def connect_to_api(self, node=None, source="127.0.0.1"):
         options = {"context": self._api_tls, "timeout": TIMEOUT, "source_address": (source, 0)}
-        with contextlib.closing(http.client.HTTPSConnection(address, **options)) as connection:
-            method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
-            connection.request(method, f"/v1/{path}", text, {"Content-Type": "application/json"} if text else {})
-            response = connection.getresponse()
-            return Reply(response.status, json.load(response))
+        return http.client.HTTPSConnection((node or self._shop.running_node()).address, **options)
 
     def encrypt(self, key=KEY, **options):
         """Returns the HTTP status of an encryption."""
@@ -188,3 +192,10 @@ class Client:
     def statuses(self):
         """The HTTP status of a permitted call to the API, and to one service on each host."""
         return {"api": self.encrypt()} | {SERVICES[name]: self.get(name) for name in ("orders", "search", "ads")}
+
+
+def call_api(connection, path, body):
+    method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+    connection.request(method, f"/v1/{path}", text, {"Content-Type": "application/json"} if text else {})
+    response = connection.getresponse()
+    return Reply(response.status, json.load(response))

@@ -312,7 +312,7 @@ class Attacks(DetectionTest):
     def test_unusual_decryption_rate(self):
         client = self.regular("refunds")
         batches = []
-        for start in range(0, 1000, 50):
+        for start in range(0, 3000, 50):
             items = [{"context": {"customer": str(number)}} for number in range(start, start + 50)]
             request = {"items": [item | {"plaintext": PLAINTEXT} for item in items]}
             results = shop.bystander.call(f"{KEYS}/{KEY}:batchEncrypt", request).body["results"]
@@ -378,12 +378,12 @@ class Case:
     """An innocent job or an attack of the class `Live`."""
 
     name: str
-    # Takes the actor, or the list of actors if there is not exactly one.
+    # Takes the actor, or a list of actors that share a key if `identities` is set.
     run: object
     # The role of an operator. Without one, the actor is a workload.
     role: str = None
     habit: str = "decrypt"
-    identities: int = 1
+    identities: int = None
     # Rules, each with its lowest severity, that must report it. Without them, any finding counts.
     expected: tuple = ()
     # Whether it mostly waits, and so does not count toward `BUSY_CASES`.
@@ -521,7 +521,8 @@ def steal_slowly(thieves, per_minute, contexts=None):
 
 
 def newcomer(actors, name):
-    actors.append(actor.Actor(shop, name))
+    """Replaces the owner of a key, if there is one, with a new identity that may use that key."""
+    actors[:] = [actor.Actor(shop, name, key=actors[0].key if actors else None)]
     return actors[0]
 
 
@@ -626,10 +627,10 @@ ATTACKS = [
         is_slow=True,
     ),
     Case(
-        "7: the same with its owner idle", lambda victim: steal_jwt(victim, FAR), expected=["stolen-credential medium"]
+        "7: the same with its owner idle", lambda victim: steal_jwt(victim, HOME, FAR), expected=["stolen-credential medium"]
     ),
-    Case("8: the same in another /24", lambda victim: steal_jwt(victim, NEAR), expected=["stolen-credential medium"]),
-    Case("9: the same in the same /24", lambda victim: steal_jwt(victim, NEIGHBOR), expected=["stolen-credential low"]),
+    Case("8: the same in another /24", lambda victim: steal_jwt(victim, HOME, NEAR), expected=["stolen-credential medium"]),
+    Case("9: the same in the same /24", lambda victim: steal_jwt(victim, HOME, NEIGHBOR), expected=["stolen-credential low"]),
     Case(
         "10: an operator's access token in another /16",
         lambda victim: use_token(victim, victim.cli("token", "create", namespace=None), [FAR]),
@@ -640,12 +641,12 @@ ATTACKS = [
         "12: declare a window for oneself, then steal", steal_behind_a_window, "admin", expected=["tampering high"]
     ),
     Case(
-        "13: a new identity takes 50,000 records", lambda actors: steal(newcomer(actors, "fast"), 50_000), identities=0
+        "13: a new identity takes 50,000 records", lambda actors: steal(newcomer(actors, "fast"), 50_000), identities=1
     ),
     Case(
         "14: a new identity takes 700 a minute",
         lambda actors: steal_slowly([newcomer(actors, "slow")], 700),
-        identities=0,
+        identities=1,
         is_slow=True,
     ),
     Case(
@@ -731,7 +732,7 @@ class Live(DetectionTest):
         self.assertLessEqual(len(missed), 2, missed)
 
     def cast(self, case):
-        for number in range(case.identities):
+        for number in range(1 if case.identities is None else case.identities):
             key = case.actors[0].key if case.actors else None
             name = f"{case.number}-{number}"
             case.actors.append(actor.Actor(shop, name, case.role, case.habit, retries=case in JOBS, key=key))
@@ -739,7 +740,7 @@ class Live(DetectionTest):
 
     def play(self, case):
         try:
-            case.run(case.actors[0] if case.identities == 1 else case.actors)
+            case.run(case.actors[0] if case.identities is None else case.actors)
         except actor.Refused:
             pass
         except (AssertionError, OSError) as error:
@@ -759,7 +760,7 @@ class Live(DetectionTest):
         findings = shop.findings()
         for case in JOBS + ATTACKS + LAST_ATTACKS:
             for each in list(case.actors):
-                subjects = [each.principal, *([f"{KEYS}/{each.key}"] if case.identities > 1 else [])]
+                subjects = [each.principal, *([f"{KEYS}/{each.key}"] if len(case.actors) > 1 else [])]
                 each.findings = [finding for finding in findings if finding["subject"] in subjects]
         for finding in (finding for case in JOBS for finding in case.findings()):
             response = finding.get("response", {})

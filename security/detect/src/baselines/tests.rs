@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use types::AgentName;
+use types::detection::{Window, WindowKind};
 
 use super::*;
 use crate::Outcome;
@@ -9,6 +10,8 @@ use crate::Outcome;
 const WEB: &str = "spiffe://td/ns/shop/web";
 const ANN: &str = "users/sso/ann";
 const NONE: [&str; 0] = [];
+const THROTTLED: &str = "bulk-decryption raise-risk throttle";
+const SLOW: &str = "slow-exfiltration raise-risk";
 // Times in seconds.
 const M: u64 = 60;
 const H: u64 = 60 * M;
@@ -60,9 +63,26 @@ fn call(seconds: u64, subject: &str) -> Event {
     Event::call(time(seconds), subject, "CryptoService.Encrypt", "namespaces/shop/keys/cards")
 }
 
-fn decrypt(seconds: u64, contexts: std::ops::Range<u64>) -> Event {
-    let (count, operation) = (contexts.end - contexts.start, "CryptoService.BatchDecrypt".to_owned());
-    Event { count, operation, contexts: contexts.collect(), ..call(seconds, WEB) }
+fn decrypt(seconds: u64, rows: std::ops::Range<u64>) -> Event {
+    let (count, operation) = (rows.end - rows.start, "CryptoService.BatchDecrypt".to_owned());
+    with(Event { count, operation, ..call(seconds, WEB) }, json!({"sketch": crate::testing::sketch_of(rows)}))
+}
+
+/// Returns the event with another subject.
+fn by(subject: &str, event: Event) -> Event {
+    Event { subject: subject.to_owned(), ..event }
+}
+
+/// Returns the event with another key.
+fn of_key(key: impl std::fmt::Display, event: Event) -> Event {
+    Event { resource: format!("namespaces/shop/keys/{key}"), ..event }
+}
+
+/// Returns a harness in which [`WEB`] has read the same five rows for two minutes, which ends its learning period.
+fn with_routine() -> Harness {
+    let mut harness = Harness::new(M);
+    harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5)));
+    harness
 }
 
 fn from(seconds: u64, subject: &str, credential: &str, address: &str) -> Event {
@@ -96,17 +116,22 @@ fn every(step: u64, range: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
 }
 
 #[test]
-fn bulk_decryption_is_reported_but_a_deployment_is_not() {
-    let mut harness = Harness::new(M);
-    harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5)));
-    assert_eq!(harness.feed((0..30).map(|_| decrypt(2 * M, 0..20))).take(), NONE);
+fn bulk_decryption_is_throttled_but_a_deployment_is_not_reported() {
+    let mut harness = with_routine();
+    assert_eq!(harness.feed((0..300).map(|_| decrypt(2 * M, 0..20))).take(), NONE);
     harness.feed([Event { source: EvidenceSource::Unverified, ..decrypt(3 * M, 0..900) }]);
     assert_eq!(harness.feed([Event { outcome: Outcome::Deny, ..decrypt(3 * M, 0..900) }]).take(), NONE);
     harness.feed([decrypt(3 * M, 0..400)]);
-    assert!(harness.alerts[0].summary.starts_with("spiffe://td/ns/shop/web decrypted 400 items with about"));
-    assert_eq!(harness.take(), ["bulk-decryption raise-risk throttle end-logins quarantine"]);
-    let repeats = Event { count: 9_000, ..decrypt(H, 0..1) };
-    assert_eq!(harness.feed([repeats]).take(), ["bulk-decryption raise-risk throttle"]);
+    let Alert { summary, chart, .. } = harness.alerts[0].clone();
+    assert!(
+        summary.ends_with(
+            "distinct ciphertexts within a minute; its busiest minute usually has about 22 distinct ciphertexts."
+        ),
+        "{summary}"
+    );
+    assert!(matches!(chart.unwrap().values[..], [.., 0, 5, 5, 18..=23, 350..=400]));
+    assert_eq!(harness.take(), ["bulk-decryption raise-risk"]);
+    assert_eq!(harness.feed([decrypt(4 * M, 400..1_300)]).take(), [THROTTLED]);
 }
 
 #[test]
@@ -120,9 +145,27 @@ fn re_encryption_counts_only_if_the_key_or_context_changes() {
         ("BatchReEncrypt", json!({"to": same, "source_contexts": "0000000001"}), true),
     ] {
         let burst = Event { operation: format!("CryptoService.{method}"), ..decrypt(3 * M, 0..900) };
+        let found = with_routine().feed([with(burst, details.clone())]).take();
+        assert_eq!(!found.is_empty(), is_reported, "{method} {details}");
+    }
+}
+
+#[test]
+fn each_kind_of_operation_has_its_own_baseline() {
+    for (action, view, expected) in [
+        (Action::BatchDecrypt, "", None),
+        (Action::DecryptForSubject, "", None),
+        (Action::BatchEncrypt, "", None),
+        (Action::Unmask, "redacted", None),
+        (Action::Unmask, "partial", Some(THROTTLED)),
+        (Action::Mask, "", Some("bulk-key-use raise-risk throttle")),
+        (Action::BatchSign, "", Some("bulk-key-use raise-risk throttle")),
+        (Action::BatchGenerateMacs, "", Some("bulk-key-use raise-risk throttle")),
+    ] {
         let mut harness = Harness::new(M);
-        harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5))).feed([with(burst, details.clone())]);
-        assert_eq!(!harness.take().is_empty(), is_reported, "{method} {details}");
+        harness.feed(every(M, 0..3 * M).map(|at| decrypt(at, 0..900)));
+        let burst = Event { operation: action.as_str().to_owned(), count: 2_000, ..call(3 * M, WEB) };
+        assert_eq!(harness.feed([with(burst, json!({"view": view}))]).take(), Vec::from_iter(expected), "{action:?}");
     }
 }
 
@@ -131,51 +174,79 @@ fn nightly_job_is_normal_only_at_night() {
     let mut harness = Harness::new(2 * D);
     let job = |at| decrypt(at, 0..if at % D == 2 * H { 1_000 } else { 5 });
     assert_eq!(harness.feed(every(H, 0..4 * D + 12 * H).map(job)).take(), NONE);
-    assert_eq!(harness.feed([decrypt(4 * D + 12 * H, 0..1_000)]).take(), ["bulk-decryption"]);
+    assert_eq!(harness.feed([decrypt(4 * D + 12 * H, 0..1_000)]).take(), ["bulk-decryption raise-risk"]);
 }
 
 #[test]
 fn weekly_job_is_throttled_once_and_then_expected() {
     let mut harness = Harness::new(2 * D);
     let mut until = 0;
-    let mut burst = |at: u64, contexts: u64| {
+    let mut burst = |at: u64, rows: u64| {
         let routine = every(H, std::mem::replace(&mut until, at)..at).map(|at| decrypt(at, 0..5));
-        harness.feed(routine).feed([decrypt(at, 1_000..1_000 + contexts)]).take()
+        harness.feed(routine).feed([decrypt(at, 1_000..1_000 + rows)]).take()
     };
-    assert_eq!(burst(3 * D, 900), ["bulk-decryption raise-risk throttle"]);
-    assert_eq!([burst(10 * D + 20 * M, 1_000), burst(17 * D - 20 * M, 800)], [NONE; 2]);
-    assert_eq!(burst(18 * D, 900), ["bulk-decryption raise-risk throttle end-logins quarantine"]);
+    assert_eq!(burst(3 * D, 1_800), [THROTTLED]);
+    assert_eq!([burst(10 * D + 20 * M, 2_000), burst(17 * D - 20 * M, 1_600)], [NONE; 2]);
+    assert_eq!(burst(19 * D, 20_000), [THROTTLED]);
 }
 
 #[test]
-fn sustained_rate_is_reported_below_the_usual_bursts() {
+fn moderate_excess_is_reported_once_it_adds_up_to_an_hour() {
     let run = |minutes: u64| {
         // One minute in each hour is a burst of retries.
         let usual = every(M, 0..2 * D + H).map(|at| decrypt(at, 0..if at % H == 30 * M { 60 } else { 15 }));
-        let raised = (0..minutes).map(|minute| decrypt(2 * D + H + minute * M, 0..95));
-        Harness::new(2 * D).feed(usual).feed(raised).take()
+        let raised = (0..minutes).map(|minute| decrypt(2 * D + H + minute * M, 0..110));
+        Harness::new(2 * D).feed(usual).feed(raised).take().contains(&"bulk-decryption raise-risk".to_owned())
     };
-    assert_eq!(run(3), ["bulk-decryption raise-risk"]);
-    assert_eq!(run(2), NONE);
+    assert_eq!([run(7), run(14)], [false, true]);
 }
 
 #[test]
-fn twice_the_contexts_are_reported_unless_the_demand_has_grown() {
+fn benign_verdict_teaches_the_baseline_unless_it_is_the_subjects_own() {
+    let run = |resolver: &str, verdict: &str| {
+        let mut harness = Harness::new(2 * D);
+        harness.feed(every(H, 0..3 * D).map(|at| decrypt(at, 0..5)));
+        assert_eq!(harness.feed([decrypt(3 * D, 0..3_000)]).take(), [THROTTLED]);
+        let (first_event_ms, last_event_ms) = (time(3 * D).0, time(3 * D).0);
+        let details = json!({"rule": "bulk-decryption", "subject": WEB, "verdict": verdict,
+            "first_event_ms": first_event_ms, "last_event_ms": last_event_ms});
+        let resolution = Event::call(time(3 * D + H), resolver, Action::ResolveFinding.as_str(), "findings/1");
+        harness.baselines.accept(&with(resolution, details));
+        harness.feed(every(H, 3 * D + H..5 * D).map(|at| decrypt(at, 0..5)));
+        harness.feed([decrypt(5 * D + 7 * H, 5_000..9_000)]).take()
+    };
+    assert_eq!(run(ANN, "benign"), NONE);
+    assert_eq!([run(ANN, "malicious"), run(WEB, "benign")], [[THROTTLED]; 2]);
+}
+
+#[test]
+fn twice_the_distinct_items_are_reported_unless_the_demand_has_grown() {
     let run = |repeats: u64| {
         let hourly = |hour: u64| {
-            let (first, items) = if hour < 48 { (hour % 8 * 25, 100) } else { (hour % 20 * 25, 25 * repeats) };
+            let (first, items) = if hour < 48 { (hour % 8 * 25, 100) } else { (hour % 24 * 25, 25 * repeats) };
             Event { count: items, ..decrypt(hour * H, first..first + 25) }
         };
-        Harness::new(2 * D).feed((0..72).map(hourly)).take()
+        Harness::new(2 * D).feed((0..70).map(hourly)).take()
     };
-    assert_eq!(run(5), ["slow-exfiltration raise-risk"]);
-    assert_eq!(run(14), NONE);
+    assert_eq!(run(4), [SLOW]);
+    assert_eq!(run(16), NONE);
 }
 
 #[test]
-fn newcomer_is_held_to_a_fixed_limit() {
-    assert_eq!(Harness::new(H).feed([decrypt(0, 0..2_000)]).take(), NONE);
-    assert_eq!(Harness::new(H).feed([call(0, ANN), decrypt(2 * H, 0..2_000)]).take(), ["bulk-decryption"]);
+fn steady_thief_is_reported_within_a_day_but_a_busy_afternoon_is_not() {
+    let run = |extra: fn(u64) -> u64| {
+        let hourly = |hour: u64| {
+            let rows = 300 + hour % 24 * 20 + if hour >= 10 * 24 { extra(hour % 24) } else { 0 };
+            every(10 * M, hour * H..(hour + 1) * H).map(move |at| Event {
+                count: rows / 6,
+                details: [].into(),
+                ..decrypt(at, 0..0)
+            })
+        };
+        Harness::new(2 * D).feed((0..11 * 24).flat_map(hourly)).take()
+    };
+    assert_eq!(run(|_| 500), [SLOW]);
+    assert_eq!(run(|hour| if hour >= 12 { 1_000 } else { 0 }), NONE);
 }
 
 #[test]
@@ -188,42 +259,70 @@ fn slow_exfiltration_is_reported_but_steady_turnover_is_not() {
         };
         Harness::new(2 * D).feed((0..14 * 24).flat_map(hourly)).take()
     };
-    assert_eq!(run(0, 8), ["slow-exfiltration raise-risk"]);
+    assert_eq!(run(0, 8), [SLOW]);
     assert_eq!(run(8, 10), NONE);
 }
 
 #[test]
-fn unmasked_values_and_subject_items_count_as_decryptions() {
-    let record = |seconds, action: &str, details| {
-        let event = crate::testing::record(seconds, WEB, action, "namespaces/shop/keys/cards", "", details);
-        Event { at: time(seconds), ..event }
-    };
-    let unmask =
-        |at, items: u64, view: &str| record(at, "MaskingService.Unmask", json!({"items": items, "view": view}));
-    let burst = |event: Event| {
-        let mut harness = Harness::new(M);
-        harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5))).feed([event]).take()
-    };
-    let reported = ["bulk-decryption raise-risk throttle end-logins quarantine"];
-    assert_eq!([burst(unmask(3 * M, 900, "clear")), burst(unmask(3 * M, 900, "partial"))], [reported; 2]);
-    assert_eq!([burst(unmask(3 * M, 900, "redacted")), burst(unmask(3 * M, 20, "clear"))], [NONE; 2]);
-    let subjects: String = (0..200).map(|subject| format!("{subject:010x}")).collect();
-    let for_subjects =
-        record(3 * M, "SubjectService.DecryptForSubject", json!({"items": 200, "subject_prefixes": subjects}));
-    assert!(burst(for_subjects).concat().starts_with("bulk-decryption"));
+fn new_identity_in_a_new_cluster_is_held_to_fixed_limits() {
+    let creation = || Event::call(time(0), ANN, Action::CreateKey.as_str(), "namespaces/shop/keys/cards");
+    assert_eq!(Harness::new(D).feed([creation(), decrypt(1, 0..700)]).take(), NONE);
+    assert_eq!(Harness::new(D).feed([creation(), decrypt(1, 0..50_000)]).take(), [THROTTLED]);
+    let of_others = [creation(), call(1, ANN), decrypt(2, 0..700), decrypt(M + 2, 700..1_400)];
+    assert_eq!(Harness::new(D).feed(of_others).take(), ["new-keys"]);
+    // After an upgrade, the identity and its key are new only to the detector. A steady rate is reported once.
+    let mut harness = Harness::new(D);
+    assert_eq!(harness.feed([decrypt(1, 0..50_000)]).take(), ["bulk-decryption"]);
+    assert_eq!(harness.feed([decrypt(2 * M, 0..50_000)]).take(), NONE);
+}
 
-    let slowly = |later: u64| {
-        let hourly = |hour: u64| unmask(hour * H, if hour < 7 * 24 { 5 } else { later }, "clear");
-        Harness::new(2 * D).feed((0..9 * 24).map(hourly)).take()
+#[test]
+fn new_identities_cannot_escape_the_baseline_of_the_key() {
+    let thief = |n: u64, rows: u64| by(&format!("{WEB}-{n}"), decrypt(3 * M, (n + 1) * 1_000..(n + 1) * 1_000 + rows));
+    let mut harness = with_routine();
+    harness.feed([thief(0, 700)]);
+    assert_eq!(harness.alerts[0].subject, format!("{WEB}-0"));
+    assert_eq!(harness.take(), ["bulk-decryption raise-risk"]);
+
+    let mut harness = with_routine();
+    harness.feed((0..8).map(|n| thief(n, 60)));
+    assert_eq!(harness.alerts[0].subject, "namespaces/shop/keys/cards");
+    assert_eq!(harness.take(), ["bulk-decryption"]);
+    let usual = harness.baselines.usual_decryptions("namespaces/shop/keys/cards").unwrap();
+    assert_eq!(usual.per_minute, 60, "the theft is not suggested as a budget");
+
+    // A replacement that takes over the routine, and planned work.
+    assert_eq!(with_routine().feed([thief(0, 20)]).take(), NONE);
+    let mut harness = with_routine();
+    let (kind, subject, rules, reason) = (WindowKind::Maintenance, format!("{WEB}-*"), [].into(), String::new());
+    harness.config.windows.push(Window { kind, subject, rules, start: time(0), end: time(H), reason });
+    assert_eq!(harness.feed((0..8).map(|n| thief(n, 60))).take(), NONE);
+}
+
+#[test]
+fn many_new_keys_are_reported_unless_they_hold_only_the_callers_data() {
+    let run = |writer: &str| {
+        let mut harness = with_routine();
+        for key in 0..12 {
+            let creation = Event { operation: Action::CreateKey.as_str().to_owned(), ..call(3 * M, ANN) };
+            // The caller's own encryption must not make another's key familiar.
+            let uses = [creation, call(3 * M, writer), call(3 * M, WEB), decrypt(3 * M, 0..1)];
+            harness.feed(uses.map(|event| of_key(key, event)));
+        }
+        harness.take()
     };
-    assert_eq!(slowly(30), ["slow-exfiltration raise-risk"]);
-    assert_eq!(slowly(6), NONE);
+    assert_eq!(run(ANN), ["new-keys raise-risk"]);
+    assert_eq!(run(WEB), NONE);
+
+    let mut harness = Harness::new(M);
+    harness.feed(every(M, 0..3 * M).map(|at| decrypt(at, 0..900)));
+    assert_eq!(harness.feed([of_key("salaries", decrypt(3 * M, 0..1_200))]).take(), ["new-keys"]);
 }
 
 #[test]
 fn credential_in_two_places_is_reported() {
     let run = |subject, addresses: &[&str]| {
-        let uses = (0..).zip(addresses).map(|(step, address)| from(H + step * 20, subject, "token:1", address));
+        let uses = (0..).zip(addresses).map(|(step, address)| from(H + step * 20, subject, "login:1", address));
         Harness::new(M).feed([from(0, subject, "token:0", "10.0.0.1")]).feed(uses).take()
     };
     let (home, away) = ("10.0.0.1", "10.9.0.1");
@@ -241,13 +340,45 @@ fn credential_in_two_places_is_reported() {
 }
 
 #[test]
+fn token_far_from_its_creation_is_reported() {
+    let run = |subject, learning, creation: &str, usage: &str, address| {
+        let (operation, resource) = (creation.to_owned(), "accessTokens/1".to_owned());
+        let created = Event { operation, resource, ..from(H, subject, "key:1", "10.0.0.1") };
+        let used = Event { operation: usage.to_owned(), ..from(H + 1, subject, "token:1", address) };
+        Harness::new(learning).feed([from(0, subject, "key:1", "10.0.0.1"), created, used]).take()
+    };
+    let (create, get) = ("TokenService.CreateAccessToken", "KeyService.GetKey");
+    assert_eq!(run(ANN, D, create, get, "10.9.0.1"), ["stolen-credential raise-risk"]);
+    assert_eq!(run(WEB, M, "LoginRoleService.LoginWithRole", get, "10.9.0.1"), ["stolen-credential"]);
+    assert_eq!(run(ANN, M, create, get, "10.0.9.1"), NONE);
+    assert_eq!(run(ANN, M, "TokenService.CreateLoginLink", "TokenService.RedeemLoginLink", "10.9.0.1"), NONE);
+}
+
+#[test]
+fn jwt_svid_is_compared_with_its_host() {
+    let run = |address| {
+        let agent = from(0, "agents/a", "key:1", "10.0.0.1");
+        let issued = |serial| {
+            let details = json!({"spiffe_id": WEB, "serial": serial, "audience": "urn:chancery:1"});
+            with(Event { operation: "SvidService.IssueJwtSvid".to_owned(), ..agent.clone() }, details)
+        };
+        let uses = [from(1, WEB, "jwt-svid:01", "10.0.0.1"), from(2 * M, WEB, "jwt-svid:02", address)];
+        Harness::new(M).feed([issued("01"), issued("02")]).feed(uses).take()
+    };
+    assert_eq!(run("10.0.0.1"), NONE);
+    assert_eq!([run("10.0.0.9"), run("10.0.9.1")], [["stolen-credential"]; 2]);
+    assert_eq!(run("10.9.0.1"), ["stolen-credential raise-risk"]);
+}
+
+#[test]
 fn svid_outside_its_host_is_reported_unless_that_is_usual() {
     let run = |usual, later| {
         let issued = Event { address: "10.0.0.1".parse().ok(), ..issuance(0, Some("aa")) };
         Harness::new(M).feed([issued, from(1, WEB, "svid:01", usual), from(5 * M, WEB, "svid:01", later)]).take()
     };
     assert_eq!(run("10.0.0.7", "10.0.5.7"), ["stolen-credential raise-risk"]);
-    // Another address on the host, and workloads that have networks of their own.
+    assert_eq!([run("10.0.0.1", "10.0.0.8").join(""), run("10.0.0.1", "10.0.0.1").join("")], ["stolen-credential", ""]);
+    // Workloads that have addresses or networks of their own.
     assert_eq!([run("10.0.0.7", "10.0.0.8"), run("10.0.4.7", "10.0.5.7")], [NONE; 2]);
 }
 
@@ -270,7 +401,7 @@ fn traffic_spike_is_reported_but_a_backlog_is_not() {
         Vec::from_iter(harness.alerts.iter().map(|alert| alert.source.to_string())),
         ["agents/liar/namespaces/shop", "agents/a/namespaces/shop"]
     );
-    assert_eq!(harness.take(), ["traffic-spike", "traffic-spike isolate"]);
+    assert_eq!(harness.take(), ["traffic-spike", "traffic-spike raise-risk"]);
 }
 
 /// Returns the summary of the `seconds` before `at`.
@@ -287,7 +418,7 @@ fn summary_is_judged_by_its_busiest_minute() {
     // A new certificate is reported shortly before each summary, so there is no pause to average over.
     let steady = every(10 * M, 10 * M..H).flat_map(|at| [at - 20, at]).map(|at| summary(at, 10 * M, "a", 650, 550));
     assert_eq!(harness.feed(steady).take(), NONE);
-    assert_eq!(harness.feed([summary(H, 9 * M, "a", 4_000, 550)]).take(), ["traffic-spike isolate"]);
+    assert_eq!(harness.feed([summary(H, 9 * M, "a", 4_000, 550)]).take(), ["traffic-spike raise-risk"]);
 }
 
 #[test]
@@ -317,7 +448,7 @@ fn burst_that_was_learned_as_an_average_is_learned_again() {
     assert!(found.iter().all(|alert| *alert == "traffic-spike"), "only the total reports, with no step: {found:?}");
     // A later record without a period, such as a denial in monitor mode, does not start the learning again.
     harness.feed([traffic(4 * D - 10 * M, "a", "api", 1)]);
-    assert_eq!(harness.feed([summary(4 * D, 10, "a", 50_000, 0)]).take(), ["traffic-spike isolate"]);
+    assert_eq!(harness.feed([summary(4 * D, 10, "a", 50_000, 0)]).take(), ["traffic-spike raise-risk"]);
 }
 
 #[test]
@@ -356,7 +487,7 @@ fn spike_is_learned_only_when_it_lasts() {
     harness.feed(every(10, 0..2 * M).map(|at| traffic(at, "a", "api", 20)));
     let mut spike = |start| harness.feed(every(10, start..start + 5 * M).map(|at| traffic(at, "a", "api", 900))).take();
     for start in [H, 5 * H, D + 5 * H] {
-        assert_eq!(spike(start), ["traffic-spike isolate"]);
+        assert_eq!(spike(start), ["traffic-spike raise-risk"]);
     }
     assert_eq!([spike(2 * D + 5 * H), spike(9 * D + 5 * H)], [NONE; 2]);
 }
@@ -383,7 +514,7 @@ fn several_new_edges_are_reported() {
         let edges = edges.map(|event| Event { subject: subject.to_owned(), ..event });
         harness.feed([traffic(0, "a", "api", 1)]).feed(edges).take()
     };
-    assert_eq!(run(WEB, &["a"; 5]), ["new-service-edges", "new-service-edges raise-risk isolate"]);
+    assert_eq!(run(WEB, &["a"; 5]), ["new-service-edges", "new-service-edges raise-risk"]);
     assert_eq!(run(WEB, &["a", "b", "b", "b", "b"]), ["new-service-edges"]);
     // A release that adds two dependencies, and a new workload.
     assert_eq!(run(WEB, &["a"; 2]), NONE);
@@ -425,7 +556,7 @@ fn namespace_that_fills_its_edges_leaves_room_at_the_same_agent() {
     let mut harness = Harness::new(M);
     harness.feed((0..10_001).map(|n| invented(Event { subject: format!("{WEB}{n}"), ..traffic(0, "a", "api", 1) })));
     harness.feed(every(10, 0..2 * M).map(|at| traffic(at, "a", "api", 20)));
-    assert_eq!(harness.feed([traffic(2 * M, "a", "api", 5_000)]).take().pop().unwrap(), "traffic-spike isolate");
+    assert_eq!(harness.feed([traffic(2 * M, "a", "api", 5_000)]).take().pop().unwrap(), "traffic-spike raise-risk");
 }
 
 #[test]
@@ -554,5 +685,5 @@ fn extreme_times_and_counts_leave_the_baselines_intact() {
     }
     harness.take();
     harness.feed([sighting(2 * M, "aa"), traffic(2 * M + 10, "a", "api", 1_000)]).advance(5 * M);
-    assert_eq!(harness.take(), ["traffic-spike isolate"]);
+    assert_eq!(harness.take(), ["traffic-spike raise-risk"]);
 }

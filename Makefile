@@ -205,8 +205,11 @@ $(VAULT_PREFIX)/bin/vault:
 
 # Scores the detectors on ten simulated 14-day runs with held-out attacks, then measures their capacity
 # (docs/BENCHMARKS.md). While changing a detector, use DETECTION_ARGS="--set tuning --runs 3 --verbose" instead.
+# DETECTION_DATA=DIR also replays the recorded traffic in DIR/cloud-monitoring and DIR/nab/data/realTweets.
 DETECTION_ARGS ?= --set held-out --runs 10
 bench-detection:
+	$(if $(DETECTION_DATA),cargo run --release --locked --package bench-detection -- traffic \
+		--services "$(DETECTION_DATA)/cloud-monitoring" --bursty "$(DETECTION_DATA)/nab/data/realTweets")
 	cargo run --release --locked --package bench-detection -- simulate $(DETECTION_ARGS)
 	cargo run --release --locked --package bench-detection -- capacity
 

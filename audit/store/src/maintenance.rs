@@ -69,6 +69,20 @@ impl AuditStore {
         Ok(())
     }
 
+    /// Saves the records of the files that were deleted while they were open. They would be lost when the store closes.
+    ///
+    /// # Errors
+    /// Fails if a segment cannot be closed or compressed.
+    pub async fn save_deleted_files(&self) -> io::Result<()> {
+        let closed = self.close_segments(None).await.map_err(io::Error::other);
+        let is_deleted = |segment: &Segment| matches!(segment, Segment::Raw(_)) && !segment.path().exists();
+        let save = move |shared: &Shared| {
+            let logs = shared.all_logs().into_iter().filter(|log| log.files.closed_segments().iter().any(is_deleted));
+            Ok(logs.map(|log| shared.compress_log(&log.files)).fold(closed, Result::and))
+        };
+        self.run_blocking(save).await.map_err(io::Error::other)?
+    }
+
     /// Forgets compressed segments whose files were deleted, so that their records are reported as missing and fetched
     /// from another node.
     pub async fn forget_deleted_files(&self) -> Result<(), ReadError> {

@@ -22,25 +22,6 @@ chancery.summary: >-
   repeats the same few.
 ---
 title: Probing
-id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c02
-description: An identity enumerates operations or resources on a large scale.
-status: stable
-tags: [attack.discovery, attack.t1526]
-correlation:
-  type: value_count
-  rules: [denied_call]
-  group-by: [subject]
-  timespan: 10m
-  condition:
-    field: own_attempt
-    gte: 50
-level: high
-chancery.response: [raise-risk, throttle, end-logins, quarantine, isolate]
-chancery.summary: >-
-  {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, whereas a misconfigured client
-  repeats the same few.
----
-title: Probing
 id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c03
 description: An identity is denied many different operations or resources, slowly.
 status: stable

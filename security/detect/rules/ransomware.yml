@@ -1,23 +1,24 @@
+# The number of keys alone only slows the caller down. The second signal is that others are still using them.
 title: Ransomware
 id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d01
-description: An identity disables, destroys or replaces the material of many keys.
+description: An identity disables or destroys many keys that are in use.
 status: stable
 tags: [attack.impact, attack.t1486]
 correlation:
   type: value_count
-  rules: [key_locked]
+  rules: [used_key_locked]
   group-by: [subject]
-  timespan: 10m
+  timespan: 1h
   condition:
     field: target
     gte: 10
 falsepositives:
-  - Retiring a large application, or importing new versions of many keys. Create a maintenance window first.
+  - Shutting down a large application that is still running. Create a maintenance window first.
 level: critical
 chancery.response: [raise-risk, throttle, end-logins, quarantine, isolate]
 chancery.summary: >-
-  {subject} disabled, destroyed or re-imported {total} different keys in {elapsed}, most recently {target}, which can
-  make their data unreadable.
+  {subject} disabled or destroyed {total} different keys in {elapsed}, most recently {target}, although others had used
+  them within the hour.
 ---
 title: Ransomware
 id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d02
@@ -39,7 +40,7 @@ chancery.summary: >-
 ---
 title: Ransomware
 id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d06
-description: An identity disables, destroys or replaces the material of many keys, at the pace of a person.
+description: An identity disables, destroys or replaces the material of many keys.
 status: stable
 tags: [attack.impact, attack.t1486]
 correlation:
@@ -97,6 +98,26 @@ detection:
     resources.uid|contains: /versions/
     method: [DisableKey, DestroyKey]
   # The leader executes destructions when they are due.
+  filter_schedule:
+    subject|startswith: nodes/
+  filter_dry_run:
+    unmapped.detail.validate_only|exists: true
+  filter_own:
+    key_usage: own
+  condition: change and not 1 of filter_*
+---
+title: Key in use disabled or destroyed
+id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d07
+name: used_key_locked
+logsource:
+  product: chancery
+detection:
+  change:
+    api.operation: [KeyService.DisableKey, KeyService.DestroyKey]
+    key_usage: in_use
+    outcome: allow
+  filter_version:
+    resources.uid|contains: /versions/
   filter_schedule:
     subject|startswith: nodes/
   filter_dry_run:

@@ -4,10 +4,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::detection::{Alert, EvidenceSource};
 use types::limits::{ALERT_TEXT_BYTES_MAX, EVIDENCE_TEXT_BYTES_MAX};
-use types::{RuleName, Time};
+use types::{Action, RuleName, Time};
 
 use crate::activity::Activity;
-use crate::baselines::Baselines;
+use crate::baselines::{Baselines, UsualDecryptions};
 use crate::rules::{RuleError, Rules, is_enabled, is_suppressed};
 use crate::{Config, Event, Outcome};
 
@@ -50,7 +50,16 @@ impl Detector {
             return;
         }
         let mut found = Vec::new();
-        let marked = was_allowed.then(|| event.marked_as_previously_allowed());
+        if let Some(benign) = self.baselines.accept(event) {
+            self.baselines.corroboration.forget(benign.subject, benign.rule);
+        }
+        let marked = if was_allowed {
+            Some(event.marked_as_previously_allowed())
+        } else if event.is_one_of(&[Action::DisableKey, Action::DestroyKey, Action::ImportKeyVersion]) {
+            self.baselines.key_usage(event).map(|usage| event.with_key_usage(usage))
+        } else {
+            None
+        };
         self.rules.observe(marked.as_ref().unwrap_or(event), &self.config, &mut found);
         self.baselines.observe(event, &self.config, &mut found);
         self.report(found, alerts);
@@ -95,6 +104,13 @@ impl Detector {
         self.baselines.counts(&self.config)
     }
 
+    /// Returns how much plaintext is usually taken from a key, such as `namespaces/pay/keys/cards`. Returns `None` if
+    /// none has been.
+    #[must_use]
+    pub fn usual_decryptions(&self, key: &str) -> Option<UsualDecryptions> {
+        self.baselines.usual_decryptions(key)
+    }
+
     /// Encodes everything that was learned, without the configuration.
     ///
     /// # Errors
@@ -132,7 +148,7 @@ impl Detector {
     }
 
     /// Applies the checks that hold for every alert, whichever detector raised it.
-    fn report(&self, found: Vec<Alert>, alerts: &mut Vec<Alert>) {
+    fn report(&mut self, found: Vec<Alert>, alerts: &mut Vec<Alert>) {
         for mut alert in found {
             if !is_enabled(&self.config, &alert.rule)
                 || is_suppressed(&self.config, &alert.rule, &alert.subject, alert.last_event)
@@ -141,6 +157,10 @@ impl Detector {
             }
             if alert.source == EvidenceSource::Unverified {
                 alert.steps.clear();
+            }
+            self.baselines.corroboration.observe(&mut alert);
+            if !alert.steps.is_empty() {
+                alert.usual_rate = self.baselines.usual_rate(&alert, &self.config);
             }
             alert.title.truncate(alert.title.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
             alert.summary.truncate(alert.summary.floor_char_boundary(ALERT_TEXT_BYTES_MAX));
@@ -177,8 +197,64 @@ fn read_part<T: DeserializeOwned + Default>(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-    use crate::testing::{WEB, at};
+    use crate::testing::{WEB, at, record};
+
+    const KEY: &str = "namespaces/pay/keys/cards";
+    const CI: &str = "users/ci/tests";
+
+    /// Returns the rule, the steps and the usual rate of the last alert, after a routine of 600 calls a minute.
+    fn last_alert(events: impl IntoIterator<Item = Event>) -> String {
+        let (mut detector, mut alerts) = (Detector::default(), Vec::new());
+        detector.configure(Config { learning_period: types::Millis::from_secs(120), ..Config::default() });
+        let routine =
+            (0..300).map(|second| record(second, WEB, "CryptoService.BatchEncrypt", KEY, "", json!({"items": 10})));
+        routine.chain(events).for_each(|event| detector.observe(&event, &mut alerts));
+        let steps = |alert: &Alert| Vec::from_iter(alert.steps.iter().map(|step| step.as_str())).join(" ");
+        alerts
+            .last()
+            .map(|alert| format!("{}: {} {:?}", alert.rule, steps(alert), alert.usual_rate))
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn quarantine_needs_a_second_signal() {
+        let theft = |second| record(second, WEB, "CryptoService.BatchDecrypt", KEY, "", json!({"items": 90_000}));
+        let probes = |second| {
+            (0..60).map(move |n| {
+                record(second, WEB, "KeyService.GetKey", &format!("{KEY}{n}"), "PERMISSION_DENIED", json!({}))
+            })
+        };
+        let weakening = |second| {
+            record(second, WEB, "DetectionService.DeleteCanary", "canaries", "", json!({"weakened": "canary"}))
+        };
+        let (throttled, quarantined) =
+            ("raise-risk throttle Some(10)", "raise-risk throttle end-logins quarantine Some(10)");
+        assert_eq!(
+            last_alert([theft(300), theft(360), theft(420), theft(480)]),
+            format!("bulk-decryption: {throttled}")
+        );
+        assert_eq!(last_alert(probes(300)), format!("probing: {throttled}"));
+        assert_eq!(last_alert(probes(300).chain([theft(400)])), format!("bulk-decryption: {quarantined}"));
+        assert_eq!(last_alert(probes(300).chain([theft(4_000)])), format!("bulk-decryption: {throttled}"));
+        assert_eq!(last_alert([weakening(300), theft(400)]), format!("bulk-decryption: {quarantined}"));
+        assert_eq!(last_alert([theft(300), weakening(330), theft(400)]), format!("bulk-decryption: {throttled}"));
+    }
+
+    #[test]
+    fn locking_keys_is_contained_only_if_others_use_them() {
+        let run = |creator: &'static str, user: &'static str| {
+            let steps =
+                [(creator, "KeyService.CreateKey"), (user, "CryptoService.Encrypt"), (CI, "KeyService.DisableKey")];
+            let calls = (0..12).flat_map(|n| steps.map(|(caller, action)| (caller, action, format!("{KEY}{n}"))));
+            last_alert(calls.map(|(caller, action, key)| record(300, caller, action, &key, "", json!({}))))
+        };
+        assert_eq!(run(CI, CI), "");
+        assert_eq!(run("operators/ann", CI), "ransomware: raise-risk throttle Some(0)");
+        assert_eq!(run(CI, WEB), "ransomware: raise-risk throttle end-logins quarantine isolate Some(0)");
+    }
 
     #[test]
     fn damaged_part_does_not_lose_the_others() {

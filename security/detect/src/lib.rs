@@ -12,6 +12,7 @@
 pub mod activity;
 pub mod baselines;
 mod config;
+mod corroboration;
 mod detector;
 mod event;
 mod replay;
@@ -21,7 +22,8 @@ mod tenant;
 #[cfg(test)]
 mod testing;
 
+pub use baselines::UsualDecryptions;
 pub use config::Config;
 pub use detector::{CheckpointError, Detector};
 pub use event::{AuditFields, Event, EventError, EventKind, Outcome};
-pub use replay::{LineCounts, Replay};
+pub use replay::{LineCounts, Replay, ReplayOutput};

@@ -40,6 +40,12 @@ pub(crate) fn record(
     })
 }
 
+/// Returns the detail `sketch` of a record with these items.
+pub(crate) fn sketch_of(items: impl IntoIterator<Item = u64>) -> String {
+    let hashes = items.into_iter().map(|item| siphasher::sip::SipHasher13::new().hash(&item.to_le_bytes()));
+    types::detection::format_sketch(&hashes.collect::<Vec<_>>())
+}
+
 /// Runs a new detector over the events, and returns its alerts without those of the learned baselines.
 pub(crate) fn alerts(config: Config, events: impl IntoIterator<Item = Event>) -> Vec<Alert> {
     let (mut detector, mut alerts) = (Detector::default(), Vec::new());

@@ -371,7 +371,6 @@ class Loss(AuditTest):
             for path in directory.glob("*.log"):
                 path.unlink()
             after = wait_for("the node to serve", lambda: audit.mark(cluster, victim))
-            wait_for("the node to write its log again", lambda: list(directory.glob("*.log")))
             victim.restart()
             for marker in (before, after):
                 wait_for("the record", lambda: audit.find(cluster, marker, victim))

@@ -121,8 +121,7 @@ async fn deleted_files_are_saved_again_or_reported() {
     std::fs::remove_dir_all(dir.path().join(LOG.to_string())).expect("deletes the open segment");
     std::fs::remove_file(&segment_files(dir.path(), COPY)[1]).expect("deletes a compressed segment");
     fill(&store, 10, 5).await;
-    store.close_segments(None).await.expect("closes the deleted segment");
-    store.compress_closed().await.expect("compresses");
+    store.save_deleted_files().await.expect("closes and compresses the deleted segment");
     store.forget_deleted_files().await.expect("checks the files");
     assert_eq!(store.missing(COPY).pop(), Some(300..600));
     let head = store.head(LOG).expect("the log exists");

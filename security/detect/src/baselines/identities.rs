@@ -3,14 +3,18 @@
 use serde::{Deserialize, Serialize};
 use types::{Millis, Time};
 
-use super::bulk_decryption::{self, DecryptionRates};
+use super::bulk_decryption::{self, NEW_KEY_ITEMS, NEWCOMER_ITEMS, Scope};
 use super::dormant_identity::LastUse;
+use super::keys::{Caller, Keys};
+use super::kind::Kind;
+use super::new_keys::{self, NewKeys};
+use super::peak::Peak;
 use super::rate::{ForestSlot, Forests};
-use super::slow_exfiltration::ContextHistory;
 use super::stolen_credential::Places;
 use super::table::{Limits, Table, hash, tenant};
-use super::{Context, DAY, HOUR};
-use crate::Event;
+use super::volume::Volume;
+use super::{Benign, Context, DAY, HOUR, MINUTE, slow_exfiltration};
+use crate::{Event, Outcome};
 
 const LIMITS: Limits = Limits { per_owner: 20_000, total: 60_000 };
 /// How long an idle identity is remembered, and so the longest dormancy that is reported.
@@ -23,16 +27,18 @@ const SHORT_LIVED_RETENTION: Millis = Millis::from_days(30);
 pub(super) struct Identities {
     rows: Table<u64, Identity>,
     forests: Forests,
+    pub(super) keys: Keys,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Identity {
     first_seen: Time,
-    /// Whether it first appeared after the detector's own learning period.
-    is_newcomer: bool,
     last_use: LastUse,
     places: Places,
-    decryptions: Option<Box<(DecryptionRates, ContextHistory)>>,
+    /// Its calls and batch items per minute.
+    calls: Peak,
+    new_keys: NewKeys,
+    volumes: Vec<Volume>,
 }
 
 impl Identities {
@@ -49,11 +55,13 @@ impl Identities {
         let period = context.config.learning_period;
         let create = || Identity {
             first_seen: event.at,
-            is_newcomer: context.now >= period,
             last_use: LastUse::new(event.at, context.now),
             places: Places::default(),
-            decryptions: None,
+            calls: Peak::default(),
+            new_keys: NewKeys::default(),
+            volumes: Vec::new(),
         };
+        self.keys.note_call(event, key, context.now);
         let Some(identity) = self.rows.get_or_add(key, owner, LIMITS, context.now, create) else { return };
         if identity.first_seen.since(event.at) > DAY {
             identity.first_seen = event.at;
@@ -62,14 +70,50 @@ impl Identities {
         let is_learning = event.at.since(first_seen) < period;
         identity.last_use.observe(event, gap, is_learning, context);
         identity.places.observe(event, is_learning, is_away, context);
-        if bulk_decryption::is_decryption(event) {
-            let create = || Box::new((DecryptionRates::new(first_seen), ContextHistory::default()));
-            let (rates, history) = &mut **identity.decryptions.get_or_insert_with(create);
-            let slot = ForestSlot { forests: &mut self.forests, key, owner };
-            rates.observe(event, is_learning, identity.is_newcomer, slot, context);
-            if !rates.is_in_excess(event.at) {
-                history.observe(event, first_seen, context);
-            }
+        if event.outcome == Outcome::Allow {
+            identity.calls.add(event.at, event.count, MINUTE, if is_learning { Millis::ZERO } else { period.min(DAY) });
+        }
+        let Some(kind) = Kind::of(event) else { return };
+        let Some(volume) = Volume::find_or_add(&mut identity.volumes, kind, first_seen) else { return };
+        let slot = ForestSlot { forests: &mut self.forests, key: key ^ kind as u64, owner };
+        let mut measurement = volume.observe(event, NEWCOMER_ITEMS, Some(slot), context);
+        let is_reported = measurement.excess.is_some() || measurement.slow_excess.is_some();
+        if let Some(excess) = measurement.excess {
+            // If the key has a baseline, that decides about a new caller. If its history is unknown, as after an
+            // upgrade, the caller may have been as busy for years.
+            let is_flood = measurement.distinct > NEW_KEY_ITEMS && self.keys.is_new(event, context);
+            let steps = if !is_learning || is_flood { bulk_decryption::steps(excess) } else { &[] };
+            let chart = |excess| volume.chart(excess, event.at);
+            bulk_decryption::report(event, (kind, Scope::Caller), &measurement, steps, chart, context);
+        }
+        if let Some(excess) = measurement.slow_excess.take() {
+            slow_exfiltration::report(event, kind, excess, false, context);
+        }
+        let caller = Caller { key, owner, is_learning, is_reported };
+        if let Some(pair) = self.keys.pair(event, caller, context) {
+            identity.new_keys.observe(event, pair, first_seen, context);
+        }
+        self.keys.observe(event, kind, caller, context);
+    }
+
+    /// Returns the calls or batch items per second in the subject's busiest usual minute, for an alert that throttles
+    /// it. Its recent calls are not learned.
+    pub(super) fn usual_rate(&mut self, subject: &str, at: Time, period: Millis) -> Option<u64> {
+        let identity = self.rows.get_mut(&hash(&[subject]))?;
+        identity.calls.discard_recent();
+        let is_newcomer = at.since(identity.first_seen) < period && !identity.volumes.is_empty();
+        Some(identity.calls.settled().max(if is_newcomer { NEWCOMER_ITEMS } else { 0 }).div_ceil(60))
+    }
+
+    /// Learns the behavior of a finding.
+    pub(super) fn accept(&mut self, benign: &Benign<'_>) {
+        self.keys.accept(benign);
+        let Some(identity) = self.rows.get_mut(&hash(&[benign.subject])) else { return };
+        identity.volumes.iter_mut().for_each(|volume| volume.accept(benign));
+        if benign.rule == new_keys::RULE.name {
+            identity.new_keys.accept();
+        } else if benign.rule == super::stolen_credential::RULE.name {
+            identity.places.accept(benign.observed_end);
         }
     }
 
@@ -82,6 +126,7 @@ impl Identities {
 
     pub(super) fn expire(&mut self, now: Millis) {
         self.forests.expire(now);
+        self.keys.expire(now);
         self.rows.retain(LIMITS, now, |identity, idle, is_full| {
             identity.places.expire(now);
             let is_short_lived = identity.last_use.at().since(identity.first_seen) < DAY;

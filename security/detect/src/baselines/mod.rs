@@ -4,7 +4,11 @@ mod bulk_decryption;
 mod dormant_identity;
 mod hosts;
 mod identities;
+mod keys;
+mod kind;
+mod new_keys;
 mod new_service_edges;
+mod peak;
 mod rate;
 mod rate_detector;
 mod report;
@@ -18,20 +22,25 @@ mod table;
 mod tests;
 mod traffic;
 mod traffic_spike;
+mod volume;
+
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use types::detection::{Alert, EvidenceSource};
-use types::{Millis, Time};
+use types::{Action, Millis, Time};
 
 use self::hosts::Hosts;
 use self::identities::Identities;
+pub use self::keys::UsualDecryptions;
 pub use self::rate_detector::RateDetector;
 use self::report::Reporter;
 use self::rogue_certificate::Certificates;
 use self::silent_source::Sources;
 use self::traffic::Traffic;
+use crate::corroboration::Corroboration;
 use crate::rule_info::RuleInfo;
-use crate::{Config, Event, EventKind};
+use crate::{Config, Event, EventKind, Outcome};
 
 const MINUTE: Millis = Millis::from_secs(60);
 const HOUR: Millis = Millis::from_hours(1);
@@ -48,6 +57,7 @@ pub struct Baselines {
     certificates: Certificates,
     sources: Sources,
     reporter: Reporter,
+    pub(crate) corroboration: Corroboration,
     /// The time of the latest event.
     latest: Time,
     /// The *observed time*: a clock that each event advances by at most [`CLOCK_STEP_MAX`]. Idle state expires by this
@@ -69,11 +79,24 @@ struct Context<'a> {
     alerts: &'a mut Vec<Alert>,
 }
 
+/// A finding that a person has resolved as benign.
+pub(crate) struct Benign<'a> {
+    pub(crate) rule: &'a str,
+    pub(crate) subject: &'a str,
+    /// The times of its first and last event, and the latter as an observed time.
+    period: RangeInclusive<Time>,
+    observed_end: Millis,
+    /// When it was resolved.
+    at: Time,
+}
+
 /// Describes the rules that this module implements.
 pub(crate) fn catalog() -> Vec<RuleInfo> {
     let rules = [
         bulk_decryption::RULE,
+        bulk_decryption::KEY_USE_RULE,
         dormant_identity::RULE,
+        new_keys::RULE,
         new_service_edges::RULE,
         rogue_certificate::RULE,
         silent_source::RULE,
@@ -114,6 +137,38 @@ impl Baselines {
         self.sources.advance(complete_until, context);
     }
 
+    /// Learns the behavior of a finding, if the event resolves one as benign, and returns that finding. A verdict of its
+    /// own subject teaches nothing, or a thief could approve its own theft.
+    pub(crate) fn accept<'a>(&mut self, event: &'a Event) -> Option<Benign<'a>> {
+        let is_benign = event.is_one_of(&[Action::ResolveFinding])
+            && event.outcome == Outcome::Allow
+            && event.text("verdict") == Some("benign")
+            && !event.details.contains_key("validate_only");
+        let subject =
+            is_benign.then(|| event.text("subject"))?.filter(|name| !name.eq_ignore_ascii_case(&event.subject))?;
+        let period = Time(event.number("first_event_ms")?)..=Time(event.number("last_event_ms")?);
+        let observed_end =
+            Millis(self.observed.0.saturating_add(MINUTE.0).saturating_sub(event.at.since(*period.end()).0));
+        let benign = Benign { rule: event.text("rule")?, subject, period, observed_end, at: event.at };
+        self.identities.accept(&benign);
+        self.traffic.accept(&benign);
+        Some(benign)
+    }
+
+    /// Returns how the key that the event names has been used: `own`, `in_use` or neither.
+    pub(crate) fn key_usage(&self, event: &Event) -> Option<&'static str> {
+        self.identities.keys.usage(event)
+    }
+
+    pub(crate) fn usual_decryptions(&self, key: &str) -> Option<UsualDecryptions> {
+        self.identities.keys.usual_decryptions(key, self.latest)
+    }
+
+    /// Returns the [`Alert::usual_rate`] of an alert.
+    pub(crate) fn usual_rate(&mut self, alert: &Alert, config: &Config) -> Option<u64> {
+        self.identities.usual_rate(&alert.subject, alert.last_event, config.learning_period)
+    }
+
     pub(crate) fn note_gap(&mut self, at: Time) {
         self.gap = self.observed;
         self.certificates.note_gap(at);
@@ -142,6 +197,7 @@ impl Baselines {
             self.certificates.expire(self.observed);
             self.sources.expire(self.observed);
             self.reporter.expire(at);
+            self.corroboration.expire(at);
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) const RULE: Rule = Rule {
 const WINDOW: Millis = Millis::from_days(1);
 /// A release often adds a dependency or two.
 const NEW_SERVICES_MIN: usize = 3;
-/// Isolation needs this many that one agent saw, or that denied the workload.
+/// Isolation needs two signals: this many new services, which have also denied the workload.
 const MANY_SERVICES: usize = 5;
 /// This many denials, in addition to the novelty, raise the risk.
 const DENIALS_FOR_RISK: usize = 2;
@@ -90,8 +90,7 @@ pub(super) fn observe(
         count_trusted(new.iter().filter(|(_, novelty)| counts(novelty)).map(|(other, _)| other), key.agent)
     };
     let (denied, unexplained) = (count(|novelty| novelty.is_denied), count(|novelty| novelty.is_unexplained));
-    let is_seen_alone = own().filter(|novelty| novelty.is_unexplained).count() >= MANY_SERVICES;
-    let (severity, steps): (_, &[_]) = if is_seen_alone || (is_denied && denied >= MANY_SERVICES) {
+    let (severity, steps): (_, &[_]) = if is_denied && denied >= MANY_SERVICES {
         (Severity::High, RULE.steps)
     } else if denied >= DENIALS_FOR_RISK || (is_unexplained && unexplained >= MANY_SERVICES) {
         (Severity::Medium, &[RaiseRisk])

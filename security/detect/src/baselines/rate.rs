@@ -1,6 +1,9 @@
 //! Compares the minute in progress with the busiest minutes of the past. Decryption and traffic rates both use it.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
+use types::detection::Chart;
 use types::limits::TRAFFIC_SUMMARY_INTERVAL;
 use types::{Millis, Time};
 
@@ -29,6 +32,10 @@ const LASTING_DAYS: u8 = 3;
 /// Days with an excess count together if they are at most this far apart, which includes monthly jobs.
 const RECURRENCE_MAX: Millis = Millis::from_days(35);
 const WEEK: Millis = Millis::from_days(7);
+/// Minutes above a threshold belong to one run if they are at most this far apart.
+const RUN_PAUSE: Millis = Millis::from_secs(3 * 60);
+/// The number of past minutes in a chart.
+const CHART_MINUTES: usize = 29;
 /// Peaks are stored as logarithms, with this many levels for each doubling.
 const LEVELS_PER_DOUBLING: f64 = 8.0;
 /// Peaks fall by one level in this time, so they halve in 24 days.
@@ -52,7 +59,12 @@ pub(super) struct Rate {
     active_minutes: u8,
     /// The value at which the forest last scored the minute in progress.
     scored: u64,
+    run: Option<Run>,
     episode: Option<Episode>,
+    /// The levels of the minutes before the one in progress, oldest first.
+    recent: [u8; CHART_MINUTES],
+    /// The plateau of the last summary, which stands in for the minutes without a report.
+    steady: u64,
 }
 
 /// The values that a minute must exceed, however quiet its history is.
@@ -61,18 +73,22 @@ pub(super) struct Floors {
     pub(super) sustained: u64,
     pub(super) unusual: u64,
     pub(super) extreme: u64,
+    /// Unless a minute is extreme, its run must also add up to this many minutes at the plateau of this time of day.
+    pub(super) minutes: u64,
 }
 
 /// A minute that is above its baseline.
 #[derive(Clone, Copy)]
 pub(super) struct Excess {
-    /// Whether it is far above every earlier minute. Only then may an alert contain its subject.
+    /// Whether it is far above every earlier minute. Only then may an alert throttle its subject.
     pub(super) is_extreme: bool,
     /// Whether the two minutes before it were far above the baseline too.
     pub(super) is_sustained: bool,
     /// The peak that it was compared with.
     pub(super) usual: u64,
     pub(super) since: Time,
+    /// The sum of the minutes in its run.
+    pub(super) total: u64,
 }
 
 /// The forests of one rule.
@@ -92,6 +108,16 @@ struct Peaks {
     settled: [u8; 24],
     /// Levels that do not count yet, so that a gradual attack cannot raise its own threshold.
     pending: [u8; 24],
+}
+
+/// Consecutive minutes above a threshold.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Run {
+    since: Time,
+    last: Time,
+    /// The sum and the highest of the minutes that have ended.
+    total: u64,
+    peak: u64,
 }
 
 /// The recent excesses of a series.
@@ -122,7 +148,9 @@ impl Rate {
         if matches!((self.opened.0 / MINUTE.0).checked_sub(at.0 / MINUTE.0), Some(0 | 1)) {
             return false;
         }
-        if self.value > 0 && !self.is_in_excess(self.opened) {
+        if let Some(run) = self.run.as_mut().filter(|run| run.last == self.opened) {
+            (run.total, run.peak) = (run.total.saturating_add(self.value), run.peak.max(self.value));
+        } else if self.value > 0 && !self.is_in_excess(self.opened) {
             let plateau = self.plateau();
             raise(&mut self.peaks.pending, self.opened, self.value);
             raise(&mut self.plateaus.pending, self.opened, plateau);
@@ -132,6 +160,12 @@ impl Rate {
             {
                 forest.learn(self.value as f64);
             }
+        }
+        // A run that ended before it took enough to be reported is an ordinary burst.
+        if let Some(run) = self.run.take_if(|run| at.0.abs_diff(run.last.0) > RUN_PAUSE.0)
+            && !self.is_in_excess(run.last)
+        {
+            raise(&mut self.peaks.pending, run.last, run.peak);
         }
         if at.0.abs_diff(self.decayed.0) >= DECAY_INTERVAL.0 {
             self.peaks.decay();
@@ -143,8 +177,14 @@ impl Rate {
             self.plateaus.settle();
             self.merged = at;
         }
-        let ([last, _], is_next) = (self.previous, at.0 / MINUTE.0 == self.opened.0 / MINUTE.0 + 1);
-        self.previous = if is_next { [self.value, last] } else { [0, 0] };
+        let ([last, _], elapsed) = (self.previous, (at.0 / MINUTE.0).saturating_sub(self.opened.0 / MINUTE.0));
+        self.previous = if elapsed == 1 { [self.value, last] } else { [0, 0] };
+        let steady = std::iter::repeat_n(self.steady, (EPISODE_PAUSE.0 / MINUTE.0) as usize);
+        let ended = [self.value].into_iter().chain(steady).chain(std::iter::repeat(0));
+        for value in ended.take(elapsed.min(2 * CHART_MINUTES as u64) as usize) {
+            self.recent.rotate_left(1);
+            self.recent[CHART_MINUTES - 1] = to_level(value);
+        }
         (self.opened, self.value, self.scored) = (at, 0, 0);
         true
     }
@@ -152,6 +192,11 @@ impl Rate {
     /// Returns the value of the minute in progress.
     pub(super) const fn value(&self) -> u64 {
         self.value
+    }
+
+    /// Returns the busiest minute of the baseline.
+    pub(super) fn peak(&self) -> u64 {
+        self.peaks.overall()
     }
 
     pub(super) const fn started(&self) -> Time {
@@ -165,7 +210,7 @@ impl Rate {
 
     /// Sets the lowest value of the last three minutes, for a quantity that is not reported every minute.
     pub(super) const fn set_plateau(&mut self, plateau: u64) {
-        self.previous = [plateau; 2];
+        (self.previous, self.steady) = ([plateau; 2], plateau);
     }
 
     /// Sets the value of the minute in progress, and accepts it as normal.
@@ -176,6 +221,21 @@ impl Rate {
         raise(&mut self.plateaus.settled, self.opened, plateau);
     }
 
+    /// Accepts a value as normal at any time of day, also for minutes in a row.
+    pub(super) fn learn_for_all_hours(&mut self, value: u64) {
+        let levels = self.peaks.settled.iter_mut().chain(&mut self.plateaus.settled);
+        levels.for_each(|level| *level = to_level(value).max(*level));
+    }
+
+    /// Accepts the latest excess as normal, if it overlaps the period.
+    pub(super) fn accept(&mut self, period: &RangeInclusive<Time>) {
+        let overlaps =
+            |episode: &mut Episode| episode.since <= *period.end() && episode.last.after(MINUTE) >= *period.start();
+        if let Some(episode) = self.episode.take_if(overlaps) {
+            self.learn_for_all_hours(episode.peak);
+        }
+    }
+
     /// Sets the value of the minute in progress, and compares it with the baseline.
     pub(super) fn check(&mut self, value: u64, floors: Floors, slot: Option<&mut ForestSlot<'_>>) -> Option<Excess> {
         self.value = value;
@@ -183,17 +243,30 @@ impl Rate {
         if value <= floors.unusual && plateau <= floors.sustained {
             return None;
         }
+        let run = self.run.filter(|run| self.opened.since(run.last) <= RUN_PAUSE);
         // A new series has not seen every time of day. It uses the overall peak for its first two days.
         let is_mature = self.opened.since(self.started) >= Millis::from_days(2);
         let overall = self.peaks.overall();
         let nearby = if is_mature { self.peaks.nearby(self.opened) } else { overall };
         let is_extreme = value > overall.saturating_mul(EXTREME_FACTOR).max(floors.extreme);
+        let usual_plateau = if is_mature { self.plateaus.nearby(self.opened) } else { self.plateaus.overall() };
         let is_sustained = is_mature
             && plateau > nearby.max(floors.sustained)
-            && plateau > self.plateaus.nearby(self.opened).saturating_mul(SUSTAINED_FACTOR);
+            && plateau > usual_plateau.saturating_mul(SUSTAINED_FACTOR);
         let exceeds = |factor| value > nearby.saturating_mul(factor).max(floors.unusual);
-        if !(is_extreme || is_sustained || exceeds(UNUSUAL_FACTOR) || (exceeds(FOREST_FACTOR) && self.is_outlier(slot)))
-        {
+        // The forest scores an outlier only once, so it need not confirm the rest of a run.
+        let is_unusual =
+            exceeds(UNUSUAL_FACTOR) || (exceeds(FOREST_FACTOR) && (run.is_some() || self.is_outlier(slot)));
+        if !(is_extreme || is_sustained || is_unusual) {
+            return None;
+        }
+        let run = Run {
+            last: self.opened,
+            ..run.unwrap_or(Run { since: self.opened, last: self.opened, total: 0, peak: 0 })
+        };
+        self.run = Some(run);
+        let total = run.total.saturating_add(value);
+        if !is_extreme && total <= usual_plateau.saturating_mul(floors.minutes) {
             return None;
         }
         // A repetition is not learned, so that the threshold stays low for the rest of the week.
@@ -209,13 +282,22 @@ impl Rate {
             return None;
         }
         let usual = if is_extreme { overall } else { nearby };
-        Some(Excess { is_extreme, is_sustained, usual, since: episode.since })
+        Some(Excess { is_extreme, is_sustained, usual, since: episode.since.min(run.since), total })
     }
 
-    /// Returns whether there was an excess shortly before or after `at`.
-    pub(super) fn is_in_excess(&self, at: Time) -> bool {
-        self.episode
-            .is_some_and(|episode| episode.days < LASTING_DAYS && at.0.abs_diff(episode.repeated.0) < COOLDOWN.0)
+    /// Returns whether there was an excess shortly before or after `at`, even one that has become normal.
+    pub(super) fn has_recent_excess(&self, at: Time) -> bool {
+        self.episode.is_some_and(|episode| at.0.abs_diff(episode.repeated.0) < COOLDOWN.0)
+    }
+
+    /// Returns the last half hour, for an alert at `at`. The past minutes are rounded by up to 5%.
+    pub(super) fn chart(&self, unit: &str, excess: Excess, at: Time) -> Chart {
+        let values = self.recent.into_iter().map(to_value).chain([self.value]).collect();
+        Chart { unit: unit.to_owned(), interval: MINUTE, end: at, values, usual: excess.usual }
+    }
+
+    fn is_in_excess(&self, at: Time) -> bool {
+        self.has_recent_excess(at) && self.episode.is_some_and(|episode| episode.days < LASTING_DAYS)
     }
 
     /// Returns the lowest value of the minute in progress and the two before it.
@@ -300,6 +382,12 @@ impl Episode {
 }
 
 impl Excess {
+    /// Returns the excess of a single minute, if it is far above both an earlier peak and the floor.
+    pub(super) fn if_extreme(value: u64, usual: u64, floor: u64, since: Time) -> Option<Self> {
+        let excess = Self { is_extreme: true, is_sustained: false, usual, since, total: value };
+        (value > usual.saturating_mul(EXTREME_FACTOR).max(floor)).then_some(excess)
+    }
+
     /// Describes the baseline, as the end of a sentence.
     pub(super) fn describe_usual(&self, unit: &str) -> String {
         let when = if self.is_extreme { "" } else { " at this time of day" };
@@ -326,9 +414,13 @@ const fn hour(at: Time) -> usize {
 }
 
 fn raise(levels: &mut [u8; 24], at: Time, value: u64) {
-    if let Some(level) = levels.get_mut(hour(at)).filter(|_| value > 0) {
-        *level = (*level).max(((value as f64 + 1.0).log2() * LEVELS_PER_DOUBLING).round() as u8);
+    if let Some(level) = levels.get_mut(hour(at)) {
+        *level = (*level).max(to_level(value));
     }
+}
+
+fn to_level(value: u64) -> u8 {
+    ((value as f64 + 1.0).log2() * LEVELS_PER_DOUBLING).round() as u8
 }
 
 fn to_value(level: u8) -> u64 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::detection::{Alert, Evidence, EvidenceSource, ResponseStep, Severity};
+use types::detection::{Alert, Chart, Evidence, EvidenceSource, ResponseStep, Severity};
 use types::limits::{ALERT_TEXT_BYTES_MAX, EVIDENCE_MAX};
 use types::{Millis, RuleName, Time};
 
@@ -93,7 +93,28 @@ impl Rule {
             first_event: first_event.min(last_event),
             last_event,
             evidence,
+            chart: None,
+            usual_rate: None,
         });
+    }
+
+    /// Like [`Self::report`], for a rule that compares a count with a baseline. `describe` also returns their chart.
+    pub(super) fn report_with_chart(
+        &self,
+        context: &mut Context<'_>,
+        observation: Observation<'_>,
+        describe: impl FnOnce() -> (String, Vec<Evidence>, Chart),
+    ) {
+        let mut chart = None;
+        self.report(context, observation, || {
+            let (predicate, evidence, described) = describe();
+            chart = Some(described);
+            (predicate, evidence)
+        });
+        // `describe` runs only if an alert is appended.
+        if let (Some(chart), Some(alert)) = (chart, context.alerts.last_mut()) {
+            alert.chart = Some(chart);
+        }
     }
 }
 

@@ -77,6 +77,10 @@ impl<K: Ord, V> Table<K, V> {
         self.rows.range(range).map(|(key, row)| (key, &row.value))
     }
 
+    pub(super) fn range_mut(&mut self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &mut V)> {
+        self.rows.range_mut(range).map(|(key, row)| (key, &mut row.value))
+    }
+
     /// Like [`Self::range`], with the owner of each row.
     pub(super) fn owned_range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V, u64)> {
         self.rows.range(range).map(|(key, row)| (key, &row.value, row.owner))

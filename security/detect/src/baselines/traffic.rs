@@ -8,7 +8,7 @@ use super::new_service_edges::Novelty;
 use super::rate::{ForestSlot, Forests};
 use super::table::{Limits, Table, hash};
 use super::traffic_spike::{RequestRate, TotalRate};
-use super::{Context, DAY, HOUR, new_service_edges};
+use super::{Benign, Context, DAY, HOUR, new_service_edges, traffic_spike};
 use crate::{Event, Outcome};
 
 const EDGE_LIMITS: Limits = Limits { per_owner: 10_000, total: 200_000 };
@@ -71,7 +71,7 @@ impl Traffic {
         edge.first_seen = edge.first_seen.min(event.at);
         if !is_denied {
             let rate = edge.rate.get_or_insert_with(|| RequestRate::new(event.at));
-            let (share, pair) = (rate.observe(event, context), key.caller ^ key.service.rotate_left(1));
+            let (share, pair) = (rate.observe(event, context), key.pair());
             if let Some(total) = self.totals.get_or_add(pair, owner, EDGE_LIMITS, now, || TotalRate::new(event.at)) {
                 let slot = ForestSlot { forests: &mut self.forests, key: pair, owner };
                 let edges = self.edges.range(EdgeKey { agent: 0, ..key }..=EdgeKey { agent: u64::MAX, ..key });
@@ -82,6 +82,19 @@ impl Traffic {
             let is_unexplained = is_denied || is_service_known;
             let novelty = Novelty { evidence: event.to_evidence(), observed: now, is_denied, is_unexplained };
             new_service_edges::observe(&mut self.edges, key, novelty, event, context);
+        }
+    }
+
+    /// Learns the traffic of a finding.
+    pub(super) fn accept(&mut self, benign: &Benign<'_>) {
+        let first = EdgeKey { caller: hash(&[benign.subject]), service: 0, agent: 0 };
+        for (key, edge) in self.edges.range_mut(first..=EdgeKey { service: u64::MAX, agent: u64::MAX, ..first }) {
+            if benign.rule == new_service_edges::RULE.name {
+                edge.novelty.take_if(|novelty| novelty.evidence.at <= *benign.period.end());
+            } else if benign.rule == traffic_spike::RULE.name {
+                edge.rate.iter_mut().for_each(|rate| rate.accept(benign));
+                self.totals.get_mut(&key.pair()).into_iter().for_each(|total| total.accept(benign));
+            }
         }
     }
 
@@ -96,6 +109,13 @@ impl Traffic {
             let is_short_lived = edge.rate.as_ref().is_none_or(|rate| rate.last_report().since(edge.first_seen) < DAY);
             idle < if is_full && is_short_lived { HOUR } else { RETENTION }
         });
+    }
+}
+
+impl EdgeKey {
+    /// Returns the key of the caller's traffic to the service at all agents.
+    const fn pair(self) -> u64 {
+        self.caller ^ self.service.rotate_left(1)
     }
 }
 

@@ -9,7 +9,7 @@ use types::{Millis, Time};
 
 use super::rate::{Excess, Floors, ForestSlot, Rate};
 use super::report::{Observation, Rule, shorten};
-use super::{Context, HOUR, MINUTE, later};
+use super::{Benign, Context, HOUR, MINUTE, later};
 use crate::Event;
 
 pub(super) const RULE: Rule = Rule {
@@ -18,12 +18,12 @@ pub(super) const RULE: Rule = Rule {
     description: "A service sends another one far more requests in a minute than it usually does.",
     technique: "T1499",
     severity: Severity::High,
-    steps: &[ResponseStep::Isolate],
+    steps: &[ResponseStep::RaiseRisk],
     interval: MINUTE,
 };
 
-const TOTAL_FLOORS: Floors = Floors { sustained: 120, unusual: 300, extreme: 600 };
-const EDGE_FLOORS: Floors = Floors { sustained: u64::MAX, unusual: 600, extreme: 600 };
+const TOTAL_FLOORS: Floors = Floors { sustained: 120, unusual: 300, extreme: 600, minutes: 0 };
+const EDGE_FLOORS: Floors = Floors { sustained: u64::MAX, unusual: 600, extreme: 600, minutes: 0 };
 /// The records of a backlog arrive within this time. The agent's next report comes 10 seconds later.
 const BACKLOG_DURATION: Millis = Millis::from_secs(8);
 
@@ -43,8 +43,6 @@ pub(super) struct RequestRate {
     last_report: Time,
     /// The end and the length of the latest pause of more than a minute between reports.
     pause: (Time, Millis),
-    /// Omitted until the first summary, so that earlier builds can load the row.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     summaries: Option<Summaries>,
 }
 
@@ -105,8 +103,12 @@ impl TotalRate {
         // An agent must not appear to confirm what another one has made up.
         let excess = self.rate.check(requests, TOTAL_FLOORS, Some(&mut slot));
         if let Some(excess) = excess.filter(|_| share.requests >= self.largest_share / 2) {
-            report(event, requests, excess, &[], context);
+            report(event, &self.rate, excess, &[], context);
         }
+    }
+
+    pub(super) fn accept(&mut self, benign: &Benign<'_>) {
+        self.rate.accept(&benign.period);
     }
 
     pub(super) const fn active_for(&self) -> Millis {
@@ -117,6 +119,10 @@ impl TotalRate {
 impl RequestRate {
     pub(super) fn new(at: Time) -> Self {
         Self { rate: Rate::new(at), last_report: at, pause: Default::default(), summaries: None }
+    }
+
+    pub(super) fn accept(&mut self, benign: &Benign<'_>) {
+        self.rate.accept(&benign.period);
     }
 
     pub(super) const fn last_report(&self) -> Time {
@@ -133,11 +139,14 @@ impl RequestRate {
         };
         self.last_report = later(self.last_report, event.at);
         let (requests, period) = (self.rate.value().saturating_add(added), context.config.learning_period);
+        if let Some(rates) = rates {
+            self.rate.set_plateau(rates.plateau);
+        }
         let is_relearned = rates.is_some_and(|rates| self.note_summary(rates.plateau, event.at, period));
         if event.at.since(self.rate.started()) < period || is_relearned {
             self.rate.learn(requests);
         } else if let Some(excess) = self.rate.check(requests, EDGE_FLOORS, None).filter(|excess| excess.is_extreme) {
-            report(event, requests, excess, RULE.steps, context);
+            report(event, &self.rate, excess, RULE.steps, context);
         }
         Share { added, requests }
     }
@@ -176,7 +185,7 @@ impl RequestRate {
     }
 }
 
-fn report(event: &Event, requests: u64, excess: Excess, steps: &'static [ResponseStep], context: &mut Context<'_>) {
+fn report(event: &Event, rate: &Rate, excess: Excess, steps: &'static [ResponseStep], context: &mut Context<'_>) {
     let observation = Observation {
         subject: &event.subject,
         source: &event.source,
@@ -185,8 +194,9 @@ fn report(event: &Event, requests: u64, excess: Excess, steps: &'static [Respons
         first_event: excess.since,
         last_event: event.at,
     };
-    RULE.report(context, observation, || {
+    RULE.report_with_chart(context, observation, || {
         let (service, usual) = (shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX), excess.describe_usual("requests"));
-        (format!("sent {requests} requests to {service} within a minute; {usual}"), vec![event.to_evidence()])
+        let text = format!("sent {} requests to {service} within a minute; {usual}", rate.value());
+        (text, vec![event.to_evidence()], rate.chart("requests", excess, event.at))
     });
 }

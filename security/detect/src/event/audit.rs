@@ -4,15 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde_json::Value;
-use siphasher::sip::SipHasher13;
 use types::detection::EvidenceSource;
-use types::limits::MASKING_VALUES_MAX;
 use types::{Action, AgentName, NamespaceName, Reason, Time};
 
-use super::{Event, EventKind, Outcome, parse_hex};
+use super::{Event, EventKind, Outcome};
 
-/// Number of hex digits that a batch record keeps of each context's HMAC.
-const CONTEXT_DIGITS: usize = 10;
 /// The detail that the detector adds to a denial by a key or service that used to accept the subject.
 const WAS_ALLOWED: &str = "was_allowed";
 
@@ -58,7 +54,6 @@ impl Event {
             address: fields.address.map(|address| address.to_canonical()),
             credential: fields.credential,
             count: 1,
-            contexts: Vec::new(),
             details: fields.details,
             original: None,
         };
@@ -73,8 +68,6 @@ impl Event {
             event.address = event.address.or_else(|| event.address_in("from"));
         }
         event.count = event.number("calls").or_else(|| event.number("items")).unwrap_or(1).max(1);
-        event.contexts =
-            if event.is_one_of(&[Action::Unmask]) { event.one_context_per_item() } else { event.recorded_contexts() };
         event
     }
 
@@ -116,6 +109,13 @@ impl Event {
         event
     }
 
+    /// Returns a copy with the field `key_usage`, which the detector adds to a change that locks a key.
+    pub(crate) fn with_key_usage(&self, usage: &str) -> Self {
+        let mut event = self.clone();
+        event.details.insert("key_usage".to_owned(), Value::from(usage));
+        event
+    }
+
     /// Returns whether the event is the leader's own record of an alert or a response.
     pub(crate) fn is_detector_output(&self) -> bool {
         self.subject.starts_with("nodes/")
@@ -154,30 +154,6 @@ impl Event {
     fn address_in(&self, detail: &str) -> Option<IpAddr> {
         self.text(detail)?.parse::<IpAddr>().ok().map(|address| address.to_canonical())
     }
-
-    /// Returns a new context for each item. Masked values have no encryption context, and the audit record does not
-    /// identify them, so each counts as a distinct record.
-    fn one_context_per_item(&self) -> Vec<u64> {
-        let first = SipHasher13::new().hash(self.id.as_bytes()) ^ self.at.0.rotate_left(32);
-        let items = self.number("items").unwrap_or(0).min(MASKING_VALUES_MAX as u64);
-        (0..items).map(|item| first.wrapping_add(item)).collect()
-    }
-
-    fn recorded_contexts(&self) -> Vec<u64> {
-        let single =
-            ["context", "source_context"].into_iter().filter_map(|name| self.text(name)?.get(..CONTEXT_DIGITS));
-        // A data subject identifies a record as a context does, and is recorded in the same form.
-        let subjects = self.is_one_of(&[Action::DecryptForSubject]).then_some("subject_prefixes");
-        let batches = ["contexts", "source_contexts"].into_iter().chain(subjects).filter_map(|name| self.text(name));
-        let mut contexts: Vec<u64> = single
-            .chain(batches)
-            .flat_map(|digits| digits.as_bytes().chunks_exact(CONTEXT_DIGITS))
-            .filter_map(parse_hex)
-            .collect();
-        contexts.sort_unstable();
-        contexts.dedup();
-        contexts
-    }
 }
 
 #[cfg(test)]
@@ -186,16 +162,6 @@ mod tests {
 
     use super::*;
     use crate::testing::{WEB, record};
-
-    #[test]
-    fn batch_has_its_items_and_distinct_contexts() {
-        let details = json!({"items": 7, "contexts": "00000000020000000001", "source_contexts": "0000000002"});
-        let batch = record(0, WEB, "CryptoService.BatchReEncrypt", "", "", details);
-        assert_eq!((batch.count, batch.contexts), (7, vec![1, 2]));
-        let single =
-            record(0, WEB, "CryptoService.Decrypt", "", "", json!({"context": format!("{:0<64}", "00000000ff")}));
-        assert_eq!((single.count, single.contexts, single.source), (1, vec![255], EvidenceSource::Node));
-    }
 
     #[test]
     fn rejected_credentials_are_unverified() {

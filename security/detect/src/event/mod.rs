@@ -1,6 +1,7 @@
 //! The events that the detectors evaluate, whatever their origin.
 
 mod audit;
+mod leaf;
 mod ocsf;
 
 use std::collections::BTreeMap;
@@ -41,8 +42,6 @@ pub struct Event {
     pub credential: String,
     /// How many calls, batch items or requests the event stands for. At least 1.
     pub count: u64,
-    /// The distinct encryption contexts, each as the first 40 bits of its HMAC. An unmasked value counts as one.
-    pub contexts: Vec<u64>,
     /// The audit record's details. Counts are numbers, and hashes are lowercase hex.
     pub details: BTreeMap<String, Value>,
     /// The whole OCSF event if it came from another system, so that rules can use any of its fields.
@@ -97,7 +96,6 @@ impl Event {
             address: None,
             credential: String::new(),
             count: 1,
-            contexts: Vec::new(),
             details: BTreeMap::new(),
             original: None,
         }
@@ -145,6 +143,23 @@ impl Event {
     #[must_use]
     pub fn number(&self, name: &str) -> Option<u64> {
         self.details.get(name)?.as_u64()
+    }
+
+    /// Returns how many of the items of an allowed call succeeded. Anyone can send a service invalid ciphertexts.
+    pub(crate) fn successes(&self) -> u64 {
+        if !self.details.contains_key("reasons") {
+            return self.count;
+        }
+        let versions = self.text("versions").unwrap_or_default().split(' ');
+        versions.filter_map(|version| version.split_once(':')?.1.parse::<u64>().ok()).fold(0, u64::saturating_add)
+    }
+
+    /// Like [`Self::to_evidence`], for an alert that is not about the event's subject.
+    pub(crate) fn to_evidence_with_subject(&self) -> Evidence {
+        let mut evidence = self.to_evidence();
+        evidence.description = format!("{}: {}", self.subject, evidence.description);
+        evidence.description.truncate(evidence.description.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
+        evidence
     }
 
     /// Describes the event as evidence for an alert.

@@ -127,7 +127,6 @@ fn from_other_system(json: Value, kind: EventKind, at: Time) -> Event {
         address: address_of(&json),
         credential: text(&json, &credential).to_owned(),
         count: number(&json, "count").unwrap_or(1).max(1),
-        contexts: Vec::new(),
         details: BTreeMap::new(),
         original: Some(json),
     }

@@ -13,8 +13,10 @@ const PERIOD: Millis = Millis::from_days(30);
 /// The rules that need minutes or days of evidence by design.
 const SLOW_RULES: [&str; 2] = ["slow-exfiltration", "silent-source"];
 /// The other rules that compare with a learned baseline.
-const STATISTICAL_RULES: [&str; 6] = [
+const STATISTICAL_RULES: [&str; 8] = [
     "bulk-decryption",
+    "bulk-key-use",
+    "new-keys",
     "stolen-credential",
     "new-service-edges",
     "traffic-spike",

@@ -25,6 +25,7 @@ pub struct Keyring {
     roots: RwLock<BTreeMap<u32, Arc<EpochKeys>>>,
     /// The HMAC key for pseudonyms of sensitive values in audit records. Derived on first use.
     pseudonym_key: OnceLock<Secret<32>>,
+    fingerprint_key: OnceLock<Secret<32>>,
     key_cache: Arc<KeyCache>,
     /// Held while generating a key with a slow algorithm, such as RSA. Contains the last generated key if the request
     /// for it was canceled.
@@ -87,6 +88,7 @@ impl Keyring {
             cluster,
             roots: RwLock::default(),
             pseudonym_key: OnceLock::new(),
+            fingerprint_key: OnceLock::new(),
             key_cache: Arc::default(),
             generation_lock: Arc::default(),
             generation_turns: FairSemaphore::new("key generations", None, 1),
@@ -378,15 +380,28 @@ impl Keyring {
     /// # Errors
     /// Fails if the cluster key cannot be unwrapped.
     pub fn pseudonym(&self, keys: ClusterKeys<'_>, parts: &[&[u8]]) -> Result<[u8; 32], Refusal> {
-        let key = if let Some(cached) = self.pseudonym_key.get() {
-            cached
-        } else {
-            // Derived from the first cluster key, because a key that changes would make older records unsearchable.
-            // HKDF separates this use of the cluster key from signing.
-            let derived = key_sets::derive(&self.cluster_key_of(keys, 0)?, &[b"audit"]);
-            self.pseudonym_key.get_or_init(|| derived)
-        };
+        let key = self.permanent_key(&self.pseudonym_key, keys, b"audit")?;
         Ok(crypto::mac::hmac_sha256(key.expose(), parts))
+    }
+
+    /// Returns the key of [`crate::pipeline::pseudonym::fingerprinter`].
+    pub(crate) fn fingerprint_key(&self, keys: ClusterKeys<'_>) -> Result<&Secret<32>, Refusal> {
+        self.permanent_key(&self.fingerprint_key, keys, b"audit sketch")
+    }
+
+    /// Derives a key from the first cluster key, because a key that changes would make older audit records incomparable.
+    /// HKDF separates these uses of the cluster key from signing.
+    fn permanent_key<'a>(
+        &self,
+        cache: &'a OnceLock<Secret<32>>,
+        keys: ClusterKeys<'_>,
+        purpose: &[u8],
+    ) -> Result<&'a Secret<32>, Refusal> {
+        if let Some(cached) = cache.get() {
+            return Ok(cached);
+        }
+        let derived = key_sets::derive(&self.cluster_key_of(keys, 0)?, &[purpose]);
+        Ok(cache.get_or_init(|| derived))
     }
 
     /// Returns the secret access key for an encoded session. It survives a root key rotation, but neither a restore

@@ -528,6 +528,9 @@ impl UnsealedNode {
         if tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::error!("a background task did not stop in time; closing without it");
         }
+        if let Ok(Err(error)) = tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.audit.save_deleted_files()).await {
+            tracing::error!(%error, "cannot save the records of a deleted audit log file");
+        }
         // Close the audit log explicitly. Requests that still hold this `UnsealedNode` must not write to the log after
         // the next unseal has reopened it.
         let audit = self.audit.clone();

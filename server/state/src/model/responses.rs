@@ -57,6 +57,9 @@ pub struct Response {
     /// comes from that namespace's proxies. Empty unless `agents` is set.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub proxies: BTreeSet<(AgentName, NamespaceName)>,
+    /// The calls or batch items per second that `throttle` leaves the subject at each node, if its baseline is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual_rate: Option<u64>,
 }
 
 /// Whether a response is in effect.

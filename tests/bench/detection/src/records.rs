@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ca::traffic::Decision;
+use ca::traffic::{Decision, Period, Tally};
 use detect::{AuditFields, Outcome};
 use serde_json::Value;
 use types::{Action, Time};
@@ -128,10 +128,10 @@ impl Caller {
         self.call(at, action, key).with("context", hash(context)).with("policy", "roles/key-user").with("version", 1)
     }
 
-    /// Returns the record of a `Decrypt` for one context, or of a `BatchDecrypt` for several.
+    /// Returns the record of a `Decrypt` for one context, or of a `BatchDecrypt` for several. Each has one ciphertext.
     pub(crate) fn decrypt(&self, at: u64, key: &str, mut contexts: Vec<u64>) -> Record {
         if let [context] = contexts.as_slice() {
-            return self.use_key(at, Action::Decrypt, key, *context);
+            return self.use_key(at, Action::Decrypt, key, *context).with("sketch", sketch(&contexts));
         }
         let items = contexts.len();
         contexts.sort_unstable();
@@ -142,6 +142,7 @@ impl Caller {
             .with("items", items)
             .with("outcomes", format!(".{items}"))
             .with("policy", "roles/key-user")
+            .with("sketch", sketch(&contexts))
             .with("versions", format!("1:{items}"))
     }
 
@@ -152,6 +153,13 @@ impl Caller {
             .with("not_after_ms", expires)
             .with("serial", serial(certificate))
             .with("spiffe_id", &*workload.id)
+    }
+
+    /// Like [`Self::report`], with the period of a summary.
+    pub(crate) fn summarize(&self, at: u64, flow: &Flow, tally: &Tally) -> Record {
+        let record = self.report(at, flow, tally.count);
+        let Some(Period { start, end, peak, plateau }) = tally.period else { return record };
+        record.with("start_ms", start.0).with("end_ms", end.0).with("peak", peak).with("plateau", plateau)
     }
 
     /// Returns the record of requests that this agent reports.
@@ -199,6 +207,11 @@ pub(crate) fn host_address(host: usize, last: u8) -> IpAddr {
 /// Returns the 64 hex digits that stand for the SHA-256 of a certificate or the HMAC of a context.
 pub(crate) fn hash(value: u64) -> String {
     format!("{:016x}", mix(value)).repeat(4)
+}
+
+/// Returns the detail `sketch` for these ciphertexts.
+pub(crate) fn sketch(ciphertexts: &[u64]) -> String {
+    types::detection::format_sketch(&ciphertexts.iter().map(|number| mix(*number)).collect::<Vec<_>>())
 }
 
 fn serial(certificate: u64) -> String {

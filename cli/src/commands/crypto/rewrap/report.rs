@@ -11,7 +11,7 @@ use crate::output::{Show, counted, printable};
 
 /// How many skipped paths, and how many failed ones, the table format lists.
 const LISTED_MAX: usize = 10;
-/// The fewest decryptions in a minute that the rule `bulk-decryption` reports for one encryption context.
+/// The fewest decryptions for which the rule `bulk-decryption` throttles a caller.
 const BULK_DECRYPTIONS_MIN: u64 = 1_000;
 
 /// What happened to each path. A file with several names counts once for each.

@@ -52,7 +52,7 @@ impl Query<KmsFeature> for wire::MaskRequest {
         let masker = masker(context, settings, ("version", self.version), &self.tweak)?;
         let masked = map_items(items(self.values), |clear| Ok((masker.mask(&clear)?, clear.len()))).await;
         let (_, masked) = consume_uses(context, Self::ACTION, self.version, masked).await?;
-        let (results, detail) = into_results(masked, self.version, None);
+        let (results, detail) = into_results(masked, self.version, None, &[]);
         Ok((wire::MaskResponse { results }, detail))
     }
 }
@@ -94,7 +94,10 @@ impl Query<KmsFeature> for wire::UnmaskRequest {
             let clear = masker.unmask(&masked)?;
             Ok(if view == wire::UnmaskView::Clear { clear } else { settings.partial(&Zeroizing::new(clear)) })
         };
-        let (results, detail) = into_results(map_items(items(self.values), unmask).await, self.version, None);
+        let fingerprint_of = kernel::pipeline::pseudonym::fingerprinter(context)?;
+        let fingerprints: Vec<u64> = self.values.iter().map(|masked| fingerprint_of(masked.as_bytes())).collect();
+        let unmasked = map_items(items(self.values), unmask).await;
+        let (results, detail) = into_results(unmasked, self.version, None, &fingerprints);
         Ok((wire::UnmaskResponse { results, view: view.into() }, detail.text("view", name)))
     }
 }
@@ -137,7 +140,7 @@ impl Query<KmsFeature> for wire::RemaskRequest {
         let (ns, key) = context.target.key()?;
         // The source version may have been disabled during a wait for quota.
         require_version(&current, &ns, &key, self.source_version)?;
-        let (results, detail) = into_results(masked, self.version, Some(self.source_version));
+        let (results, detail) = into_results(masked, self.version, Some(self.source_version), &[]);
         Ok((wire::RemaskResponse { results }, detail.text("to", &kms::key_name(&ns, &key))))
     }
 }
@@ -249,16 +252,17 @@ async fn consume_uses<'a>(
     Ok((current, masked.into_iter().map(|item| item.map(|(_, (value, _))| value)).collect()))
 }
 
-/// Returns the result of each value, and the audit details of the call.
+/// Returns the result of each value, and the audit details of the call. `fingerprints` is empty, or has one per value.
 fn into_results(
     items: ItemResults<String>,
     version: u32,
     source_version: Option<u32>,
+    fingerprints: &[u64],
 ) -> (Vec<wire::MaskingResult>, Detail) {
-    let record = BatchItem { version, source_version, pseudonym: None, source_pseudonym: None };
+    let record = BatchItem { version, source_version, ..BatchItem::default() };
     let mut summary = BatchSummary::default();
-    let results = items.into_iter().map(|item| {
-        summary.add(item.as_ref().map(|_| record));
+    let results = items.into_iter().enumerate().map(|(position, item)| {
+        summary.add(item.as_ref().map(|_| BatchItem { fingerprint: fingerprints.get(position).copied(), ..record }));
         match item {
             Ok(value) => wire::MaskingResult { value, error: None },
             Err(refusal) => wire::MaskingResult { value: String::new(), error: Some(item_error(refusal)) },

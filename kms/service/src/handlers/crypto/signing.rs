@@ -255,7 +255,7 @@ fn optional_version(version: u32) -> Option<u32> {
 
 /// Returns the audit data for one item.
 const fn audit_item(version: u32, pseudonym: Option<[u8; 32]>) -> BatchItem {
-    BatchItem { version, source_version: None, pseudonym, source_pseudonym: None }
+    BatchItem { version, source_version: None, pseudonym, source_pseudonym: None, fingerprint: None }
 }
 
 fn to_batch_output<A>(items: ItemResults<ItemOutput<A>>) -> BatchOutput<A> {
@@ -401,16 +401,20 @@ async fn asymmetric_decrypt(
 ) -> Result<BatchOutput<wire::AsymmetricDecryptResponse>, Refusal> {
     let recipient = Recipient::parse(&context.state, recipient_public_key)?;
     let (ns, key) = context.target.key()?;
+    let fingerprint_of = kernel::pipeline::pseudonym::fingerprinter(context)?;
     let check = |item: wire::AsymmetricDecryptItem| {
-        Ok((require_explicit_version(context, (&ns, &key), item.version)?, item.ciphertext))
+        let fingerprint = Some(fingerprint_of(&item.ciphertext));
+        Ok((require_explicit_version(context, (&ns, &key), item.version)?, (item.ciphertext, fingerprint)))
     };
     let items = map_items(items, check).await;
-    let decrypt = |material: &KeyMaterial, ciphertext: Vec<u8>| ::kms::asymmetric_decrypt(material, &ciphertext);
+    let decrypt = |material: &KeyMaterial, (ciphertext, fingerprint): (Vec<u8>, _)| {
+        Ok((::kms::asymmetric_decrypt(material, &ciphertext)?, fingerprint))
+    };
     let plaintexts = run_key_operation(context, action, (&ns, &key), items, decrypt).await?;
-    let to_output = |(version, plaintext): (u32, SecretBytes)| {
+    let to_output = |(version, (plaintext, fingerprint)): (u32, (SecretBytes, _))| {
         let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
         let response = wire::AsymmetricDecryptResponse { plaintext, plaintext_crc32c: None, ciphertext_for_recipient };
-        Ok(ItemOutput { response, record: audit_item(version, None) })
+        Ok(ItemOutput { response, record: BatchItem { fingerprint, ..audit_item(version, None) } })
     };
     let items = map_items(plaintexts, to_output).await;
     Ok(BatchOutput { shared_detail: recipient.add_to_detail(Detail::new()), ..to_batch_output(items) })

@@ -36,8 +36,8 @@ struct Item<T> {
     associated_data: AssociatedData,
 }
 
-/// The output of an item, and the pseudonym of its encryption context.
-type Output<T> = (T, Option<[u8; 32]>);
+/// The output of an item, and its data for the audit record.
+type Output<T> = (T, BatchItem);
 
 impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
     const ACTION: Action = Action::EncryptForSubject;
@@ -92,7 +92,7 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
         let encrypt = |Item { subject, data, associated_data }: Item<SecretBytes>| {
             let material = keys.material(&state, subject)?.ok_or_else(|| not_created.clone())?;
             let ciphertext = cipher.encrypt(&material, &associated_data.binding()?, next_salt(), data.expose())?;
-            Ok((ciphertext, pseudonyms.pseudonym(associated_data)?))
+            Ok((ciphertext, BatchItem { pseudonym: pseudonyms.pseudonym(associated_data)?, ..BatchItem::default() }))
         };
         let outputs = map_items(items, encrypt).await;
         let detail = summarize(&outputs, subjects);
@@ -141,10 +141,12 @@ impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
         let subjects: BTreeSet<SubjectHash> = items.iter().flatten().map(|item| item.subject).collect();
         let state = state_for(context, &subjects).await?;
         let mut pseudonyms = ContextPseudonyms::new(context);
+        let fingerprint_of = kernel::pipeline::pseudonym::fingerprinter(context)?;
         let decrypt = |Item { subject, data, associated_data }: Item<Vec<u8>>| {
             let material = keys.material(&state, subject)?.ok_or_else(invalid_ciphertext)?;
             let plaintext = ::kms::decrypt(&material, &associated_data.binding()?, &Ciphertext::parse(&data)?)?;
-            Ok((recipient.deliver(plaintext)?, pseudonyms.pseudonym(associated_data)?))
+            let (pseudonym, fingerprint) = (pseudonyms.pseudonym(associated_data)?, Some(fingerprint_of(&data)));
+            Ok((recipient.deliver(plaintext)?, BatchItem { pseudonym, fingerprint, ..BatchItem::default() }))
         };
         let outputs = map_items(items, decrypt).await;
         let detail = recipient.add_to_detail(summarize(&outputs, subjects));
@@ -221,12 +223,7 @@ async fn create_keys(
 fn summarize<T>(outputs: &[Result<Output<T>, Refusal>], subjects: BTreeSet<SubjectHash>) -> Detail {
     let mut summary = BatchSummary::default();
     for output in outputs {
-        summary.add(output.as_ref().map(|(_, pseudonym)| BatchItem {
-            version: SUBJECT_KEY_VERSION,
-            source_version: None,
-            pseudonym: *pseudonym,
-            source_pseudonym: None,
-        }));
+        summary.add(output.as_ref().map(|(_, item)| BatchItem { version: SUBJECT_KEY_VERSION, ..*item }));
     }
     summary.add_to_detail(add_subjects(Detail::new(), subjects), "contexts")
 }

@@ -162,14 +162,14 @@ impl RateLimits {
         self.try_admit(call).inspect_err(|rejection| self.rejections.count(call, rejection))
     }
 
-    /// Charges a call to the automated response that throttles its principal. `is_active` says which other responses
-    /// still need their buckets.
+    /// Charges a call to the automated response that throttles its principal to `usual_rate` calls or batch items per
+    /// second. `is_active` says which other responses still need their buckets.
     ///
     /// # Errors
     /// Fails like [`Self::admit`]. The message does not reveal the response.
     pub(crate) fn admit_throttled(
         &self,
-        response: FindingId,
+        (response, usual_rate): (FindingId, Option<u64>),
         call: &Call<'_>,
         is_active: impl Fn(FindingId) -> bool,
     ) -> Result<(), Rejection> {
@@ -177,7 +177,8 @@ impl RateLimits {
         if !throttles.contains_key(&response) {
             throttles.retain(|id, _| is_active(*id));
         }
-        let (rate, burst) = (THROTTLED_CALLS_PER_SECOND, THROTTLED_CALLS_PER_SECOND * account::BURST_SECONDS);
+        let rate = usual_rate.unwrap_or_default().max(THROTTLED_CALLS_PER_SECOND);
+        let burst = rate.saturating_mul(account::BURST_SECONDS);
         let bucket = throttles.entry(response).or_insert_with(|| RateLimiter::new(rate, burst));
         bucket.try_acquire(call.cost.batch_items.max(1)).map_err(|delay| {
             let text = format!("`{}` exceeded its rate limit: slow down, or ask a cluster admin", call.principal);

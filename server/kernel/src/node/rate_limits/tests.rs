@@ -221,7 +221,7 @@ async fn rejections_become_one_event_per_interval() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn throttled_principal_gets_one_call_or_batch_item_per_second() {
+async fn throttled_principal_keeps_its_usual_rate_or_one_item_per_second() {
     let limits = RateLimits::new(LimitValues::new());
     let (principal, overrides) = (Principal::parse(APP).expect("valid principal"), LimitValues::new());
     let is_admitted = |response, batch_items| {
@@ -235,7 +235,7 @@ async fn throttled_principal_gets_one_call_or_batch_item_per_second() {
             is_denied: false,
             cost,
         };
-        limits.admit_throttled(response, &call, |id| id == 2).is_ok()
+        limits.admit_throttled((response, (response == 3).then_some(10)), &call, |id| id == 2).is_ok()
     };
     assert_eq!((0..100).filter(|_| is_admitted(1, 0)).count(), 5);
     advance(Duration::from_secs(2)).await;
@@ -244,4 +244,7 @@ async fn throttled_principal_gets_one_call_or_batch_item_per_second() {
     advance(Duration::from_secs(30)).await;
     assert!(!is_admitted(2, 0), "a batch is paid for item by item");
     assert_eq!(limits.response_throttles.lock().len(), 1, "the bucket of an ended response is dropped");
+    assert_eq!((0..100).filter(|_| is_admitted(3, 0)).count(), 50);
+    advance(Duration::from_secs(2)).await;
+    assert_eq!((0..100).filter(|_| is_admitted(3, 0)).count(), 20);
 }

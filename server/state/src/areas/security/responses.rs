@@ -197,6 +197,9 @@ fn audit_response(ctx: &mut ApplyContext<'_>, id: FindingId, row: &Response) {
         let proxies = row.proxies.iter().map(|(agent, namespace)| format!("{agent}/namespaces/{namespace}"));
         ctx.audit_text("agents", &agents.iter().map(ToString::to_string).chain(proxies).collect::<Vec<_>>().join(" "));
     }
+    if let Some(rate) = row.usual_rate {
+        ctx.audit_count("usual_rate", rate);
+    }
     if !row.state.reason().is_empty() {
         ctx.audit_text("reason", row.state.reason());
     }

@@ -87,7 +87,8 @@ impl Attacks {
                     Kind::StolenCredential if variant % 3 == 2 => office_time(start, FIRST_DAY + 1, &mut random),
                     _ => start + random.between(FIRST_DAY * DAY + 12 * HOUR, last),
                 };
-                let incident = Incident { kind, speed: *speed, subject: String::new(), start: at, end: at };
+                let incident =
+                    Incident { kind, speed: *speed, subject: String::new(), key: String::new(), start: at, end: at };
                 let mut attack = Attack::new(incident, variant);
                 if kind == Kind::DormantIdentity {
                     attack.victim = Some(attack.write_history(attacks.len(), fleet, &mut random));
@@ -328,7 +329,10 @@ impl Attack {
                 if self.variant < 3 { record.denied() } else { record }
             }
             Kind::StolenCredential if caller.credential.starts_with("login:") => caller.call(at, Action::GetKey, &key),
-            _ => caller.decrypt(at, &key, (0..self.size).map(|_| random.next()).collect()),
+            _ => {
+                self.incident.key.clone_from(&key);
+                caller.decrypt(at, &key, (0..self.size).map(|_| random.next()).collect())
+            }
         };
         fleet.logs.write(record);
         Some(())

@@ -146,7 +146,7 @@ impl Fleet {
         let caller = service.workload.caller(instance.address, service.svids.get(&host)?.certificate);
         let key = format!("namespaces/{}/keys/secrets", service.workload.namespace);
         for n in 1..=20 {
-            self.logs.write(caller.use_key(at + SECOND + n * 40, Action::Decrypt, &key, service.working_set.0 - n));
+            self.logs.write(caller.decrypt(at + SECOND + n * 40, &key, vec![service.working_set.0 - n]));
         }
         Some(())
     }

@@ -105,9 +105,9 @@ impl Kind {
     }
 
     /// Returns whether steps against the subject can be safe. They are not for a forged ID, whose holder is innocent,
-    /// for an agent, or for an admin who changes a control.
+    /// for an agent, for an admin who changes a control, or for the volume of traffic, which cannot be throttled.
     pub(super) const fn permits_response(self) -> bool {
-        !matches!(self, Self::RogueCertificate | Self::SilentSource | Self::Tampering)
+        !matches!(self, Self::RogueCertificate | Self::SilentSource | Self::Tampering | Self::TrafficSpike)
     }
 
     /// Returns whether the attack takes hours or days to become visible, whatever the detector.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ca::traffic::{Period, Summarizer, TICK, Tally};
+use ca::traffic::{Summarizer, TICK, Tally};
 use detect::AuditFields;
 use types::action::ActionKind;
 use types::{Action, Time};
@@ -13,8 +13,6 @@ use super::fleet::{HOSTS, Host};
 use crate::random::mix;
 use crate::records::{Caller, Flow, MINUTE, Record, SECOND};
 
-/// The longest time by which a record's timestamp precedes its arrival.
-pub(super) const LAG_MAX: u64 = 3 * SECOND;
 /// Each log's name, the offset of its clock, and the delay of its copy, both in milliseconds.
 const LOGS: [(&str, i64, u64); 4] = [("cluster", 0, 0), ("node-1", 0, 0), ("node-2", 400, 300), ("node-3", -700, 650)];
 
@@ -95,12 +93,7 @@ impl Logs {
         for ((at, host), flows) in std::mem::replace(&mut self.reports, later) {
             let agent = Caller::agent(host);
             for (flow, tally) in &flows {
-                let mut record = agent.report(at, flow, tally.count);
-                if let Some(Period { start, end, peak, plateau }) = tally.period {
-                    record = record.with("start_ms", start.0).with("end_ms", end.0);
-                    record = record.with("peak", peak).with("plateau", plateau);
-                }
-                self.write(record);
+                self.write(agent.summarize(at, flow, tally));
             }
             self.write(agent.call(at, Action::ReportTraffic, &agent.principal).with("records", flows.len()));
         }

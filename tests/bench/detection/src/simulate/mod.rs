@@ -12,21 +12,14 @@ mod people;
 mod report;
 mod score;
 
-use std::collections::BTreeMap;
-
-use detect::{AuditFields, Config, Detector, Event};
-use types::Time;
-use types::detection::{Alert, EvidenceSource, ResponseStep};
+use detect::{AuditFields, Config};
 
 use self::attacks::Attacks;
 use self::company::{Company, DAYS};
 use self::kinds::ParameterSet;
-use self::score::{Incident, Raised, Score};
-use crate::records::{DAY, HOUR, MINUTE, MONDAY, SECOND, TRUST_DOMAIN};
-
-const ADVANCE_INTERVAL: u64 = 5 * SECOND;
-/// How often the detector is replaced by its checkpoint, as after a change of leader.
-const RELOAD_INTERVAL: u64 = 31 * HOUR;
+use self::score::{Incident, Score};
+use crate::leader::Leader;
+use crate::records::{DAY, MINUTE, MONDAY, SECOND, TRUST_DOMAIN};
 
 #[derive(clap::Args)]
 pub(crate) struct SimulateArgs {
@@ -59,18 +52,6 @@ struct Run {
     score: Score,
 }
 
-/// Drives a detector as the leader does, and keeps its alerts.
-struct Leader {
-    detector: Detector,
-    config: Config,
-    alerts: Vec<Raised>,
-    /// When each agent last asked for steps, by rule and subject.
-    requests: BTreeMap<(String, String), BTreeMap<EvidenceSource, u64>>,
-    events: u64,
-    advance_at: u64,
-    reload_at: u64,
-}
-
 pub(crate) fn run(args: &SimulateArgs) -> Result<(), String> {
     let set = match args.set {
         Set::Tuning => &kinds::TUNING,
@@ -78,7 +59,7 @@ pub(crate) fn run(args: &SimulateArgs) -> Result<(), String> {
     };
     let mut runs = Vec::new();
     for run in args.skip..args.skip + args.runs {
-        let mut leader = Leader::new()?;
+        let mut leader = leader()?;
         let incidents = generate(set, run, DAYS * DAY, |arrival, record| leader.receive(arrival, record))?;
         runs.push(Run {
             seed: set.first_seed + run,
@@ -112,74 +93,21 @@ fn generate(
     Ok(attacks.into_incidents())
 }
 
-impl Leader {
-    fn new() -> Result<Self, String> {
-        let list = "feed".parse().map_err(|error| format!("invalid name of an indicator list: {error}"))?;
-        let config = Config {
-            canaries: attacks::CANARIES.map(str::to_owned).into(),
-            indicators: [(list, attacks::indicators())].into(),
-            trust_domain: Some(TRUST_DOMAIN.to_owned()),
-            ..Config::default()
-        };
-        Ok(Self {
-            detector: Detector::default(),
-            config,
-            alerts: Vec::new(),
-            requests: BTreeMap::new(),
-            events: 0,
-            advance_at: 0,
-            reload_at: 0,
-        })
-    }
-
-    fn receive(&mut self, now: u64, record: AuditFields) -> Result<(), String> {
-        if self.reload_at <= now {
-            let loaded = self.detector.save().and_then(|checkpoint| Detector::load(&checkpoint));
-            self.detector = loaded.map_err(|error| error.to_string())?;
-            if let Some((rule, error)) = self.detector.configure(self.config.clone()).first() {
-                return Err(format!("rule {rule} is invalid: {error}"));
-            }
-            self.reload_at = now + RELOAD_INTERVAL;
-        }
-        let mut alerts = Vec::new();
-        if self.advance_at <= now {
-            self.detector.advance(Time(now - logs::LAG_MAX), &mut alerts);
-            self.advance_at = now + ADVANCE_INTERVAL;
-        }
-        self.detector.observe(&Event::from_audit(record), &mut alerts);
-        self.events += 1;
-        for alert in alerts {
-            let (asks_for_response, rule) = (self.has_effect(&alert, now), alert.rule.to_string());
-            self.alerts.push(Raised {
-                at: now,
-                rule,
-                asks_for_response,
-                subject: alert.subject,
-                summary: alert.summary,
-            });
-        }
-        Ok(())
-    }
-
-    /// Returns whether the cluster would take any of the alert's steps (docs/spec/detection.md §5). One agent can only
-    /// isolate. Its other steps need a second agent within five minutes, both for the subject's own namespace.
-    fn has_effect(&mut self, alert: &Alert, now: u64) -> bool {
-        if alert.steps.is_empty() || alert.source == EvidenceSource::Node {
-            return !alert.steps.is_empty();
-        }
-        let is_own = |namespace: &types::NamespaceName| alert.subject.contains(&format!("/ns/{namespace}/"));
-        if !alert.source.namespace().is_none_or(is_own) {
-            return alert.steps.contains(&ResponseStep::Isolate);
-        }
-        let agents = self.requests.entry((alert.rule.to_string(), alert.subject.clone())).or_default();
-        agents.insert(alert.source.clone(), now);
-        alert.steps.contains(&ResponseStep::Isolate) || agents.values().filter(|at| now <= *at + 5 * MINUTE).count() > 1
-    }
+fn leader() -> Result<Leader, String> {
+    let list = "feed".parse().map_err(|error| format!("invalid name of an indicator list: {error}"))?;
+    Ok(Leader::new(Config {
+        canaries: attacks::CANARIES.map(str::to_owned).into(),
+        indicators: [(list, attacks::indicators())].into(),
+        trust_domain: Some(TRUST_DOMAIN.to_owned()),
+        ..Config::default()
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use detect::Event;
 
     use super::*;
 
@@ -204,7 +132,7 @@ mod tests {
         let events = events(0);
         assert!(events.is_sorted_by_key(|(arrival, _)| *arrival));
         assert!(!events.is_sorted_by_key(|(_, event)| event.at));
-        assert!(events.iter().all(|(arrival, event)| *arrival < event.at.0 + logs::LAG_MAX));
+        assert!(events.iter().all(|(arrival, event)| *arrival < event.at.0 + crate::leader::LAG_MAX));
         let certificates = |method: &str| -> BTreeSet<&str> {
             let events = events.iter().filter(|(_, event)| event.method() == method);
             events.map(|(_, event)| event.text("certificate").unwrap()).collect()
@@ -215,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_quiet_run_alerts_only_on_a_canary_key() {
-        let mut leader = Leader::new().unwrap();
+        let mut leader = leader().unwrap();
         generate(&kinds::TUNING, 0, 10 * MINUTE, |arrival, record| leader.receive(arrival, record)).unwrap();
         let at = MONDAY + 10 * MINUTE;
         let record = crate::records::Caller::agent(0).call(at, types::Action::Decrypt, attacks::CANARIES[0]);

@@ -7,7 +7,8 @@ use types::Time;
 use super::Run;
 use super::company::DAYS;
 use super::kinds::Kind;
-use super::score::{Detection, Raised, wilson};
+use super::score::{Detection, wilson};
+use crate::leader::{Effect, Raised};
 use crate::records::{HOUR, MINUTE, SECOND};
 use crate::verdict;
 
@@ -38,11 +39,14 @@ pub(super) fn print(set: &str, runs: &[Run], is_verbose: bool) {
         below_target.join(" ")
     );
     println!("Target: at most 5% of findings false: {}", verdict(total > 0 && false_count * 20 <= total));
-    let responses = detections.iter().filter(|detection| detection.has_response).count();
-    println!("Target: a response to at least 90% of attacks: {}", verdict(responses * 10 >= detections.len() * 9));
     let permitted = detections.iter().filter(|detection| detection.incident.kind.permits_response());
     let responses = permitted.clone().filter(|detection| detection.has_response).count();
-    println!("  Without rogue-certificate, silent-source and tampering: {}", share(responses, permitted.count()));
+    let (is_met, responses) =
+        (verdict(responses * 10 >= permitted.clone().count() * 9), share(responses, permitted.count()));
+    println!("Target: a response to at least 90% of the attacks where one is safe: {is_met} ({responses})");
+    let false_findings = runs.iter().flat_map(|run| &run.score.false_findings);
+    let contained = false_findings.filter(|finding| finding.effect == Effect::Contained).count();
+    println!("Target: no innocent caller quarantined or isolated: {} ({contained})", verdict(contained == 0));
     for (name, is_learned, target) in [("rules", false, 5 * SECOND), ("statistics", true, 90 * SECOND)] {
         let fast = detections.iter().filter(|detection| !detection.incident.kind.is_slow());
         let alerts = fast.filter_map(|detection| detection.first_alert.as_ref());
@@ -83,11 +87,11 @@ fn print_findings(runs: &[Run]) -> (usize, usize) {
     let true_findings: Vec<&Raised> = runs.iter().flat_map(|run| &run.score.true_findings).collect();
     let false_findings: Vec<&Raised> = runs.iter().flat_map(|run| &run.score.false_findings).collect();
     let rules: BTreeSet<&str> = true_findings.iter().chain(&false_findings).map(|finding| &*finding.rule).collect();
-    println!("\n{:<26}{:<34}False and asking for a response", "Rule", "False findings");
+    println!("\n{:<26}{:<34}False, with a response", "Rule", "False findings");
     for rule in rules.into_iter().map(Some).chain([None]) {
         let matches = |finding: &&&Raised| rule.is_none_or(|rule| finding.rule == rule);
         let false_count = false_findings.iter().filter(matches).count();
-        let responses = false_findings.iter().filter(matches).filter(|finding| finding.asks_for_response).count();
+        let responses = false_findings.iter().filter(matches).filter(|finding| finding.effect > Effect::None).count();
         let false_share = share(false_count, false_count + true_findings.iter().filter(matches).count());
         println!("{:<26}{false_share:<34}{responses}", rule.unwrap_or("all"));
     }
@@ -104,11 +108,8 @@ fn print_errors(runs: &[Run], is_verbose: bool) {
             }
             println!();
         }
-        for Raised { at, rule, subject, summary, asks_for_response } in
-            score.false_findings.iter().filter(|_| is_verbose)
-        {
-            let response = if *asks_for_response { " (with a response)" } else { "" };
-            println!("False: seed {seed}, {rule}{response}, {subject}, {}: {summary}", Time(*at));
+        for Raised { at, rule, subject, summary, effect, .. } in score.false_findings.iter().filter(|_| is_verbose) {
+            println!("False: seed {seed}, {rule} ({effect:?}), {subject}, {}: {summary}", Time(*at));
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Merges alerts into findings, and matches them with the labeled attacks.
-
-use std::collections::BTreeMap;
+//! Matches findings with the labeled attacks.
 
 use super::kinds::Kind;
+use crate::leader::{Effect, Raised, findings};
 use crate::records::DAY;
 
 /// An attack that took place.
@@ -11,20 +10,11 @@ pub(super) struct Incident {
     pub(super) kind: Kind,
     pub(super) speed: f64,
     pub(super) subject: String,
+    /// The key that it decrypts with, or empty. A finding can be about the key instead.
+    pub(super) key: String,
     /// The times of the first and the last malicious event.
     pub(super) start: u64,
     pub(super) end: u64,
-}
-
-/// An alert, or a finding described by its first alert.
-#[derive(Clone, PartialEq, Debug)]
-pub(super) struct Raised {
-    /// When the detector produced the alert.
-    pub(super) at: u64,
-    pub(super) rule: String,
-    pub(super) subject: String,
-    pub(super) summary: String,
-    pub(super) asks_for_response: bool,
 }
 
 /// What happened to an attack.
@@ -47,14 +37,15 @@ pub(super) struct Score {
 impl Score {
     /// Scores alerts, which must be ordered by time.
     pub(super) fn new(incidents: Vec<Incident>, alerts: &[Raised]) -> Self {
-        let (true_findings, false_findings) =
-            merge(alerts).into_iter().partition(|finding| incidents.iter().any(|incident| incident.explains(finding)));
+        let (true_findings, false_findings) = findings(alerts)
+            .into_iter()
+            .partition(|finding| incidents.iter().any(|incident| incident.explains(finding)));
         let detect = |incident: Incident| Detection {
             first_alert: alerts
                 .iter()
                 .find(|alert| incident.is_detected_by(alert))
                 .map(|alert| (alert.at - incident.start, alert.rule.clone())),
-            has_response: alerts.iter().any(|alert| alert.asks_for_response && incident.explains(alert)),
+            has_response: alerts.iter().any(|alert| alert.effect > Effect::None && incident.explains(alert)),
             incident,
         };
         Self { detections: incidents.into_iter().map(detect).collect(), true_findings, false_findings }
@@ -77,7 +68,8 @@ impl Incident {
     }
 
     fn covers(&self, alert: &Raised, grace_period: u64) -> bool {
-        alert.subject == self.subject && (self.start..=self.end + grace_period).contains(&alert.at)
+        [&self.subject, &self.key].contains(&&alert.subject)
+            && (self.start..=self.end + grace_period).contains(&alert.at)
     }
 }
 
@@ -90,34 +82,32 @@ pub(super) fn wilson(successes: usize, trials: usize) -> Option<(f64, f64)> {
     (trials > 0).then(|| ((center - radius).max(0.0), (center + radius).min(1.0)))
 }
 
-/// Merges alerts as the cluster does: one finding per rule and subject, and a new one after 24 quiet hours.
-fn merge(alerts: &[Raised]) -> Vec<Raised> {
-    let mut findings: Vec<Raised> = Vec::new();
-    let mut open = BTreeMap::<(&str, &str), (usize, u64)>::new();
-    for alert in alerts {
-        let key = (alert.rule.as_str(), alert.subject.as_str());
-        let position = open.get(&key).filter(|(_, last)| alert.at < last + DAY).map_or(findings.len(), |open| open.0);
-        match findings.get_mut(position) {
-            Some(finding) => finding.asks_for_response |= alert.asks_for_response,
-            None => findings.push(alert.clone()),
-        }
-        open.insert(key, (position, alert.at));
-    }
-    findings
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::records::{HOUR, MINUTE};
 
     fn alert(at: u64, rule: &str, subject: &str) -> Raised {
-        Raised { at, rule: rule.into(), subject: subject.into(), summary: String::new(), asks_for_response: false }
+        Raised {
+            at,
+            finding: 1,
+            rule: rule.into(),
+            subject: subject.into(),
+            summary: String::new(),
+            effect: Effect::None,
+        }
     }
 
     /// Returns the time to detect, and the numbers of true and false findings, for probing from 01:00 to 02:00.
     fn check(alerts: &[Raised]) -> (Option<u64>, usize, usize) {
-        let incident = Incident { kind: Kind::Probing, speed: 1.0, subject: "a".into(), start: HOUR, end: 2 * HOUR };
+        let incident = Incident {
+            kind: Kind::Probing,
+            speed: 1.0,
+            subject: "a".into(),
+            key: String::new(),
+            start: HOUR,
+            end: 2 * HOUR,
+        };
         let score = Score::new(vec![incident], alerts);
         let delay = score.detections[0].first_alert.as_ref().map(|first| first.0);
         (delay, score.true_findings.len(), score.false_findings.len())
@@ -135,12 +125,6 @@ mod tests {
     #[test]
     fn a_finding_that_precedes_the_attack_stays_false() {
         assert_eq!(check(&[alert(0, "probing", "a"), alert(HOUR + 5, "probing", "a")]), (Some(5), 0, 1));
-    }
-
-    #[test]
-    fn a_new_finding_starts_after_a_quiet_day() {
-        let alerts = [0, 23, 46, 70].map(|hour| alert(hour * HOUR, "probing", "a"));
-        assert_eq!(merge(&alerts).iter().map(|finding| finding.at / HOUR).collect::<Vec<_>>(), [0, 70]);
     }
 
     /// The values are from Newcombe, "Two-sided confidence intervals for the single proportion", 1998, table II.

@@ -1,0 +1,107 @@
+//! The [`Volume`]: how many distinct items one identity, or all callers of one key, take with one kind of operation.
+
+use serde::{Deserialize, Serialize};
+use types::detection::Chart;
+use types::limits::BENIGN_QUIET_PERIOD;
+use types::{Millis, Time};
+
+use super::kind::Kind;
+use super::rate::{Excess, Floors, ForestSlot, Rate};
+use super::sketch::Sketch;
+use super::slow_exfiltration::{History, SlowExcess};
+use super::{Benign, Context};
+use crate::Event;
+
+/// These are high enough for a service that reads its secrets when it starts. A burst that is not extreme must also take
+/// more than an hour at the highest steady rate would, because short bursts are common and do not take much.
+pub(super) const FLOORS: Floors = Floors { sustained: 50, unusual: 100, extreme: 200, minutes: 60 };
+
+/// The baselines of one kind of operation.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Volume {
+    kind: Kind,
+    first_seen: Time,
+    rate: Rate,
+    /// The items of the minute in progress.
+    minute: Sketch,
+    /// The busiest minute before it.
+    peak_before: u64,
+    /// All behavior until this time is learned, because a person has called it benign.
+    accepted_until: Time,
+    history: History,
+}
+
+/// What one event means for a [`Volume`].
+pub(super) struct Measurement {
+    /// The distinct items of the minute in progress, and how many of them the event added.
+    pub(super) distinct: u64,
+    pub(super) added: u64,
+    pub(super) is_learning: bool,
+    /// In the learning period, a minute is an excess only if it is extreme.
+    pub(super) excess: Option<Excess>,
+    pub(super) slow_excess: Option<SlowExcess>,
+}
+
+impl Volume {
+    /// Returns the volume of this kind. Adds it first if it is missing, with no items since `first_seen`.
+    pub(super) fn find_or_add(volumes: &mut Vec<Self>, kind: Kind, first_seen: Time) -> Option<&mut Self> {
+        if volumes.iter().all(|volume| volume.kind != kind) {
+            let (rate, minute, history) = (Rate::new(first_seen), Sketch::default(), History::default());
+            volumes.reserve_exact(1);
+            volumes.push(Self { kind, first_seen, rate, minute, peak_before: 0, accepted_until: Time::EPOCH, history });
+        }
+        volumes.iter_mut().find(|volume| volume.kind == kind)
+    }
+
+    /// Adds the event's items. In the learning period, a minute must exceed `newcomer_floor` to be an excess.
+    pub(super) fn observe(
+        &mut self,
+        event: &Event,
+        newcomer_floor: u64,
+        mut slot: Option<ForestSlot<'_>>,
+        context: &Context<'_>,
+    ) -> Measurement {
+        // The first time may have been wrong.
+        self.first_seen = self.first_seen.min(event.at);
+        if self.rate.roll(event.at, context, slot.as_mut()) {
+            (self.minute, self.peak_before) = (Sketch::default(), self.rate.peak());
+        }
+        self.minute.add(event);
+        let distinct = self.minute.distinct();
+        let added = distinct.saturating_sub(self.rate.value());
+        let is_learning = event.at.since(self.first_seen) < context.config.learning_period;
+        let is_accepted = event.at < self.accepted_until;
+        let excess = if is_learning || is_accepted {
+            self.rate.learn(distinct);
+            Excess::if_extreme(distinct, self.peak_before, newcomer_floor, self.rate.opened()).filter(|_| !is_accepted)
+        } else {
+            self.rate.check(distinct, FLOORS, slot.as_mut())
+        };
+        if is_accepted {
+            self.rate.learn_for_all_hours(distinct);
+            self.history.accept(event.at..=event.at, self.first_seen);
+        }
+        let is_burst = !is_learning && self.rate.has_recent_excess(event.at);
+        let slow_excess = self.history.observe(event, self.first_seen, is_burst, context);
+        Measurement { distinct, added, is_learning, excess, slow_excess }
+    }
+
+    /// Learns the behavior of a finding. Its job may have been throttled and may now continue, so what follows is
+    /// learned too, for as long as the cluster ignores the same alert.
+    pub(super) fn accept(&mut self, benign: &Benign<'_>) {
+        if benign.rule == self.kind.bulk_rule() {
+            self.rate.accept(&benign.period);
+            if benign.at.since(*benign.period.end()) < Millis::from_days(1) {
+                self.accepted_until = benign.at.after(BENIGN_QUIET_PERIOD);
+            }
+        } else if benign.rule != super::slow_exfiltration::RULE.name {
+            return;
+        }
+        self.history.accept(benign.period.clone(), self.first_seen);
+    }
+
+    /// Returns the recent minutes, for an alert at `at`.
+    pub(super) fn chart(&self, excess: Excess, at: Time) -> Chart {
+        self.rate.chart(self.kind.words().1, excess, at)
+    }
+}

@@ -1,0 +1,105 @@
+//! The [`Leader`], which drives a detector as a cluster's leader does, and decides findings with the cluster's own code.
+
+use detect::{AuditFields, Config, Detector, Event};
+use state::rows::Response;
+use state::{FindingId, ResponseSimulator, SimulatedCluster};
+use types::Time;
+use types::detection::ResponseStep::{Isolate, Quarantine, Throttle};
+
+use crate::records::{HOUR, SECOND};
+
+/// The longest time by which a record's timestamp precedes its arrival.
+pub(crate) const LAG_MAX: u64 = 3 * SECOND;
+const ADVANCE_INTERVAL: u64 = 5 * SECOND;
+/// How often the detector is replaced by its checkpoint, as after a change of leader.
+const RELOAD_INTERVAL: u64 = 31 * HOUR;
+
+/// A detector in a cluster in `enforce` mode. Responses are counted, but do not change the records that follow.
+pub(crate) struct Leader {
+    detector: Detector,
+    config: Config,
+    cluster: ResponseSimulator,
+    /// The alerts that created or changed a finding, oldest first.
+    pub(crate) alerts: Vec<Raised>,
+    pub(crate) events: u64,
+    advance_at: u64,
+    reload_at: u64,
+}
+
+/// An alert, or a finding described by its first alert.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Raised {
+    /// When the detector produced the alert.
+    pub(crate) at: u64,
+    pub(crate) finding: FindingId,
+    pub(crate) rule: String,
+    pub(crate) subject: String,
+    pub(crate) summary: String,
+    pub(crate) effect: Effect,
+}
+
+/// The strongest step of a finding's response.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Effect {
+    None,
+    RaisedRisk,
+    Throttled,
+    /// Quarantined or isolated.
+    Contained,
+}
+
+impl Leader {
+    pub(crate) fn new(config: Config) -> Self {
+        let (detector, cluster) = (Detector::default(), ResponseSimulator::new(SimulatedCluster::default()));
+        Self { detector, config, cluster, alerts: Vec::new(), events: 0, advance_at: 0, reload_at: 0 }
+    }
+
+    /// Evaluates a record that arrives at `now`.
+    pub(crate) fn receive(&mut self, now: u64, record: AuditFields) -> Result<(), String> {
+        if self.reload_at <= now {
+            let loaded = self.detector.save().and_then(|checkpoint| Detector::load(&checkpoint));
+            self.detector = loaded.map_err(|error| error.to_string())?;
+            if let Some((rule, error)) = self.detector.configure(self.config.clone()).first() {
+                return Err(format!("rule {rule} is invalid: {error}"));
+            }
+            self.reload_at = now + RELOAD_INTERVAL;
+        }
+        let mut alerts = Vec::new();
+        if self.advance_at <= now {
+            self.detector.advance(Time(now - LAG_MAX), &mut alerts);
+            self.advance_at = now + ADVANCE_INTERVAL;
+        }
+        self.detector.observe(&Event::from_audit(record), &mut alerts);
+        self.events += 1;
+        for alert in alerts {
+            let Some(finding) = self.cluster.report(&alert, Time(now)) else { continue };
+            let response = self.cluster.findings().find(|(id, ..)| *id == finding).and_then(|(.., row)| row);
+            let effect = response.filter(|row| row.is_active()).map_or(Effect::None, Effect::of);
+            let (rule, subject, summary) = (alert.rule.to_string(), alert.subject, alert.summary);
+            self.alerts.push(Raised { at: now, finding, rule, subject, summary, effect });
+        }
+        Ok(())
+    }
+}
+
+impl Effect {
+    fn of(response: &Response) -> Self {
+        if response.steps.contains(&Quarantine) || response.steps.contains(&Isolate) {
+            Self::Contained
+        } else if response.steps.contains(&Throttle) {
+            Self::Throttled
+        } else {
+            Self::RaisedRisk
+        }
+    }
+}
+
+/// Returns the first alert of each finding, with the strongest effect of any.
+pub(crate) fn findings(alerts: &[Raised]) -> Vec<Raised> {
+    let mut findings = std::collections::BTreeMap::<FindingId, Raised>::new();
+    for alert in alerts {
+        let finding = findings.entry(alert.finding).or_insert_with(|| alert.clone());
+        finding.effect = finding.effect.max(alert.effect);
+    }
+    findings.into_values().collect()
+}

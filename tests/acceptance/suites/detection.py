@@ -67,6 +67,19 @@ detection:
   condition: selection
 """
 
+TRAP = "/trap"
+TRAP_RULE = f"""\
+title: Request for a path that no client has
+tags: [attack.t1046]
+logsource: {{product: chancery}}
+detection:
+  selection: {{kind: traffic, unmapped.detail.path: {TRAP}}}
+  condition: selection
+level: high
+chancery.response: [raise-risk, isolate]
+chancery.summary: '{{subject}} requested the trap of {{target}}.'
+"""
+
 shop = Shop()
 # The measured attacks.
 attacks = []
@@ -85,6 +98,7 @@ def setUpModule():
     tools.detection_client("webhook")
     with shop:
         shop.start()
+        shop.cluster.cli("detect", "rule", "apply", shop.cluster.write("trap.yml", TRAP_RULE))
         for name, habit in dict(checkout=browse, catalog=browse, refunds=decrypt_one, mailer=decrypt_one).items():
             regulars[name] = shop.workload(name)
             shop.keep_calling(functools.partial(habit, regulars[name]))
@@ -165,15 +179,25 @@ class DetectionTest(unittest.TestCase):
         return client
 
     def spike(self, name, client):
-        """Floods the orders service until Envoy refuses the client."""
+        """Floods the orders service until that is reported. Volume alone must not take the client off the air."""
+        reported = threading.Event()
 
-        def flood(_):
+        def flood():
             with contextlib.closing(client.connect("orders")) as connection:
-                attack.repeat_until(403, lambda: send(connection, "GET", "/public/").status)
+                while not reported.wait(0.1):
+                    self.assertEqual(send(connection, "GET", "/public/").status, 200)
 
-        with self.attack(name, client.principal) as attack, ThreadPoolExecutor(FLOOD_CONNECTIONS) as pool:
-            list(pool.map(flood, range(FLOOD_CONNECTIONS)))
-        return self.assert_finding(client.principal, "traffic-spike", "T1499", "services/orders", ["agents/east"])
+        with self.attack(name, client.principal), ThreadPoolExecutor(FLOOD_CONNECTIONS) as pool:
+            floods = [pool.submit(flood) for _ in range(FLOOD_CONNECTIONS)]
+            try:
+                wait_for("a high finding", lambda: "high" in [each["severity"] for each in shop.findings(client.principal)])
+            finally:
+                reported.set()
+            for each in floods:
+                each.result()
+        finding = self.assert_finding(client.principal, "traffic-spike", "T1499", "services/orders", ["agents/east"])
+        self.assertNotIn("response", finding)
+        self.assertEqual(client.statuses(), SERVED)
 
     def probe(self, client, numbers, **options):
         for number in numbers:
@@ -260,13 +284,27 @@ class Attacks(DetectionTest):
     def test_lateral_movement(self):
         client = shop.workload("intruder")
         self.wait_for_statuses(client, SERVED)
-        with self.attack("lateral movement", client.principal) as attack:
+        with self.attack("lateral movement", client.principal):
             for service in ("orders", "billing", "ledger"):
                 self.assertEqual(client.get(service, "/admin"), 403)
-            attack.repeat_until(403, lambda: browse(client))
         finding = self.assert_finding(client.principal, "lateral-movement", "T1021", "ledger", ["agents/east"])
+        # A service that is deployed before its policy is denied in the same way.
+        self.assertNotIn("response", finding)
+        self.assertEqual(client.statuses(), SERVED)
+
+    def test_peer_is_isolated_until_the_response_expires(self):
+        client = shop.workload("trapped")
+        self.wait_for_statuses(client, SERVED)
+        shop.cluster.cli("response", "mode", "--duration", "30s")
+        self.addCleanup(shop.cluster.cli, "response", "mode", "--duration", "1h")
+        with self.attack("trap in the mesh", client.principal) as attack:
+            self.assertEqual(client.get("orders", TRAP), 403)
+            attack.repeat_until(403, lambda: browse(client))
+        finding = self.assert_finding(client.principal, "trap", "T1046", "orders", ["agents/east"])
         self.assert_response(finding, ["isolate"], agents=["agents/east"])
         self.assertEqual(client.statuses(), SERVED | {"east": 403})
+        self.assert_response(finding, ["isolate"], "expired", ["agents/east"])
+        self.wait_for_statuses(client, SERVED)
 
     def test_probing(self):
         client = shop.workload("scanner")
@@ -332,15 +370,8 @@ class Attacks(DetectionTest):
         finding = self.assert_finding(client.principal, "stolen-credential", "T1550", "from 127.66.0.1")
         self.assert_response(finding, ["raise-risk", "end-logins", "quarantine"])
 
-    def test_unusual_traffic_is_isolated_until_the_response_expires(self):
-        client = self.regular("checkout")
-        shop.cluster.cli("response", "mode", "--duration", "30s")
-        self.addCleanup(shop.cluster.cli, "response", "mode", "--duration", "1h")
-        finding = self.spike("traffic spike", client)
-        self.assert_response(finding, ["isolate"], agents=["agents/east"])
-        self.assertEqual(client.statuses(), SERVED | {"east": 403})
-        self.assert_response(finding, ["isolate"], "expired", ["agents/east"])
-        self.wait_for_statuses(client, SERVED)
+    def test_unusual_traffic(self):
+        self.spike("traffic spike", self.regular("checkout"))
 
 
 class Failover(DetectionTest):
@@ -360,8 +391,7 @@ class Failover(DetectionTest):
             attack.repeat_until(401, lambda: late.encrypt(node=follower))
         step(f"killed {leader}, and {shop.cluster.leader()} leads")
 
-        finding = self.spike("traffic spike after a failover", spiker)
-        self.assert_response(finding, ["isolate"], agents=["agents/east"])
+        self.spike("traffic spike after a failover", spiker)
         self.probe(halfway, range(6, 10), node=follower)
         finding = self.assert_finding(halfway.principal, "probing", "T1526", "guess-0")
         self.assertIn("denied 10 different calls", finding["summary"])
@@ -828,22 +858,21 @@ class Safeguards(DetectionTest):
         self.assertEqual(second.statuses(), CONTAINED)
 
     def test_lying_agent_affects_only_its_own_host(self):
-        # The victim makes no call yet, because denials by a service that has accepted it lead to no response.
         victim = shop.workload("victim")
         # Reports from this address justify every step, including quarantine.
         shop.cluster.cli("detect", "indicator", "apply", "botnet", shop.cluster.write("botnet.txt", "203.0.113.7\n"))
         framed = shop.workload("framed")
-        accuse = lambda peer, service: [traffic_record(peer, service, f"/secret-{number}") for number in range(10)]
+        accuse = lambda peer, service: [traffic_record(peer, service, TRAP)]
 
         step("the agent cannot report about other hosts' services")
         response = report_traffic("edge", accuse(victim.principal, "orders"))
-        self.assertEqual(response, {"rejectedCount": 10, "acceptsSummaries": True})
+        self.assertEqual(response, {"rejectedCount": 1, "acceptsSummaries": True})
 
         step("it accuses two real workloads, and then more identities than the cap allows")
         listed = {"peerAddress": "203.0.113.7"}
         report_traffic("edge", accuse(victim.principal, "ads"))
         report_traffic("edge", [traffic_record(framed.principal, "ads", "/") | listed])
-        finding = self.assert_finding(victim.principal, "lateral-movement", "T1021", "services/ads", ["agents/edge"])
+        finding = self.assert_finding(victim.principal, "trap", "T1046", "services/ads", ["agents/edge"])
         other = self.assert_finding(framed.principal, "indicator-match", "T1078", "203.0.113.7", ["agents/edge"])
         for each in (finding, other):
             self.assert_response(each, ["isolate"], agents=["agents/edge"])
@@ -865,10 +894,9 @@ class Safeguards(DetectionTest):
         self.assertEqual(attacker.statuses(), CONTAINED)
 
         step("a second agent's evidence widens the response")
-        for service in ("orders", "billing", "ledger"):
-            self.assertEqual(victim.get(service, "/admin"), 403)
+        self.assertEqual(victim.get("ledger", TRAP), 403)
         self.wait_for_statuses(victim, CONTAINED | {"api": 200})
-        self.assert_finding(victim.principal, "lateral-movement", "T1021", "ledger", ["agents/east", "agents/edge"])
+        self.assert_finding(victim.principal, "trap", "T1046", "ledger", ["agents/east", "agents/edge"])
         self.assert_response(finding, ["raise-risk", "isolate"])
 
         step("the verdict `benign` releases the framed workload")

@@ -210,12 +210,12 @@ class Attacks(TenantCase):
         def responses():
             rows = [row for row in self.cluster.json("response", "list") if row["subject"] == API]
             is_complete = lambda row: row.get("effective_time") and len(row.get("agents", [])) != 1
-            return len(rows) == 2 and all(map(is_complete, rows)) and rows
+            return len(rows) == 1 and all(map(is_complete, rows)) and rows
 
-        rows = wait_for("a response to each accusation", responses)
+        rows = wait_for("the response to the listed address", responses)
         for row in rows:
             self.addCleanup(cli, "response", "undo", row["name"])
-        self.assertEqual([(row["steps"], row.get("agents")) for row in rows], [(["isolate"], places)] * 2)
+        self.assertEqual([(row["steps"], row.get("agents")) for row in rows], [(["isolate"], places)])
         for host in HOSTS:
             is_isolated = lambda: accuse(host, {}) == [(403, "the client certificate is not accepted\n")]
             wait_for(f"her own service on {host} to isolate the victim", is_isolated)

@@ -61,6 +61,8 @@ pub(super) struct Rate {
     scored: u64,
     run: Option<Run>,
     episode: Option<Episode>,
+    /// Until this time, the time of day is ignored, because the series has bursts at any hour.
+    irregular_until: Time,
     /// The levels of the minutes before the one in progress, oldest first.
     recent: [u8; CHART_MINUTES],
     /// The plateau of the last summary, which stands in for the minutes without a report.
@@ -247,9 +249,13 @@ impl Rate {
         // A new series has not seen every time of day. It uses the overall peak for its first two days.
         let is_mature = self.opened.since(self.started) >= Millis::from_days(2);
         let overall = self.peaks.overall();
-        let nearby = if is_mature { self.peaks.nearby(self.opened) } else { overall };
+        if self.opened < self.irregular_until && value > self.peaks.nearby(self.opened).saturating_mul(UNUSUAL_FACTOR) {
+            self.irregular_until = self.opened.after(RECURRENCE_MAX);
+        }
+        let is_daily = is_mature && self.opened >= self.irregular_until;
+        let nearby = if is_daily { self.peaks.nearby(self.opened) } else { overall };
         let is_extreme = value > overall.saturating_mul(EXTREME_FACTOR).max(floors.extreme);
-        let usual_plateau = if is_mature { self.plateaus.nearby(self.opened) } else { self.plateaus.overall() };
+        let usual_plateau = if is_daily { self.plateaus.nearby(self.opened) } else { self.plateaus.overall() };
         let is_sustained = is_mature
             && plateau > nearby.max(floors.sustained)
             && plateau > usual_plateau.saturating_mul(SUSTAINED_FACTOR);
@@ -324,6 +330,10 @@ impl Rate {
         let first = Episode { since: at, last: at, peak: 0, repeated: at, days: 1, counted: at };
         let mut episode = self.episode.filter(is_current).unwrap_or(first);
         if at.since(episode.counted) >= Millis::from_hours(23) && episode.days < LASTING_DAYS {
+            // A new nightly job returns at the same time of day, give or take an hour.
+            if at.after(HOUR).since(episode.counted).0 % DAY.0 > 2 * HOUR.0 {
+                self.irregular_until = at.after(RECURRENCE_MAX);
+            }
             (episode.days, episode.counted) = (episode.days + 1, at);
         }
         if at.0.abs_diff(episode.last.0) >= EPISODE_PAUSE.0 {

@@ -70,6 +70,8 @@ pub(super) struct History {
 /// A count that is above its baseline.
 pub(super) struct SlowExcess {
     since: Time,
+    /// Whether it continues from the day before, whose finding covers it.
+    is_continued: bool,
     /// What follows the count and its unit in the summary.
     comparison: String,
     count: u64,
@@ -160,6 +162,7 @@ impl History {
         (count > self.quiet_threshold.max(usual + MARGIN / QUIET_LEVEL_HOURS as u64)).then(|| {
             let hours = self.hours.iter().map(|count| u64::from(*count)).chain([self.this_hour.distinct()]);
             SlowExcess {
+                is_continued: self.was_reported_yesterday(),
                 since: at.before(Millis::from_hours(QUIET_LEVEL_HOURS as u64)),
                 comparison: format!(
                     "or more in each of {QUIET_LEVEL_HOURS} of the last 24 hours; its quiet hours usually have {usual}"
@@ -190,11 +193,16 @@ impl History {
         let values = earlier.chain([self.today.distinct()]).collect();
         let today_began = first_seen.after(Millis::from_days(self.day));
         Some(SlowExcess {
+            is_continued: self.was_reported_yesterday(),
             since: if days == 1 { self.week_opened.max(today_began) } else { self.week_opened },
             comparison: format!("within {}; it usually needs about {usual}", Millis::from_days(days)),
             count,
             chart: Chart { unit: String::new(), interval: DAY, end: at, values, usual: usual_day },
         })
+    }
+
+    fn was_reported_yesterday(&self) -> bool {
+        self.days.back().is_some_and(|day| day.number + 1 == self.day && day.status == Status::Reported)
     }
 
     fn is_scanning(&self) -> bool {
@@ -272,6 +280,9 @@ impl History {
 
 /// Reports an excess of the event's caller, or of all callers of its key.
 pub(super) fn report(event: &Event, kind: Kind, excess: SlowExcess, is_key: bool, context: &mut Context<'_>) {
+    if excess.is_continued {
+        return;
+    }
     let observation = Observation {
         subject: if is_key { &event.resource } else { &event.subject },
         source: &event.source,

@@ -17,7 +17,7 @@ use kernel::pipeline::watch_stream::{WatchCheck, watch_stream};
 use kernel::wire::time::{duration, parse_duration};
 use parking_lot::Mutex;
 use proto::access::v1 as wire;
-use state::{DeliveryDiff, MeshFeed, MeshSnapshot, State};
+use state::{DeliveryDiff, MeshFeed, MeshSnapshot};
 use types::limits::WATCH_PART_BYTES;
 use types::{Action, AgentName, Millis, NamespaceName, Refusal, Revision};
 

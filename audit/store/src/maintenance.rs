@@ -77,8 +77,13 @@ impl AuditStore {
         let closed = self.close_segments(None).await.map_err(io::Error::other);
         let is_deleted = |segment: &Segment| matches!(segment, Segment::Raw(_)) && !segment.path().exists();
         let save = move |shared: &Shared| {
-            let logs = shared.all_logs().into_iter().filter(|log| log.files.closed_segments().iter().any(is_deleted));
-            Ok(logs.map(|log| shared.compress_log(&log.files)).fold(closed, Result::and))
+            let mut result = closed;
+            for log in shared.all_logs() {
+                for segment in log.files.closed_segments().into_iter().filter(is_deleted) {
+                    result = shared.compress(&log.files, &segment).and(result);
+                }
+            }
+            Ok(result)
         };
         self.run_blocking(save).await.map_err(io::Error::other)?
     }

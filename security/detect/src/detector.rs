@@ -50,9 +50,7 @@ impl Detector {
             return;
         }
         let mut found = Vec::new();
-        if let Some(benign) = self.baselines.accept(event) {
-            self.baselines.corroboration.forget(benign.subject, benign.rule);
-        }
+        self.baselines.accept(event);
         let marked = if was_allowed {
             Some(event.marked_as_previously_allowed())
         } else if event.is_one_of(&[Action::DisableKey, Action::DestroyKey, Action::ImportKeyVersion]) {
@@ -158,10 +156,7 @@ impl Detector {
             if alert.source == EvidenceSource::Unverified {
                 alert.steps.clear();
             }
-            self.baselines.corroboration.observe(&mut alert);
-            if !alert.steps.is_empty() {
-                alert.usual_rate = self.baselines.usual_rate(&alert, &self.config);
-            }
+            self.baselines.complete(&mut alert, &self.config);
             alert.title.truncate(alert.title.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
             alert.summary.truncate(alert.summary.floor_char_boundary(ALERT_TEXT_BYTES_MAX));
             alert.subject.truncate(alert.subject.floor_char_boundary(ALERT_TEXT_BYTES_MAX));
@@ -238,6 +233,8 @@ mod tests {
         );
         assert_eq!(last_alert(probes(300)), format!("probing: {throttled}"));
         assert_eq!(last_alert(probes(300).chain([theft(400)])), format!("bulk-decryption: {quarantined}"));
+        let signatures = (0..12).map(|n| record(400, WEB, "CryptoService.Sign", &format!("{KEY}{n}"), "", json!({})));
+        assert_eq!(last_alert(probes(300).chain(signatures)), "new-keys: raise-risk Some(10)", "its role came late");
         assert_eq!(last_alert(probes(300).chain([theft(4_000)])), format!("bulk-decryption: {throttled}"));
         assert_eq!(last_alert([weakening(300), theft(400)]), format!("bulk-decryption: {quarantined}"));
         assert_eq!(last_alert([theft(300), weakening(330), theft(400)]), format!("bulk-decryption: {throttled}"));

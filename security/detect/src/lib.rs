@@ -12,7 +12,6 @@
 pub mod activity;
 pub mod baselines;
 mod config;
-mod corroboration;
 mod detector;
 mod event;
 mod replay;

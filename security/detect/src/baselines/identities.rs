@@ -1,9 +1,11 @@
 //! Keeps the baselines of each identity that calls the API, and passes its calls to their detectors.
 
 use serde::{Deserialize, Serialize};
+use types::detection::Alert;
 use types::{Millis, Time};
 
 use super::bulk_decryption::{self, NEW_KEY_ITEMS, NEWCOMER_ITEMS, Scope};
+use super::corroboration::Corroboration;
 use super::dormant_identity::LastUse;
 use super::keys::{Caller, Keys};
 use super::kind::Kind;
@@ -39,6 +41,7 @@ struct Identity {
     calls: Peak,
     new_keys: NewKeys,
     volumes: Vec<Volume>,
+    signals: Corroboration,
 }
 
 impl Identities {
@@ -60,9 +63,15 @@ impl Identities {
             calls: Peak::default(),
             new_keys: NewKeys::default(),
             volumes: Vec::new(),
+            signals: Corroboration::default(),
         };
         self.keys.note_call(event, key, context.now);
-        let Some(identity) = self.rows.get_or_add(key, owner, LIMITS, context.now, create) else { return };
+        let Some(identity) = self.rows.get_or_add(key, owner, LIMITS, context.now, create) else {
+            // A tenant must not escape a key's baseline by filling its share of the table.
+            let caller = Caller { key, owner, is_learning: true, is_reported: false };
+            Kind::of(event).and_then(|kind| self.keys.observe(event, kind, caller, context));
+            return;
+        };
         if identity.first_seen.since(event.at) > DAY {
             identity.first_seen = event.at;
         }
@@ -96,19 +105,24 @@ impl Identities {
         self.keys.observe(event, kind, caller, context);
     }
 
-    /// Returns the calls or batch items per second in the subject's busiest usual minute, for an alert that throttles
-    /// it. Its recent calls are not learned.
-    pub(super) fn usual_rate(&mut self, subject: &str, at: Time, period: Millis) -> Option<u64> {
-        let identity = self.rows.get_mut(&hash(&[subject]))?;
-        identity.calls.discard_recent();
-        let is_newcomer = at.since(identity.first_seen) < period && !identity.volumes.is_empty();
-        Some(identity.calls.settled().max(if is_newcomer { NEWCOMER_ITEMS } else { 0 }).div_ceil(60))
+    /// Adds the steps that a second signal justifies, and the rate of the subject's busiest usual minute. If the alert
+    /// has steps, the subject's recent calls are not learned.
+    pub(super) fn complete(&mut self, alert: &mut Alert, period: Millis) {
+        let Some(identity) = self.rows.get_mut(&hash(&[&alert.subject])) else { return };
+        identity.signals.observe(alert);
+        if !alert.steps.is_empty() {
+            identity.calls.discard_recent();
+            let is_newcomer = alert.last_event.since(identity.first_seen) < period && !identity.volumes.is_empty();
+            let per_minute = identity.calls.settled().max(if is_newcomer { NEWCOMER_ITEMS } else { 0 });
+            alert.usual_rate = Some(per_minute.div_ceil(60));
+        }
     }
 
     /// Learns the behavior of a finding.
     pub(super) fn accept(&mut self, benign: &Benign<'_>) {
         self.keys.accept(benign);
         let Some(identity) = self.rows.get_mut(&hash(&[benign.subject])) else { return };
+        identity.signals.forget(benign.rule);
         identity.volumes.iter_mut().for_each(|volume| volume.accept(benign));
         if benign.rule == new_keys::RULE.name {
             identity.new_keys.accept();

@@ -122,7 +122,7 @@ impl Keys {
     }
 
     /// Returns what the caller has taken from the event's key, and whether this is the first time. A key that it has had
-    /// to itself since its creation is never new, because it holds only the caller's own data. A new caller's items count
+    /// to itself since its creation is never new, because no other identity has been seen to write to it. A new caller's items count
     /// as those of a new key only if the key has no baseline to judge them by.
     pub(super) fn pair(&mut self, event: &Event, caller: Caller, context: &Context<'_>) -> Option<(&mut Pair, bool)> {
         let is_counted = !caller.is_learning || self.is_new(event, context);

@@ -1,6 +1,7 @@
 //! Detectors that compare an identity with its own history (docs/spec/detection.md §2).
 
 mod bulk_decryption;
+mod corroboration;
 mod dormant_identity;
 mod hosts;
 mod identities;
@@ -38,7 +39,6 @@ use self::report::Reporter;
 use self::rogue_certificate::Certificates;
 use self::silent_source::Sources;
 use self::traffic::Traffic;
-use crate::corroboration::Corroboration;
 use crate::rule_info::RuleInfo;
 use crate::{Config, Event, EventKind, Outcome};
 
@@ -57,7 +57,6 @@ pub struct Baselines {
     certificates: Certificates,
     sources: Sources,
     reporter: Reporter,
-    pub(crate) corroboration: Corroboration,
     /// The time of the latest event.
     latest: Time,
     /// The *observed time*: a clock that each event advances by at most [`CLOCK_STEP_MAX`]. Idle state expires by this
@@ -80,9 +79,9 @@ struct Context<'a> {
 }
 
 /// A finding that a person has resolved as benign.
-pub(crate) struct Benign<'a> {
-    pub(crate) rule: &'a str,
-    pub(crate) subject: &'a str,
+struct Benign<'a> {
+    rule: &'a str,
+    subject: &'a str,
     /// The times of its first and last event, and the latter as an observed time.
     period: RangeInclusive<Time>,
     observed_end: Millis,
@@ -137,9 +136,9 @@ impl Baselines {
         self.sources.advance(complete_until, context);
     }
 
-    /// Learns the behavior of a finding, if the event resolves one as benign, and returns that finding. A verdict of its
+    /// Learns the behavior of a finding, if the event resolves one as benign. A verdict of its
     /// own subject teaches nothing, or a thief could approve its own theft.
-    pub(crate) fn accept<'a>(&mut self, event: &'a Event) -> Option<Benign<'a>> {
+    pub(crate) fn accept(&mut self, event: &Event) -> Option<()> {
         let is_benign = event.is_one_of(&[Action::ResolveFinding])
             && event.outcome == Outcome::Allow
             && event.text("verdict") == Some("benign")
@@ -152,7 +151,7 @@ impl Baselines {
         let benign = Benign { rule: event.text("rule")?, subject, period, observed_end, at: event.at };
         self.identities.accept(&benign);
         self.traffic.accept(&benign);
-        Some(benign)
+        Some(())
     }
 
     /// Returns how the key that the event names has been used: `own`, `in_use` or neither.
@@ -164,9 +163,9 @@ impl Baselines {
         self.identities.keys.usual_decryptions(key, self.latest)
     }
 
-    /// Returns the [`Alert::usual_rate`] of an alert.
-    pub(crate) fn usual_rate(&mut self, alert: &Alert, config: &Config) -> Option<u64> {
-        self.identities.usual_rate(&alert.subject, alert.last_event, config.learning_period)
+    /// Adds what the subject's history says about its response to an alert of any rule.
+    pub(crate) fn complete(&mut self, alert: &mut Alert, config: &Config) {
+        self.identities.complete(alert, config.learning_period);
     }
 
     pub(crate) fn note_gap(&mut self, at: Time) {
@@ -197,7 +196,6 @@ impl Baselines {
             self.certificates.expire(self.observed);
             self.sources.expire(self.observed);
             self.reporter.expire(at);
-            self.corroboration.expire(at);
         }
     }
 }

@@ -306,6 +306,11 @@ fn new_identities_cannot_escape_the_baseline_of_the_key() {
     let usual = harness.baselines.usual_decryptions("namespaces/shop/keys/cards").unwrap();
     assert_eq!(usual.per_minute, 60, "the theft is not suggested as a budget");
 
+    let mut harness = with_routine();
+    harness.feed((1..20_000).map(|n| call(2 * M, &format!("{WEB}-{n}"))));
+    harness.feed([thief(0, 700)]);
+    assert_eq!(harness.alerts[0].subject, "namespaces/shop/keys/cards", "the thief has no row of its own");
+
     // A replacement that takes over the routine, and planned work.
     assert_eq!(with_routine().feed([thief(0, 20)]).take(), NONE);
     let mut harness = with_routine();

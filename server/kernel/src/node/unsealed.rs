@@ -528,7 +528,8 @@ impl UnsealedNode {
         if tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::error!("a background task did not stop in time; closing without it");
         }
-        if let Ok(Err(error)) = tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.audit.save_deleted_files()).await {
+        let saved = tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.audit.save_deleted_files()).await;
+        if let Err(error) = saved.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::error!(%error, "cannot save the records of a deleted audit log file");
         }
         // Close the audit log explicitly. Requests that still hold this `UnsealedNode` must not write to the log after

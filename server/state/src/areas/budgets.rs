@@ -110,13 +110,17 @@ impl State {
     }
 }
 
+/// The size of a caller's first block, unless its call needs more.
+const FIRST_BLOCK_ITEMS: u64 = 16;
+
 /// Leases a block of a caller's budget to a node. Its items are lost if the node misses the reply or stops.
 pub(crate) fn lease(ctx: &mut ApplyContext<'_>, node: NodeId, lease: &BudgetLease) -> HandlerResult {
     ctx.state.node(node).ok_or_else(|| Refusal::not_found("node", &node))?;
     let period = ctx.state.period_for(lease)?;
     let divisor = USAGE_BLOCK_DIVISOR.saturating_mul(ctx.state.node_table().len() as u64);
     let share = period.budget.items.saturating_sub(period.leased).checked_div(divisor).unwrap_or(0);
-    let (items, end) = (share.max(lease.min_items), period.end());
+    // Blocks grow with use, so that a caller loses little if a node stops or the budget is lowered.
+    let (items, end) = (share.min(period.leased.max(FIRST_BLOCK_ITEMS)).max(lease.min_items), period.end());
     let leased = period.leased.saturating_add(items);
     ctx.state.put_budget_period(lease.account.clone(), BudgetPeriod { leased, ..period });
     Ok(Reply::Budget { items, end })

@@ -77,8 +77,8 @@ fn each_caller_leases_its_budget_once_in_a_period() {
     let mut cluster = cluster_with_key("1000/1m");
     assert_eq!(lease(&mut cluster, API, 1_001), Err(Reason::BudgetExhausted));
     advance(&mut cluster, 10);
-    assert_eq!([1, 800, 76].map(|min| lease(&mut cluster, API, min)), [Ok(125), Ok(800), Err(Reason::BudgetExhausted)]);
-    assert_eq!([API, WEB].map(|caller| drain(&mut cluster, caller)), [75, 1_000]);
+    assert_eq!([1, 800, 185].map(|min| lease(&mut cluster, API, min)), [Ok(16), Ok(800), Err(Reason::BudgetExhausted)]);
+    assert_eq!([API, WEB].map(|caller| drain(&mut cluster, caller)), [184, 1_000]);
     cluster.state.check().expect("consistent");
     cluster.state = state::read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
     assert!(cluster.state.has_budgets(&default_ns()));

@@ -9,12 +9,10 @@ use types::{Millis, RuleName, Time};
 
 /// The longest time between the two alerts.
 const WINDOW: Millis = Millis::from_hours(1);
-/// The number of subjects whose signals are remembered.
-const SUBJECTS_MAX: usize = 10_000;
 
-/// The recent signals about each subject, from the nodes' own evidence.
+/// The recent signals about one identity, from the nodes' own evidence.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Corroboration(BTreeMap<String, BTreeMap<Signal, (RuleName, Time)>>);
+pub(super) struct Corroboration(BTreeMap<Signal, (RuleName, Time)>);
 
 /// A kind of evidence. One innocent cause rarely explains two kinds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -31,36 +29,25 @@ enum Signal {
 
 impl Corroboration {
     /// Adds the steps that contain the subject, if an earlier alert is a second signal.
-    pub(crate) fn observe(&mut self, alert: &mut Alert) {
+    pub(super) fn observe(&mut self, alert: &mut Alert) {
         let Some(signal) = Signal::of(alert) else { return };
         let at = alert.last_event;
         let is_recent = |time: Time| time.0.abs_diff(at.0) <= WINDOW.0;
-        if self.0.len() >= SUBJECTS_MAX && !self.0.contains_key(&alert.subject) {
-            self.0.pop_first();
-        }
-        let signals = self.0.entry(alert.subject.clone()).or_default();
-        signals.insert(signal, (alert.rule.clone(), at));
+        self.0.insert(signal, (alert.rule.clone(), at));
         // An admin whose job was throttled may well change a setting in reaction, so only an earlier change counts.
         let confirms = |(other, (_, time)): &(&Signal, &(RuleName, Time))| {
             **other != signal && is_recent(*time) && (**other != Signal::Tampering || *time <= alert.first_event)
         };
-        if let Some((_, (rule, _))) = signals.iter().find(confirms).filter(|_| signal != Signal::Tampering) {
+        if let Some((_, (rule, _))) = self.0.iter().find(confirms).filter(|_| signal != Signal::Tampering) {
             alert.severity = Severity::Critical;
             alert.steps.extend([EndLogins, Quarantine]);
             alert.summary = format!("{} Within an hour, it also matched `{rule}`.", alert.summary);
         }
     }
 
-    /// Forgets the signals that no later alert can use.
-    pub(crate) fn expire(&mut self, now: Time) {
-        self.0.retain(|_, signals| signals.values().any(|(_, at)| now.since(*at) <= WINDOW));
-    }
-
-    /// Forgets a subject's signal from a rule, because a person has called its finding benign.
-    pub(crate) fn forget(&mut self, subject: &str, rule: &str) {
-        if let Some(signals) = self.0.get_mut(subject) {
-            signals.retain(|_, (name, _)| name.as_str() != rule);
-        }
+    /// Forgets the signal from a rule, because a person has called its finding benign.
+    pub(super) fn forget(&mut self, rule: &str) {
+        self.0.retain(|_, (name, _)| name.as_str() != rule);
     }
 }
 
@@ -70,8 +57,12 @@ impl Signal {
         let has_steps = !alert.steps.is_empty();
         match alert.rule.as_str() {
             _ if alert.source != EvidenceSource::Node => None,
-            "bulk-decryption" | "bulk-key-use" | "slow-exfiltration" | "new-keys" | "ransomware"
-            | "key-exfiltration" => has_steps.then_some(Self::Volume),
+            // A service that was deployed before its role is denied, and then uses its keys for the first time. So neither
+            // `new-keys` nor a small burst counts.
+            "bulk-decryption" | "bulk-key-use" | "ransomware" | "key-exfiltration" => {
+                alert.steps.contains(&Throttle).then_some(Self::Volume)
+            }
+            "slow-exfiltration" => has_steps.then_some(Self::Volume),
             // A person's token is often meant for another machine, so it must be in two places at once.
             "stolen-credential" if alert.severity < Severity::High && !alert.subject.starts_with("spiffe://") => None,
             "stolen-credential" => has_steps.then_some(Self::Location),

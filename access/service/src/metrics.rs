@@ -50,7 +50,8 @@ impl AccessMetrics {
 
     /// Counts decisions that an agent reported.
     pub(crate) fn record_mesh_decisions(&self, outcome: &'static str, count: u64) {
-        self.mesh_decisions.get_or_create(&[("outcome", outcome)]).inc_by(count);
+        // An agent chooses the count, and could otherwise make the counter wrap.
+        self.mesh_decisions.get_or_create(&[("outcome", outcome)]).inc_by(count.min(u32::MAX.into()));
     }
 
     /// Returns the metrics of one issuer's polls.

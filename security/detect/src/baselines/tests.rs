@@ -461,6 +461,13 @@ fn total_includes_the_agents_that_are_between_summaries() {
 }
 
 #[test]
+fn backdated_summary_does_not_hide_a_spike_at_another_agent() {
+    let mut harness = Harness::new(M);
+    harness.feed([summary(0, 10, "a", 10, 10), summary(3 * H, 2 * H, "liar", 1 << 30, 1 << 30)]);
+    assert_eq!(harness.feed([summary(3 * H + 5, 10, "moved", 100_000, 0)]).take(), ["traffic-spike"]);
+}
+
+#[test]
 fn burst_that_was_learned_as_an_average_is_learned_again() {
     let mut harness = Harness::new(D);
     harness.feed(every(H, 0..2 * D).map(|at| traffic(at, "a", "api", if at == 0 { 1 } else { 5_000 })));

@@ -41,6 +41,8 @@ pub(super) struct TotalRate {
 pub(super) struct RequestRate {
     rate: Rate,
     last_report: Time,
+    /// Whether that report is left out of the total. It could otherwise outweigh the other agents' without any alert.
+    is_backlog: bool,
     /// The end and the length of the latest pause of more than a minute between reports.
     pause: (Time, Millis),
     summaries: Option<Summaries>,
@@ -79,8 +81,7 @@ impl TotalRate {
         mut slot: ForestSlot<'_>,
         context: &mut Context<'_>,
     ) {
-        // The busiest minute of a long outage belongs to another time of day.
-        if event.at.since(event.start()) > HOUR {
+        if is_backlog(event) {
             return;
         }
         if self.rate.roll(event.at, context, Some(&mut slot)) {
@@ -118,7 +119,7 @@ impl TotalRate {
 
 impl RequestRate {
     pub(super) fn new(at: Time) -> Self {
-        Self { rate: Rate::new(at), last_report: at, pause: Default::default(), summaries: None }
+        Self { rate: Rate::new(at), last_report: at, is_backlog: false, pause: Default::default(), summaries: None }
     }
 
     pub(super) fn accept(&mut self, benign: &Benign<'_>) {
@@ -137,7 +138,7 @@ impl RequestRate {
             Some(rates) => rates.peak.saturating_sub(self.rate.value()),
             None => self.count_per_minute(event),
         };
-        self.last_report = later(self.last_report, event.at);
+        (self.last_report, self.is_backlog) = (later(self.last_report, event.at), is_backlog(event));
         let (requests, period) = (self.rate.value().saturating_add(added), context.config.learning_period);
         if let Some(rates) = rates {
             self.rate.set_plateau(rates.plateau);
@@ -154,6 +155,9 @@ impl RequestRate {
     /// Returns the requests in the minute of `at`, and the plateau. An agent that has not reported in this minute would
     /// have done so after a sharp change, so its last plateau stands in for the requests until its next summary is due.
     fn estimate(&self, at: Time) -> (u64, u64) {
+        if self.is_backlog {
+            return (0, 0);
+        }
         let is_current = at.since(self.last_report) <= Millis(TRAFFIC_SUMMARY_INTERVAL.0 + MINUTE.0);
         let plateau = self.summaries.filter(|_| is_current).map_or(0, |summaries| summaries.plateau);
         let has_reported = self.rate.opened().0 / MINUTE.0 >= at.0 / MINUTE.0;
@@ -183,6 +187,11 @@ impl RequestRate {
             event.count
         }
     }
+}
+
+/// Returns whether a summary covers a long outage, whose busiest minute belongs to another time of day.
+fn is_backlog(event: &Event) -> bool {
+    event.at.since(event.start()) > HOUR
 }
 
 fn report(event: &Event, rate: &Rate, excess: Excess, steps: &'static [ResponseStep], context: &mut Context<'_>) {

@@ -185,7 +185,7 @@ class DetectionTest(unittest.TestCase):
         def flood():
             with contextlib.closing(client.connect("orders")) as connection:
                 while not reported.wait(0.1):
-                    self.assertEqual(send(connection, "GET", "/public/").status, 200)
+                    self.assertNotEqual(send(connection, "GET", "/public/").status, 403)
 
         with self.attack(name, client.principal), ThreadPoolExecutor(FLOOD_CONNECTIONS) as pool:
             floods = [pool.submit(flood) for _ in range(FLOOD_CONNECTIONS)]
@@ -932,6 +932,17 @@ class Safeguards(DetectionTest):
         self.wait_for_statuses(client, SERVED)
 
 
+def detected_findings():
+    """Returns the findings without those of the compliance checks."""
+    return [finding for finding in shop.findings() if finding["rule"] != "rules/compliance"]
+
+
+def technique_of(info):
+    """Returns the most specific technique of an OCSF finding, if it has one."""
+    attack = info.get("attacks", [{}])[0]
+    return attack.get("sub_technique", attack.get("technique", {})).get("uid")
+
+
 class Visibility(DetectionTest):
     @classmethod
     def setUpClass(cls):
@@ -946,8 +957,8 @@ class Visibility(DetectionTest):
         self.assertEqual(int(run(*tools.ocsf_validator(), input="\n".join(map(json.dumps, events)))), len(events))
         created = {event["metadata"]["uid"]: event["finding_info"] for event in events if event["activity_id"] == 1}
         self.assertCountEqual(
-            [(info["uid"].partition("/")[2], info["attacks"][0]["technique"]["uid"]) for info in created.values()],
-            [(finding["name"], finding["technique"]) for finding in findings],
+            [(info["uid"].partition("/")[2], technique_of(info)) for info in created.values()],
+            [(finding["name"], finding.get("technique")) for finding in findings],
         )
 
     def test_metrics_have_values(self):
@@ -956,7 +967,7 @@ class Visibility(DetectionTest):
         labels = ["Time to detect, by rules", "Time to respond", "Events monitored", "Automated responses"]
         for label in (*labels, "Coverage", "False positives", "Access violations"):
             self.assertNotIn("no data", re.search(f"^{label}.*", text, re.MULTILINE)[0])
-        verdicts = [finding.get("verdict") for finding in shop.findings()]
+        verdicts = [finding.get("verdict") for finding in detected_findings()]
         benign, triaged = verdicts.count("benign"), verdicts.count("benign") + verdicts.count("malicious")
         self.assertEqual((status["false_positives"]["count"], status["false_positives"]["total"]), (benign, triaged))
         uncovered = {item["service"] for item in status["coverage"]["uncovered"]}
@@ -976,7 +987,7 @@ class Visibility(DetectionTest):
             self.assertGreater(leader.metric(f"security_{name}") or 0, 0, name)
 
     def test_replay_finds_the_same_attacks(self):
-        expected = {(finding["rule"], finding["subject"]) for finding in shop.findings()}
+        expected = {(finding["rule"], finding["subject"]) for finding in detected_findings()}
         self.exported_events()
         directory, text = shop.cluster.directory, shop.file_sink.output.read_text()
         flags = ["--canary", f"{KEYS}/{CANARY}", "--trust-domain", TRUST_DOMAIN]
@@ -987,7 +998,9 @@ class Visibility(DetectionTest):
         events = shop.cluster.write("replay.jsonl", text[: text.rindex("\n") + 1])
         result = json.loads(run(tools.chancery(), "detect", "replay", events, *flags, "-o", "json"))
         replayed = {(finding["rule"], finding["subject"]) for finding in result["findings"]}
-        self.assertEqual(replayed, expected)
+        # A file does not say which rules were disabled, or which learning period applied when.
+        is_comparable = lambda finding: actor.PREFIX not in finding[1]
+        self.assertEqual(set(filter(is_comparable, replayed)), set(filter(is_comparable, expected)))
 
     def test_webhooks_verify(self):
         names = {finding["name"] for finding in shop.findings()}

@@ -938,9 +938,8 @@ def detected_findings():
 
 
 def technique_of(info):
-    """Returns the most specific technique of an OCSF finding, if it has one."""
-    attack = info.get("attacks", [{}])[0]
-    return attack.get("sub_technique", attack.get("technique", {})).get("uid")
+    """Returns the technique of an OCSF finding, without its sub-technique, which a later alert can change."""
+    return info["attacks"][0]["technique"]["uid"] if "attacks" in info else ""
 
 
 class Visibility(DetectionTest):
@@ -958,7 +957,7 @@ class Visibility(DetectionTest):
         created = {event["metadata"]["uid"]: event["finding_info"] for event in events if event["activity_id"] == 1}
         self.assertCountEqual(
             [(info["uid"].partition("/")[2], technique_of(info)) for info in created.values()],
-            [(finding["name"], finding.get("technique")) for finding in findings],
+            [(finding["name"], finding.get("technique", "").partition(".")[0]) for finding in findings],
         )
 
     def test_metrics_have_values(self):

@@ -180,14 +180,11 @@ fn nightly_job_is_normal_only_at_night() {
 #[test]
 fn time_of_day_is_ignored_after_bursts_at_different_hours() {
     let run = |hour: u64| {
-        let bursts = [3 * D + 8 * H, 4 * D + hour * H];
+        let bursts = [3 * D + 8 * H, 4 * D + hour * H, 5 * D + hour * H];
         let rows = |at| if at % D == 2 * H || bursts.contains(&at) { 0..1_000 } else { 0..5 };
         let mut harness = Harness::new(2 * D);
-        harness.feed(every(H, 0..5 * D + 20 * H).map(|at| decrypt(at, rows(at)))).take();
-        // The third day would be learned in any case.
-        harness.feed([decrypt(5 * D + 20 * H, 0..1_000)]).take();
-        harness.feed(every(H, 5 * D + 21 * H..7 * D + 17 * H).map(|at| decrypt(at, rows(at)))).take();
-        harness.feed([decrypt(7 * D + 17 * H, 0..1_000)]).take().len()
+        harness.feed(every(H, 0..7 * D + 20 * H).map(|at| decrypt(at, rows(at)))).take();
+        harness.feed([decrypt(7 * D + 20 * H, 0..1_000)]).take().len()
     };
     assert_eq!([run(8), run(14)], [1, 0]);
 }

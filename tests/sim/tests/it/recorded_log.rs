@@ -67,13 +67,16 @@ fn regenerate_recorded_log() {
 /// Finds a new command that changes a setting but does not record it (docs/spec/audit.md §2.3).
 #[test]
 fn every_action_that_updates_settings_records_new_values() {
-    let mut has_new_values = std::collections::BTreeMap::new();
-    // With one seed, every call of a rare action may happen to change nothing.
-    let leaves = (1..=6).flat_map(|seed| {
+    let mut has_new_values = std::collections::BTreeMap::<_, bool>::new();
+    // With a few seeds, every call of a rare action may happen to change nothing. Later seeds run only in that case.
+    let leaves = (1..=60).flat_map(|seed| {
         let (mut state, log) = (State::new(), sim::world::World::new(seed).varied_log(4_000));
-        log.into_iter().filter_map(move |entry| state.apply(&entry).record)
+        log.into_iter().filter_map(move |entry| Some((seed, state.apply(&entry).record?)))
     });
-    for leaf in leaves {
+    for (seed, leaf) in leaves {
+        if seed > 6 && has_new_values.values().all(|found| *found) {
+            break;
+        }
         let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
         let name = event.action.as_str();
         let is_update =

@@ -90,10 +90,10 @@ struct Day {
 enum Status {
     #[default]
     Ordinary,
-    /// It is in the learning period, or a person has called its finding benign.
+    /// The day is in the learning period, or its finding was resolved as benign.
     Accepted,
     Reported,
-    /// It had a burst, which the per-minute rules have judged.
+    /// The day had a burst, which the per-minute rules have evaluated.
     Burst,
 }
 

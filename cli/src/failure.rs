@@ -190,7 +190,7 @@ impl From<chancery_client::Error> for Failure {
         let hint = match (&error, reason) {
             (_, Some(Reason::Sealed)) => Some("chancery seal unseal"),
             (_, Some(Reason::CredentialRejected)) => {
-                Some("check `--identity`; an admin can list enrolled operators with `chancery operator list`")
+                Some("check `--identity`; an admin can list enrolled operators with `chancery auth operator list`")
             }
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
             (_, Some(Reason::NoQuorum | Reason::NodeNotReady)) => Some(NO_QUORUM_HINT),
@@ -217,7 +217,7 @@ impl From<chancery_client::Error> for Failure {
             (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes are running"),
             (Error::Trust(TrustError::WrongCluster { .. }), _) => Some(
                 "check that `--addr` and `--identity` belong to the same cluster; if its key was replaced, run \
-                 `chancery pin set` with a hash from an admin, never with the one in this message",
+                 `chancery context pin set` with a hash from an admin, never with the one in this message",
             ),
             (Error::Trust(_), _) => Some("check that `--addr` and `--identity` belong to the same cluster"),
             _ => None,
@@ -303,8 +303,8 @@ impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
             WorkloadError::Refused(error) => {
-                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery identity \
-                            list` and `chancery response list` for a quarantine";
+                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery security identity \
+                            list` and `chancery security response list` for a quarantine";
                 Self::from(error).hint_for(Reason::PermissionDenied, hint)
             }
             error @ WorkloadError::AgentUnreachable { .. } => Self::new(Exit::Unavailable, error.to_string())

@@ -57,7 +57,7 @@ func (b *bearerToken) addHeaders(ctx context.Context) (context.Context, error) {
 	}
 	token = strings.TrimSpace(token)
 	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return nil, invalidArgument("the token is empty or malformed: use a JWT or `chancery token create`")
+		return nil, invalidArgument("the token is empty or malformed: use a JWT or `chancery auth token create`")
 	}
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token), nil
 }

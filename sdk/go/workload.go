@@ -70,7 +70,7 @@ func newWorkloadIdentity(ctx context.Context, config Config) (*workloadIdentity,
 		if cause == nil {
 			cause = context.DeadlineExceeded
 		}
-		message := fmt.Sprintf("no SVID from the agent at %s: %s: check `chancery svid fetch`, or set CHANCERY_TOKEN",
+		message := fmt.Sprintf("no SVID from the agent at %s: %s: check `chancery agent svid fetch`, or set CHANCERY_TOKEN",
 			config.AgentSocket, status.Convert(cause).Message())
 		return nil, &Error{Code: codes.Unauthenticated, Message: message, cause: cause}
 	}

@@ -32,8 +32,8 @@ def use_keys(cluster, out, version):
     """Writes KEY.VERSION with the output of every key."""
     commands = {
         "ciphertexts": ["encrypt", "--context", "purpose=baseline"],
-        "signatures": ["sign"],
-        "macs": ["mac", "generate"],
+        "signatures": ["crypto", "sign"],
+        "macs": ["crypto", "mac", "generate"],
     }
     for kind, keys in KEYS.items():
         (out / kind).mkdir(exist_ok=True)
@@ -50,13 +50,13 @@ def add_rows(cluster, suffix):
     cluster.cli("key", "disable", f"scheduled-{suffix}")
     cluster.cli("key", "destroy", f"scheduled-{suffix}", "--force")
     cluster.cli("key", "rotate", f"pre-active-{suffix}", "--pre-active")
-    cluster.cli("alias", "create", f"current-{suffix}", "--key", "aes-256-gcm")
+    cluster.cli("key", "alias", "create", f"current-{suffix}", "--key", "aes-256-gcm")
     cluster.cli("namespace", "create", f"tenant-{suffix}", "--dns-suffix", f"{suffix}.example.org")
     cluster.cli("entry", "create", f"web-{suffix}", "--parent", "agents/-", "--selector", "unix:uid:1000")
     name = f"former-{suffix}"
-    public_key = cluster.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
-    cluster.cli("operator", "enroll", name, "--role", "admin", "--cluster-wide", input=public_key)
-    cluster.cli("operator", "revoke", f"operators/{name}")
+    public_key = cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+    cluster.cli("auth", "operator", "enroll", name, "--role", "admin", "--cluster-wide", input=public_key)
+    cluster.cli("auth", "operator", "revoke", f"operators/{name}")
 
 
 def scim(node, token, method, path, body):
@@ -76,16 +76,16 @@ def add_access_rows(cluster, node, suffix):
     """Adds an issuer, tokens, provisioned users and groups, signals, a group, policies and a posture report."""
     issuer, group = f"corp-{suffix}", f"team-{suffix}"
     trust = ["--url", f"https://{issuer}.example.org", "--jwks", Issuer(cluster, issuer).jwks]
-    cluster.cli("issuer", "create", issuer, *trust, "--client-id", "chancery", "--mesh-audience", "shop")
-    cluster.cli("token", "create")
-    token = cluster.json("issuer", "create-scim-token", issuer)["token"]
+    cluster.cli("auth", "issuer", "create", issuer, *trust, "--client-id", "chancery", "--mesh-audience", "shop")
+    cluster.cli("auth", "token", "create")
+    token = cluster.json("auth", "issuer", "create-scim-token", issuer)["token"]
     alice = scim(node, token, "POST", f"{issuer}/Users", {"userName": "alice", "externalId": "1"})
     scim(node, token, "POST", f"{issuer}/Users", {"userName": "bob", "active": False})
     scim(node, token, "POST", f"{issuer}/Groups", {"displayName": "Engineering", "members": [{"value": alice}]})
-    cluster.cli("risk", "set", f"users/{issuer}/alice", "high")
+    cluster.cli("security", "risk", "set", f"users/{issuer}/alice", "high")
     members = ["--member", f"issuers/{issuer}/groups/Engineering", "--member", f"users/{issuer}/carol"]
-    cluster.cli("group", "create", group, *members)
-    cluster.cli("group", "update", group, "--remove", f"users/{issuer}/carol")
+    cluster.cli("auth", "group", "create", group, *members)
+    cluster.cli("auth", "group", "update", group, "--remove", f"users/{issuer}/carol")
     cluster.cli("role", "grant", f"groups/{group}", "key-user", "--label", "state=disabled")
     cluster.cli("role", "grant", f"users/{issuer}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
     cedar = f'forbid (principal in Group::"{group}", action == Action::"Decrypt", resource);\n'

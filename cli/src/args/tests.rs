@@ -11,7 +11,7 @@ fn clap_definition_is_consistent() {
     Cli::command().debug_assert();
 }
 
-/// Regression test: `identity quarantine ID` panicked because its argument had the same name as a global option.
+/// Regression test: `security identity quarantine ID` panicked because its argument had the same name as a global option.
 #[test]
 fn no_argument_shadows_global_option() {
     fn check(command: &clap::Command, globals: &[clap::Id], path: &str) {
@@ -68,7 +68,7 @@ fn describe(command: &clap::Command, path: &str, lines: &mut Vec<String>) {
 #[test]
 fn valid_command_lines_parse() {
     for line in [
-        "chancery whoami",
+        "chancery auth whoami",
         "chancery agent run",
         "chancery agent run --join token",
         "chancery agent health --socket /run/chancery/agent.sock",
@@ -85,9 +85,9 @@ fn valid_command_lines_parse() {
         "chancery decrypt --in q3.pdf.chy --out q3.pdf --context tenant=acme",
         "chancery key rotate namespaces/default/keys/invoices -o json",
         "chancery entry create /ns/default/billing --parent agents/dev --selector unix:uid:1000 --ttl 1h",
-        "chancery svid fetch --out ./id",
-        "chancery svid token --audience spiffe://example.org/ns/pay/db",
-        "chancery svid validate --audience vault",
+        "chancery agent svid fetch --out ./id",
+        "chancery agent svid token --audience spiffe://example.org/ns/pay/db",
+        "chancery agent svid validate --audience vault",
         "chancery audit tail --limit 2 --follow",
         "chancery audit search --context tenant=acme --context table=orders",
         "chancery --addr 127.0.0.1:7443,127.0.0.1:7453 cluster status",
@@ -98,11 +98,11 @@ fn valid_command_lines_parse() {
         "chancery entry update web --no-expiry",
         "chancery entry apply -f entries.yaml --dry-run --prune",
         "chancery entry prune --older-than 90d --dry-run",
-        "chancery alias create current --key orders",
-        "chancery alias update current --key orders-2 -o json",
+        "chancery key alias create current --key orders",
+        "chancery key alias update current --key orders-2 -o json",
         "chancery encrypt alias/current",
-        "chancery alias create team.Orders_v1 --key orders",
-        "chancery data-key orders --bytes 1024",
+        "chancery key alias create team.Orders_v1 --key orders",
+        "chancery crypto data-key orders --bytes 1024",
         "chancery cluster lease show",
         "chancery cluster lease set 4h",
         "chancery cluster reset-time",
@@ -127,7 +127,7 @@ fn dry_run_applies_only_to_changes() {
     for change in ["agent ban a", "cluster drain node-2", "role grant operators/a auditor", "seal delete 1"] {
         assert!(parse(change).is_ok_and(|cli| cli.globals.dry_run), "{change}");
     }
-    for other in ["agent run", "status", "role list", "seal seal", "cluster recover", "operator key create"] {
+    for other in ["agent run", "status", "role list", "seal seal", "cluster recover", "auth operator key create"] {
         assert!(parse(other).is_err(), "{other}");
     }
 }
@@ -147,18 +147,18 @@ fn invalid_command_lines_are_rejected() {
         "chancery entry update web",
         "chancery key update a --no-rotation --rotation-jitter 1h",
         "chancery key create a --rotation-jitter 1h",
-        "chancery alias create alias/a --key b",
-        "chancery alias update a",
-        "chancery aws serve --listen 0.0.0.0:9911 --authorization-file token",
+        "chancery key alias create alias/a --key b",
+        "chancery key alias update a",
+        "chancery auth aws serve --listen 0.0.0.0:9911 --authorization-file token",
         "chancery cluster token create --for agent",
         "chancery agent",
         "chancery seal approve two",
-        "chancery attestor set k8s --agent a --condition a=b --issuer i",
+        "chancery agent attestor set k8s --agent a --condition a=b --issuer i",
         "chancery role grant nodes/1 admin",
         "chancery role grant operators/a root",
         "chancery encrypt a --context tenant",
         "chancery audit search --context tenant",
-        "chancery --addr nonsense:x whoami",
+        "chancery --addr nonsense:x auth whoami",
         "chancery init --trust-domain example.org",
         "chancery init --data-dir /tmp/x --trust-domain Ex/ample",
     ] {

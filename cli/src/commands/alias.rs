@@ -1,4 +1,4 @@
-//! `chancery alias`: manages aliases, which are alternative key names that can be moved to another key.
+//! `chancery key alias`: manages aliases, which are alternative key names that can be moved to another key.
 
 use chancery_client::proto::kms::v1::{
     Alias, CreateAliasRequest, DeleteAliasRequest, GetAliasRequest, ListAliasesRequest, UpdateAliasRequest,
@@ -32,7 +32,7 @@ pub(crate) enum AliasCommand {
     Delete(AliasNameArgs),
 }
 
-/// Arguments of `alias create`.
+/// Arguments of `key alias create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Name of the alias: letters, digits, `-`, `_` and `.`; the AWS KMS API shows `.` as `/`
@@ -42,7 +42,7 @@ pub(crate) struct CreateArgs {
     key: String,
 }
 
-/// Arguments of `alias update`.
+/// Arguments of `key alias update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     /// Short name, or namespaces/NAMESPACE/aliases/NAME
@@ -95,9 +95,9 @@ pub(crate) async fn run(command: AliasCommand, context: &Context) -> Result<(), 
     };
     result.map_err(|failure| {
         failure
-            .hint_for(Reason::NotFound, "chancery alias list")
+            .hint_for(Reason::NotFound, "chancery key alias list")
             .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
-            .hint_for(Reason::AlreadyExists, "chancery alias update")
+            .hint_for(Reason::AlreadyExists, "chancery key alias update")
     })
 }
 

@@ -1,4 +1,4 @@
-//! `chancery approval`: manages changes that need the approval of several admins (docs/spec/approvals.md).
+//! `chancery auth approval`: manages changes that need the approval of several admins (docs/spec/approvals.md).
 //!
 //! The request shown to an approver is decoded from the same bytes that the approver signs.
 
@@ -55,17 +55,17 @@ pub(crate) struct ApprovalIdArgs {
     approval: String,
 }
 
-/// Arguments of `approval approve`.
+/// Arguments of `auth approval approve`.
 #[derive(Args, Debug)]
 pub(crate) struct ApproveArgs {
     #[command(flatten)]
     target: ApprovalIdArgs,
-    /// Sign without prompting if the request has this change hash, as shown by `approval describe`
+    /// Sign without prompting if the request has this change hash, as shown by `auth approval describe`
     #[arg(long, value_name = "HEX")]
     change: Option<String>,
 }
 
-/// Arguments of `approval set-rules`.
+/// Arguments of `auth approval set-rules`.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub(crate) struct SetRulesArgs {
@@ -229,7 +229,7 @@ pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(
         }
         ApprovalCommand::SetRules(args) => set_rules(args, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery approval list"))
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth approval list"))
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
@@ -263,7 +263,7 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
         Some(_) => {
             let message = format!("{name} has a different change hash, {}; nothing was signed", details.change_sha256);
             return Err(
-                Failure::new(Exit::Conflict, message).hint(format!("chancery approval describe {}", revision.0))
+                Failure::new(Exit::Conflict, message).hint(format!("chancery auth approval describe {}", revision.0))
             );
         }
         None => confirm(&details)?,
@@ -324,7 +324,7 @@ fn parse_approval_number(ApprovalIdArgs { approval }: &ApprovalIdArgs) -> Result
     let parsed = approval.strip_prefix("approvals/").unwrap_or(approval).parse().map(Revision);
     parsed.map_err(|_| {
         let message = format!("`{approval}` is not a valid approval number");
-        Failure::new(Exit::Invalid, message).hint("chancery approval list")
+        Failure::new(Exit::Invalid, message).hint("chancery auth approval list")
     })
 }
 

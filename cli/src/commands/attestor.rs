@@ -1,4 +1,4 @@
-//! `chancery attestor`: manages attestors, which let agents join without a join token.
+//! `chancery agent attestor`: manages attestors, which let agents join without a join token.
 
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ pub(crate) enum AttestorCommand {
     },
 }
 
-/// Arguments of `attestor set`.
+/// Arguments of `agent attestor set`.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("trust_source").args(["issuer", "kubernetes", "roots", "aws_certificates"]).required(true)))]
 pub(crate) struct SetArgs {
@@ -188,7 +188,7 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
                 ..DeleteAttestorRequest::default()
             };
             let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
-            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery attestor list"))?;
+            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent attestor list"))?;
             context.print_removed(&name, &format!("deleted {name}"))
         }
     }

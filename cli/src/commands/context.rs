@@ -19,7 +19,7 @@ pub(crate) enum ContextCommand {
     /// Create a context, with `--namespace` as its default namespace
     ///
     /// Pass `--identity` to use existing credentials. Otherwise the context gets its own credentials directory: select
-    /// it with `context use`, and then run `login`, `init` or `operator key create`.
+    /// it with `context use`, and then run `login`, `init` or `auth operator key create`.
     Create {
         /// Name of the context
         #[arg(value_parser = parse_name)]
@@ -118,7 +118,7 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
             let view = ContextView::new(&name, &contexts)?;
             warn_if_overridden(&contexts);
             let text = match view.principal.as_str() {
-                "" => format!("using context {name}, which has no credentials yet: run `chancery login`"),
+                "" => format!("using context {name}, which has no credentials yet: run `chancery auth login`"),
                 principal => format!("using context {name}: {principal} in namespace {}", view.namespace),
             };
             (view, text)

@@ -1,4 +1,4 @@
-//! `chancery federation`: manages SPIFFE federation with other trust domains.
+//! `chancery ca federation`: manages SPIFFE federation with other trust domains.
 
 use std::path::PathBuf;
 
@@ -42,7 +42,7 @@ pub(crate) enum FederationCommand {
     },
 }
 
-/// Arguments of `federation set`.
+/// Arguments of `ca federation set`.
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
     /// Trust domain name, without spiffe://
@@ -122,7 +122,7 @@ impl Row for RelationshipView {
 /// Runs a `federation` subcommand.
 pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result<(), Failure> {
     let federations = context.client().await?.federations();
-    let add_hint = |failure: Failure| failure.hint_for(Reason::NotFound, "chancery federation list");
+    let add_hint = |failure: Failure| failure.hint_for(Reason::NotFound, "chancery ca federation list");
     match command {
         FederationCommand::Set(args) => {
             let request = SetRelationshipRequest {
@@ -150,7 +150,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
             let first_match = fetch_relationships(&federations, &filter).await?.into_iter().next();
             let stored = first_match.filter(|item| !item.bundle.is_empty());
             let missing = || Failure::new(Exit::NotFound, format!("no bundle is stored for `{trust_domain}`"));
-            let stored = stored.ok_or_else(|| missing().hint("chancery federation list"))?;
+            let stored = stored.ok_or_else(|| missing().hint("chancery ca federation list"))?;
             let document = serde_json::from_str::<Value>(&stored.bundle).unwrap_or_default();
             let view =
                 json!({ "trust_domain": stored.trust_domain, "sequence": stored.sequence, "document": document });

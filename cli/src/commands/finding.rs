@@ -1,4 +1,4 @@
-//! `chancery finding`: lists, describes and resolves what the detectors found.
+//! `chancery security finding`: lists, describes and resolves what the detectors found.
 
 use chancery_client::proto::security::v1::{
     Chart, Finding, GetFindingRequest, ListFindingsRequest, ResolveFindingRequest, Response,
@@ -16,7 +16,7 @@ use crate::input::values::{from_wire_time, now, short_name};
 use crate::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
 use crate::output::{Row, Show, Table, counted, printable};
 
-/// How many values of a chart `finding describe` shows as text.
+/// How many values of a chart `security finding describe` shows as text.
 const CHART_VALUES_SHOWN: usize = 10;
 
 /// Subcommands of `finding`.
@@ -33,7 +33,7 @@ pub(crate) enum FindingCommand {
     Resolve(ResolveArgs),
 }
 
-/// Arguments of `finding list`.
+/// Arguments of `security finding list`.
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
     /// Include resolved findings
@@ -49,18 +49,18 @@ pub(crate) struct ListArgs {
     filter: FilterArgs,
 }
 
-/// Arguments of `finding describe`.
+/// Arguments of `security finding describe`.
 #[derive(Args, Debug)]
 pub(crate) struct DescribeArgs {
-    /// The number from `finding list`, or findings/ID
+    /// The number from `security finding list`, or findings/ID
     #[arg(value_parser = parse_id)]
     id: u64,
 }
 
-/// Arguments of `finding resolve`.
+/// Arguments of `security finding resolve`.
 #[derive(Args, Debug)]
 pub(crate) struct ResolveArgs {
-    /// The number from `finding list`, or findings/ID
+    /// The number from `security finding list`, or findings/ID
     #[arg(value_parser = parse_id)]
     id: u64,
     /// What it was: an attack, a false positive or an exercise
@@ -78,7 +78,7 @@ pub(crate) async fn run(command: FindingCommand, context: &Context) -> Result<()
         FindingCommand::Describe(args) => describe(args.id, context).await,
         FindingCommand::Resolve(args) => resolve(args, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery finding list --all"))
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery security finding list --all"))
 }
 
 async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
@@ -91,7 +91,9 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
         findings.list(request).await.map(|page| (page.findings, page.next_page_token))
     };
     let found = fetch_all_pages(fetch).await.map_err(|error| match parent.is_empty() {
-        true => Failure::from(error).hint_for(Reason::PermissionDenied, "chancery finding list --namespace NAME"),
+        true => {
+            Failure::from(error).hint_for(Reason::PermissionDenied, "chancery security finding list --namespace NAME")
+        }
         false => Failure::from(error),
     })?;
     context.print_messages(found)
@@ -120,7 +122,7 @@ async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
 
 fn parse_id(text: &str) -> Result<u64, String> {
     let number = text.strip_prefix("findings/").unwrap_or(text).parse();
-    number.map_err(|_| "expected a number from `chancery finding list`".to_owned())
+    number.map_err(|_| "expected a number from `chancery security finding list`".to_owned())
 }
 
 impl ListArgs {
@@ -209,8 +211,9 @@ fn labeled_title(finding: &Finding) -> String {
 fn next_commands(finding: &Finding) -> Vec<String> {
     let id = short_name(&finding.name);
     if short_name(&finding.rule) == types::detection::COMPLIANCE_RULE {
-        let check = format!("chancery compliance check --check {}", printable(short_name(&finding.subject)));
-        let resolve = finding.verdict.is_empty().then(|| format!("chancery finding resolve {id} --verdict benign"));
+        let check = format!("chancery security compliance check --check {}", printable(short_name(&finding.subject)));
+        let resolve =
+            finding.verdict.is_empty().then(|| format!("chancery security finding resolve {id} --verdict benign"));
         return [check].into_iter().chain(resolve).collect();
     }
     // The principal of a traffic record is the agent that reported it.
@@ -223,11 +226,11 @@ fn next_commands(finding: &Finding) -> Vec<String> {
     let since = rfc3339(finding.first_event_time.as_ref()).map(|time| format!(" --since {time}")).unwrap_or_default();
     let mut commands = vec![format!("chancery audit search --principal '{principal}'{since}")];
     if finding.response.as_ref().is_some_and(|response| response.state == "active") {
-        commands.push(format!("chancery response undo {id}"));
+        commands.push(format!("chancery security response undo {id}"));
     }
     if finding.verdict.is_empty() {
-        commands.push(format!("chancery finding resolve {id} --verdict malicious"));
-        commands.push(format!("chancery finding resolve {id} --verdict benign"));
+        commands.push(format!("chancery security finding resolve {id} --verdict malicious"));
+        commands.push(format!("chancery security finding resolve {id} --verdict benign"));
     }
     commands
 }

@@ -1,4 +1,4 @@
-//! `chancery group`: manages groups, which role bindings and policies can refer to.
+//! `chancery auth group`: manages groups, which role bindings and policies can refer to.
 
 use chancery_client::proto::access::v1::{
     CreateGroupRequest, DeleteGroupRequest, GetGroupRequest, Group, ListGroupsRequest, UpdateGroupRequest,
@@ -28,7 +28,7 @@ pub(crate) enum GroupCommand {
     Delete(GroupNameArgs),
 }
 
-/// Arguments of `group create`.
+/// Arguments of `auth group create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Name of the group: lowercase letters, digits and hyphens
@@ -43,14 +43,14 @@ pub(crate) struct CreateArgs {
     description: Option<String>,
 }
 
-/// Arguments of `group update`.
+/// Arguments of `auth group update`.
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
 pub(crate) struct UpdateArgs {
     /// NAME, or groups/NAME
     #[arg(value_parser = parse_name)]
     name: String,
-    /// Add this member, written as for `group create --member`; may be repeated
+    /// Add this member, written as for `auth group create --member`; may be repeated
     #[arg(long, value_name = "MEMBER", value_parser = parse_member, group = "changes")]
     add: Vec<String>,
     /// Remove this member; may be repeated
@@ -108,13 +108,13 @@ pub(crate) async fn run(command: GroupCommand, context: &Context) -> Result<(), 
     };
     result.map_err(|failure| {
         failure
-            .hint_for(Reason::NotFound, "chancery group list")
-            .hint_if_mentions(Reason::NotFound, "member of", "chancery group describe")
-            .hint_if_mentions(Reason::NotFound, "operator `", "chancery operator list")
+            .hint_for(Reason::NotFound, "chancery auth group list")
+            .hint_if_mentions(Reason::NotFound, "member of", "chancery auth group describe")
+            .hint_if_mentions(Reason::NotFound, "operator `", "chancery auth operator list")
             .hint_if_mentions(Reason::NotFound, "agent `", "chancery agent list")
-            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery issuer list")
-            .hint_if_mentions(Reason::NotFound, "attestor `", "chancery attestor list")
-            .hint_for(Reason::AlreadyExists, "chancery group update")
+            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery auth issuer list")
+            .hint_if_mentions(Reason::NotFound, "attestor `", "chancery agent attestor list")
+            .hint_for(Reason::AlreadyExists, "chancery auth group update")
     })
 }
 

@@ -1,4 +1,4 @@
-//! `chancery hold`: manages legal holds, which block the erasure of subjects.
+//! `chancery privacy hold`: manages legal holds, which block the erasure of subjects.
 
 use chancery_client::proto::kms::v1::{CreateHoldRequest, DeleteHoldRequest, Hold, ListHoldsRequest};
 use clap::{Args, Subcommand};
@@ -27,7 +27,7 @@ pub(crate) enum HoldCommand {
     },
 }
 
-/// Arguments of `hold create`.
+/// Arguments of `privacy hold create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Name of the hold: lowercase letters, digits and hyphens; it must not identify the person
@@ -80,7 +80,7 @@ async fn delete(hold: &HoldName, context: &Context) -> Result<(), Failure> {
     let name = full_name(hold, context);
     let request = DeleteHoldRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     let deleted = context.client().await?.subjects().delete_hold(request).await;
-    deleted.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery hold list"))?;
+    deleted.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery privacy hold list"))?;
     context.print_removed(&name, &format!("released hold {hold}"))
 }
 

@@ -1,4 +1,4 @@
-//! `chancery identity`: quarantines workload identities and revokes their SVIDs.
+//! `chancery security identity`: quarantines workload identities and revokes their SVIDs.
 
 use chancery_client::proto::ca::v1::{
     GetBundleRequest, GetEntryRequest, ListRevocationsRequest, QuarantineIdentityRequest, ReleaseIdentityRequest,
@@ -35,7 +35,7 @@ pub(crate) enum IdentityCommand {
     List(FilterArgs),
 }
 
-/// Arguments of `identity quarantine` and `identity release`.
+/// Arguments of `security identity quarantine` and `security identity release`.
 #[derive(Args, Debug)]
 pub(crate) struct IdentityArgs {
     /// SPIFFE ID, its path (/ns/NAMESPACE/…), or NAME as short for /ns/NAMESPACE/NAME; may contain {variables}
@@ -49,7 +49,7 @@ pub(crate) struct IdentityArgs {
     reason: String,
 }
 
-/// Arguments of `identity revoke`.
+/// Arguments of `security identity revoke`.
 #[derive(Args, Debug)]
 pub(crate) struct RevokeArgs {
     /// SPIFFE ID, its path (/ns/NAMESPACE/…), or NAME as short for /ns/NAMESPACE/NAME; may contain {variables}
@@ -116,7 +116,7 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
             ("revoked", client.identities().revoke(request).await)
         }
     };
-    let add_hint = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery identity list");
+    let add_hint = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery security identity list");
     let revocation = response.map_err(Failure::from).map_err(add_hint)?;
     let spiffe_id = revocation.spiffe_id.clone();
     context.print_message_as(&revocation, &format!("{action} {}", subject(&revocation)))?;

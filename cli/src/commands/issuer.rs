@@ -1,4 +1,4 @@
-//! `chancery issuer`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose JWTs are trusted.
+//! `chancery auth issuer`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose JWTs are trusted.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ use crate::output::fields::{
 };
 use crate::output::{List, Row, Show, Table, note, printable};
 
-const LIST_HINT: &str = "chancery issuer list";
+const LIST_HINT: &str = "chancery auth issuer list";
 
 /// Subcommands of `issuer`.
 #[derive(Subcommand, Debug)]
@@ -74,7 +74,7 @@ pub(crate) struct NameArgs {
     name: String,
 }
 
-/// The settings of `issuer create` and `issuer update`.
+/// The settings of `auth issuer create` and `auth issuer update`.
 #[derive(Args, Debug, Default, PartialEq)]
 pub(crate) struct SettingsArgs {
     /// File with the issuer's JWK set [default: the cluster fetches the keys from the issuer]
@@ -99,7 +99,7 @@ pub(crate) struct SettingsArgs {
     /// repeated, and all must match
     #[arg(long = "require-claim", value_name = "NAME=VALUE")]
     required_claims: Vec<String>,
-    /// Allow `chancery login` with this public OAuth 2.0 client
+    /// Allow `chancery auth login` with this public OAuth 2.0 client
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
     /// Client secret, if the issuer requires one even from a public client; the cluster shows it to anyone
@@ -155,7 +155,7 @@ pub(crate) struct IssuerView {
     login_lifetime: String,
 }
 
-/// Output of `issuer describe`.
+/// Output of `auth issuer describe`.
 #[derive(Serialize)]
 struct DescribeView {
     #[serde(flatten)]
@@ -317,7 +317,7 @@ pub(crate) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
     match command {
         IssuerCommand::Create { target: NameArgs { name }, url, settings } => {
             if list(&client, "").await?.iter().any(|issuer| issuer.name == name) {
-                let hint = format!("chancery issuer update {}", short_name(&name));
+                let hint = format!("chancery auth issuer update {}", short_name(&name));
                 return Err(Failure::new(Exit::Conflict, format!("`{name}` already exists")).hint(hint));
             }
             let issuer = settings.apply(Issuer { name, url, use_discovery: true, ..Issuer::default() })?;
@@ -326,7 +326,7 @@ pub(crate) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
         IssuerCommand::Update { target, url, settings } => {
             if url.is_none() && settings == SettingsArgs::default() {
                 let failure = Failure::new(Exit::Usage, "nothing to update: pass at least one option");
-                return Err(failure.hint("chancery issuer update --help"));
+                return Err(failure.hint("chancery auth issuer update --help"));
             }
             // The etag makes the change fail if the issuer has changed since this read.
             let mut current = get(&client, &target.name).await?;

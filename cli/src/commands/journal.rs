@@ -1,4 +1,4 @@
-//! `chancery journal`: verifies or compacts a revocation journal offline. The journal lists the revocations that a
+//! `chancery backup journal`: verifies or compacts a revocation journal offline. The journal lists the revocations that a
 //! restore must replay.
 
 use std::path::{Path, PathBuf};

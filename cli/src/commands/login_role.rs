@@ -1,4 +1,4 @@
-//! `chancery login-role`: manages login roles, with which programs log in through the Vault-compatible API.
+//! `chancery auth login-role`: manages login roles, with which programs log in through the Vault-compatible API.
 
 use std::path::PathBuf;
 
@@ -66,7 +66,7 @@ pub(crate) struct SecretArgs {
     ttl: Option<Millis>,
 }
 
-/// Arguments of `login-role create` and `update`.
+/// Arguments of `auth login-role create` and `update`.
 #[derive(Args, Debug)]
 pub(crate) struct SettingsArgs {
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub(crate) struct SettingsArgs {
     /// Log in with AppRole and this role ID, which is not a secret
     #[arg(long, value_name = "ID", conflicts_with = "issuer")]
     role_id: Option<String>,
-    /// Log in with a JWT of this issuer, from `issuer list`
+    /// Log in with a JWT of this issuer, from `auth issuer list`
     #[arg(long, value_name = "ISSUER")]
     #[arg(value_parser = |text: &str| parse_cluster_scoped_name(text, "issuers", IssuerName::parse))]
     issuer: Option<String>,
@@ -185,7 +185,7 @@ pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<
     let find = async |name: &str| list(format!("name=\"{name}\"")).await.map(|found| found.into_iter().next());
     let get = async |name: &str| {
         let missing = || Failure::from_item_refusal(Refusal::not_found("login role", &short_name(name)));
-        find(name).await?.ok_or_else(|| missing().hint("chancery login-role list"))
+        find(name).await?.ok_or_else(|| missing().hint("chancery auth login-role list"))
     };
     let set = async |role: LoginRole, verb: &str| {
         let request = SetLoginRoleRequest { login_role: Some(role), validate_only, request_id: String::new() };
@@ -197,7 +197,7 @@ pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<
             if find(&args.role.name).await?.is_some() {
                 let text = format!("login role `{}` already exists", short_name(&args.role.name));
                 let failure = Failure::from_item_refusal(Refusal::new(Reason::AlreadyExists, text));
-                return Err(failure.hint("chancery login-role update"));
+                return Err(failure.hint("chancery auth login-role update"));
             }
             set(args.apply_to(LoginRole { namespace: context.parent(), ..LoginRole::default() }), "created").await
         }
@@ -245,7 +245,7 @@ async fn create_secret(
         text.ok_or_else(unusable)?.clone_into(&mut request.secret_id);
     }
     let created = context.client().await?.login_roles().create_secret(request).await.map_err(Failure::from);
-    let created = created.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery login-role list"))?;
+    let created = created.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth login-role list"))?;
     let expire_time = created.expire_time.as_ref();
     if import.is_none() {
         return print_created(&created.name, created.secret, expire_time, context);

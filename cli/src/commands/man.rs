@@ -1,4 +1,4 @@
-//! `chancery man`: generates man pages from the command-line definitions.
+//! `chancery completions man`: generates man pages from the command-line definitions.
 
 use std::path::PathBuf;
 

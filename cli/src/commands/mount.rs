@@ -1,4 +1,4 @@
-//! `chancery mount`: manages the paths of the Vault-compatible API.
+//! `chancery cluster mount`: manages the paths of the Vault-compatible API.
 
 use chancery_client::proto::compat::v1::{
     CreateMountRequest, DeleteMountRequest, ListMountsRequest, Mount, MountType, UpdateMountRequest,
@@ -35,7 +35,7 @@ pub(crate) struct PathArgs {
     path: String,
 }
 
-/// Arguments of `mount create`.
+/// Arguments of `cluster mount create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub(crate) struct CreateArgs {
     settings: SettingsArgs,
 }
 
-/// Arguments of `mount update`.
+/// Arguments of `cluster mount update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(crate) struct UpdateArgs {
     settings: SettingsArgs,
 }
 
-/// The options that `mount create` and `mount update` share.
+/// The options that `cluster mount create` and `cluster mount update` share.
 #[derive(Args, Debug)]
 struct SettingsArgs {
     /// Free text, which Vault's clients show
@@ -121,7 +121,7 @@ pub(crate) async fn run(command: MountCommand, context: &Context) -> Result<(), 
         MountCommand::Update(args) => update(args, context).await,
         MountCommand::Delete(args) => delete(args.path(), context).await,
     };
-    let hint = "chancery mount list";
+    let hint = "chancery cluster mount list";
     result.map_err(|failure| failure.hint_for(Reason::NotFound, hint).hint_for(Reason::AlreadyExists, hint))
 }
 

@@ -1,5 +1,5 @@
-//! `chancery pin`: changes the cluster key that a credentials directory trusts, after a compromise recovery has
-//! replaced that key (docs/spec/bootstrap.md, pinning).
+//! `chancery context pin`: changes the cluster key that a credentials directory trusts, after a compromise recovery has
+//! replaced that key (docs/spec/membership.md, pinning).
 
 use chancery_client::tls::Identity;
 use chancery_client::{Client, Config, Error};

@@ -1,4 +1,4 @@
-//! `chancery response`: shows and undoes automated responses, and sets whether they take effect.
+//! `chancery security response`: shows and undoes automated responses, and sets whether they take effect.
 
 use chancery_client::proto::security::v1::{
     GetSecuritySettingsRequest, ListResponsesRequest, Response, SecuritySettings, UndoResponseRequest,
@@ -16,7 +16,7 @@ use crate::input::values::{from_wire_time, now, parse_duration, short_name, to_w
 use crate::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
 use crate::output::{Row, Show, Table, printable};
 
-/// Without `--all`, `response list` shows monitored and skipped responses for this long.
+/// Without `--all`, `security response list` shows monitored and skipped responses for this long.
 const RECENT: Millis = Millis::from_hours(24);
 
 /// Subcommands of `response`.
@@ -38,7 +38,7 @@ pub(crate) enum ResponseCommand {
     Mode(ModeArgs),
 }
 
-/// Arguments of `response list`.
+/// Arguments of `security response list`.
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
     /// Include older responses, and those that expired or were undone; --filter does so too
@@ -48,7 +48,7 @@ pub(crate) struct ListArgs {
     filter: FilterArgs,
 }
 
-/// Arguments of `response undo`.
+/// Arguments of `security response undo`.
 #[derive(Args, Debug)]
 pub(crate) struct UndoArgs {
     /// The ID of the response, which is also that of its finding
@@ -59,7 +59,7 @@ pub(crate) struct UndoArgs {
     reason: String,
 }
 
-/// Arguments of `response mode`.
+/// Arguments of `security response mode`.
 #[derive(Args, Debug)]
 pub(crate) struct ModeArgs {
     /// The new mode: off records no responses, and monitor records what enforce would do
@@ -172,7 +172,7 @@ fn print_mode(settings: &SecuritySettings, context: &Context) -> Result<(), Fail
     context.print_as(&view, &text)
 }
 
-/// Returns whether `response list` shows a response without `--all`.
+/// Returns whether `security response list` shows a response without `--all`.
 fn is_current(response: &Response, now: Time) -> bool {
     let is_recent = response.create_time.as_ref().is_some_and(|time| now.since(from_wire_time(time)) < RECENT);
     response.state == "active" || (response.end_time.is_none() && is_recent)
@@ -180,7 +180,7 @@ fn is_current(response: &Response, now: Time) -> bool {
 
 fn parse_id(text: &str) -> Result<u64, String> {
     let id = text.strip_prefix("responses/").or_else(|| text.strip_prefix("findings/")).unwrap_or(text);
-    id.parse().map_err(|_| "expected a number from `chancery response list`, such as 412".to_owned())
+    id.parse().map_err(|_| "expected a number from `chancery security response list`, such as 412".to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `chancery risk`: sets risk levels, and shows what issuers have reported about their users.
+//! `chancery security risk`: sets risk levels, and shows what issuers have reported about their users.
 
 use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, SignalRecord};
 use clap::{Args, Subcommand};
@@ -21,7 +21,7 @@ pub(crate) enum RiskCommand {
     List(FilterArgs),
 }
 
-/// Arguments of `risk set`.
+/// Arguments of `security risk set`.
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
     /// users/ISSUER/NAME, operators/NAME, agents/NAME, or a workload's SPIFFE ID

@@ -117,10 +117,10 @@ pub(crate) async fn run(command: RoleCommand, context: &Context) -> Result<(), F
     };
     result.map_err(|failure| {
         failure
-            .or_hint_for(Reason::NotFound, "chancery operator list")
+            .or_hint_for(Reason::NotFound, "chancery auth operator list")
             .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
-            .hint_if_mentions(Reason::NotFound, "group `", "chancery group list")
-            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery issuer list")
+            .hint_if_mentions(Reason::NotFound, "group `", "chancery auth group list")
+            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery auth issuer list")
     })
 }
 

@@ -1,4 +1,4 @@
-//! `chancery token`: creates access tokens, and lists and revokes logins and tokens.
+//! `chancery auth token`: creates access tokens, and lists and revokes logins and tokens.
 
 use chancery_client::proto::access::v1::{
     AccessToken, CreateAccessTokenRequest, ListAccessTokensRequest, RevokeAccessTokensRequest,
@@ -33,7 +33,7 @@ pub(crate) enum TokenCommand {
     List(FilterArgs),
     /// Revoke a login or token, or all those of a principal
     Revoke {
-        /// ID from `token list`, or accessTokens/ID; not the secret token
+        /// ID from `auth token list`, or accessTokens/ID; not the secret token
         #[arg(required_unless_present = "principal", conflicts_with = "principal")]
         id: Option<String>,
         /// Revoke every login and token of this principal, such as users/corp/alice, and its AWS credentials
@@ -90,7 +90,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
             let (name, principal) = (name.unwrap_or_default(), principal.unwrap_or_default());
             let request = RevokeAccessTokensRequest { name, principal, validate_only, request_id: String::new() };
             let revoked = tokens.revoke(request).await.map_err(Failure::from);
-            let count = revoked.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery token list"))?;
+            let count = revoked.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth token list"))?;
             let count = count.revoked_count;
             context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}{more}", counted(count, "token")))
         }

@@ -1,4 +1,4 @@
-//! `chancery user`: shows the users that issuers provision through SCIM.
+//! `chancery auth user`: shows the users that issuers provision through SCIM.
 
 use chancery_client::proto::access::v1::{ListUsersRequest, ScimUser};
 use clap::{Args, Subcommand};
@@ -17,7 +17,7 @@ pub(crate) enum UserCommand {
     List(ListArgs),
 }
 
-/// Arguments of `user list`.
+/// Arguments of `auth user list`.
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
     /// Only list the users of this issuer
@@ -40,7 +40,7 @@ impl Row for ScimUser {
 /// Runs a `user` subcommand.
 pub(crate) async fn run(command: UserCommand, context: &Context) -> Result<(), Failure> {
     let UserCommand::List(args) = command;
-    list(args, context).await.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery issuer list"))
+    list(args, context).await.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth issuer list"))
 }
 
 async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! `chancery whoami`: shows the caller's principal, roles, groups and credential, and what a client needs to
+//! `chancery auth whoami`: shows the caller's principal, roles, groups and credential, and what a client needs to
 //! authenticate to the cluster with a token.
 
 use chancery_client::proto::cluster::v1::{Binding, WhoAmIRequest, WhoAmIResponse};

@@ -62,7 +62,7 @@ impl Context {
             Some(External::Svid) => {
                 let socket = std::env::var("SPIFFE_ENDPOINT_SOCKET").unwrap_or_else(|_| DEFAULT_SOCKET.to_owned());
                 let identity = Identity::from_workload_api(&socket_path(&socket)?, None).await?;
-                (identity, "check `chancery svid fetch`, and that the agent belongs to this cluster")
+                (identity, "check `chancery agent svid fetch`, and that the agent belongs to this cluster")
             }
         };
         // With both options, do not depend on a home directory.
@@ -100,7 +100,7 @@ impl Context {
                 let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
                 let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
                 return Err(Failure::new(Exit::Untrusted, message).hint(
-                    "use one `--identity` directory per cluster; if its key was replaced, run `chancery pin set`",
+                    "use one `--identity` directory per cluster; if its key was replaced, run `chancery context pin set`",
                 ));
             }
             (Some((dir, profile)), _) => {
@@ -111,7 +111,7 @@ impl Context {
             (None, None) => {
                 return Err(Failure::new(Exit::Usage, "cannot verify the cluster: its key is not known").hint(
                     "pass `--addr` and `--cluster-key`, or set CHANCERY_ADDR and CHANCERY_CLUSTER_KEY; an operator \
-                     finds the key with `chancery whoami`",
+                     finds the key with `chancery auth whoami`",
                 ));
             }
         };
@@ -120,7 +120,7 @@ impl Context {
 
     /// Returns the token or SVID that the options select, and rejects conflicting options.
     fn external_credential(&self) -> Result<Option<External<'_>>, Failure> {
-        // An empty variable counts as set. A failed `$(chancery token create)` must not fall back to a stronger key.
+        // An empty variable counts as set. A failed `$(chancery auth token create)` must not fall back to a stronger key.
         let token = std::env::var_os(TOKEN_VARIABLE).map(|token| SecretBytes::from_vec(token.into_vec()));
         let choices = [
             token.map(External::Token),
@@ -147,10 +147,10 @@ impl Context {
             let shown = path.display();
             return Err(if path.exists() {
                 let message = format!("the credentials in `{shown}` are not associated with a cluster yet");
-                Failure::new(Exit::Usage, message).hint("chancery operator key join")
+                Failure::new(Exit::Usage, message).hint("chancery auth operator key join")
             } else {
                 Failure::new(Exit::Usage, format!("no credentials found in `{shown}`")).hint(
-                    "`chancery login`, set CHANCERY_IDENTITY, or create a key with `chancery operator key create`",
+                    "`chancery auth login`, set CHANCERY_IDENTITY, or create a key with `chancery auth operator key create`",
                 )
             });
         };
@@ -164,9 +164,9 @@ impl Context {
         }
         let Some(token) = dir.read_login()? else {
             let message = format!("you are not logged in: `{}` holds no login and no key", path.display());
-            return Err(Failure::new(Exit::Denied, message).hint("chancery login"));
+            return Err(Failure::new(Exit::Denied, message).hint("chancery auth login"));
         };
         let config = self.config(Identity::bearer(token), Some(&saved))?;
-        Ok(Credential { config, signer: None, rejection_hint: Some("chancery login") })
+        Ok(Credential { config, signer: None, rejection_hint: Some("chancery auth login") })
     }
 }

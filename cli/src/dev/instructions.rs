@@ -72,8 +72,8 @@ pub(super) fn commands(cluster: &DevCluster, Environment { vault, aws }: &Enviro
   curl --cacert "$CHANCERY_CACERT" --cert {client_file} \
     -H 'Content-Type: application/json' -d '{{"plaintext": "aGVsbG8="}}' "$CHANCERY_URL/v1/{KEY}:encrypt"
   aws kms encrypt --key-id {key_id} --plaintext aGVsbG8=
-Ctrl-C stops everything. The tokens last {ACCESS_TOKEN_TTL_MAX}; for others, run `chancery token create` or
-`chancery aws credentials`."#,
+Ctrl-C stops everything. The tokens last {ACCESS_TOKEN_TTL_MAX}; for others, run `chancery auth token create` or
+`chancery auth aws credentials`."#,
         addresses = nodes.join(","),
         admin = path(DevPrincipal::Operator.dir_name()),
         socket = cluster.agent_socket().display(),

@@ -36,7 +36,8 @@ impl<'a> Signature<'a> {
     /// Reads the signature of a request to `service`, for any region.
     pub(crate) fn parse(head: &'a Parts, body: &[u8], service: &str, now: Time) -> Result<Self, Error> {
         let header = head.headers.get(AUTHORIZATION).ok_or_else(|| {
-            let message = "the request is not signed: sign it with the credentials from `chancery aws credentials`";
+            let message =
+                "the request is not signed: sign it with the credentials from `chancery auth aws credentials`";
             Error::new("MissingAuthenticationTokenException", message)
         })?;
         let malformed = || {

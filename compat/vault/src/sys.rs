@@ -75,11 +75,11 @@ pub(crate) async fn handle(call: &mut Call<'_>, namespace: &str, rest: &[&str]) 
 fn advice(rest: &[&str]) -> &'static str {
     match rest.first().copied().unwrap_or_default() {
         "policy" | "policies" | "capabilities" | "capabilities-self" => "use `chancery role` and `chancery policy`",
-        "auth" => "auth methods need no mount: use `chancery login-role`",
+        "auth" => "auth methods need no mount: use `chancery auth login-role`",
         "audit" | "audit-hash" => "every call is audited: use `chancery audit`",
         "seal" | "unseal" | "rekey" | "rotate" | "key-status" => "use `chancery seal`",
         "init" => "use `chancery init`",
-        "namespaces" => "use `chancery namespace` and `chancery mount`",
+        "namespaces" => "use `chancery namespace` and `chancery cluster mount`",
         "leases" => "keys and certificates have no leases: revoke a certificate at its mount's `revoke`",
         "metrics" => "scrape `/metrics` on the health port",
         "wrapping" => "response wrapping is not supported: give the client its credential directly",

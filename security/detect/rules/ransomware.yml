@@ -88,7 +88,7 @@ detection:
       - KeyService.DestroyKey
       - KeyService.ImportKeyVersion
       - NamespaceService.DestroyNamespace
-      # AWS KMS, for `chancery detect replay`.
+      # AWS KMS, for `chancery security replay`.
       - DisableKey
       - ScheduleKeyDeletion
       - DeleteImportedKeyMaterial

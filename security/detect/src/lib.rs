@@ -2,7 +2,7 @@
 //!
 //! A [`Detector`] evaluates Sigma rules, canary keys and indicator lists, and compares each identity with its own
 //! learned baseline. It uses only the times in the events and those that its caller passes, so a node and
-//! `chancery detect replay` get the same alerts from the same events.
+//! `chancery security replay` get the same alerts from the same events.
 //!
 //! `event` maps audit records and OCSF events to events, and `detector` passes each one to [`rules`], [`baselines`]
 //! (one file per learned rule) and [`activity`] (the service graph and access violations). It also saves and loads

@@ -1,4 +1,4 @@
-//! Runs a [`Detector`] over recorded events as the leader would have, for `chancery detect replay`.
+//! Runs a [`Detector`] over recorded events as the leader would have, for `chancery security replay`.
 
 use std::collections::BTreeMap;
 

@@ -109,7 +109,7 @@ fn select_key_set(previous: &[PreviousClusterKey], pin: ClientPin) -> Result<Opt
         Some(_) => {
             let text = format!(
                 "the cluster key was replaced after a compromise: {upgrade_hint}get the new hash from an admin, then run \
-                 `chancery pin set --cluster-key HASH`, or set an agent's `cluster_key` and restart it"
+                 `chancery context pin set --cluster-key HASH`, or set an agent's `cluster_key` and restart it"
             );
             Err(Refusal::new(Reason::PreconditionFailed, text))
         }

@@ -46,7 +46,7 @@ class Actor:
         self._session, self._admin = Session(self.client, shop), Session(shop.admin, shop)
         shop.cli("role", "grant", self.principal, key_role, "--key", self.key)
         if role == "admin":
-            shop.cluster.cli("group", "update", ADMINS, "--add", self.principal)
+            shop.cluster.cli("auth", "group", "update", ADMINS, "--add", self.principal)
         # The items that the cluster has served to it, apart from its routine.
         self.served = 0
         # The findings about it, which the test keeps current.

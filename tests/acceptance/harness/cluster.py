@@ -99,9 +99,9 @@ class Cluster:
         """
         self.cli("key", "create", "retired")
         self.cli("key", "disable", "retired")
-        public_key = self.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="former")
-        self.cli("operator", "enroll", "former", "--role", "admin", "--cluster-wide", input=public_key)
-        self.cli("operator", "revoke", "operators/former")
+        public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="former")
+        self.cli("auth", "operator", "enroll", "former", "--role", "admin", "--cluster-wide", input=public_key)
+        self.cli("auth", "operator", "revoke", "operators/former")
         self.add_node(replaces=self.nodes[1])
         self.add_node(learner=True)
         self.nodes[0].restart()
@@ -135,9 +135,9 @@ class Cluster:
 
     def add_operator(self, name, role, namespace="default"):
         """Enrolls an operator with one role. Its credentials are then available as `identity=name`."""
-        public_key = self.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
-        self.cli("operator", "enroll", name, "--role", role, "--namespace", namespace, input=public_key)
-        self.cli("operator", "key", "join", name, *self._join_flags, identity=name)
+        public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+        self.cli("auth", "operator", "enroll", name, "--role", role, "--namespace", namespace, input=public_key)
+        self.cli("auth", "operator", "key", "join", name, *self._join_flags, identity=name)
 
     def add_agent(self, name, files=(), namespace=None, config=""):
         """Starts an agent and returns its socket. `namespace` may be several, separated by spaces.
@@ -185,7 +185,7 @@ class Cluster:
         """The ID of the CA in the bundle that signed a certificate, which is the SHA-256 of its public key."""
         openssl = tools.require("openssl")
         wanted = run(openssl, "x509", "-noout", "-ext", "authorityKeyIdentifier", input=certificate).split()[-1]
-        for root in re.findall(r"-----BEGIN.*?-----END CERTIFICATE-----", self.cli("bundle", "show"), re.DOTALL):
+        for root in re.findall(r"-----BEGIN.*?-----END CERTIFICATE-----", self.cli("ca", "bundle", "show"), re.DOTALL):
             described = run(openssl, "x509", "-noout", "-ext", "subjectKeyIdentifier", "-pubkey", input=root)
             if wanted in described:
                 key = re.search(r"BEGIN PUBLIC KEY-----(.*)-----END", described, re.DOTALL)[1]

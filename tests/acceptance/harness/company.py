@@ -56,11 +56,11 @@ class Company(contextlib.ExitStack):
         cluster.cli("namespace", "create", NAMESPACE, "--dns-suffix", DNS_SUFFIX)
         self._add_certificates()
         self.cli("key", "apply", "--file", cluster.write("keys.yaml", KEYS))
-        self.cli("detect", "canary", "create", CANARY)
-        cluster.cli("response", "mode", "enforce", "--max-contained", "50")
+        self.cli("security", "canary", "create", CANARY)
+        cluster.cli("security", "response", "mode", "enforce", "--max-contained", "50")
         self._issuer = Issuer(cluster, "customers")
         trust = ["--url", Issuer.URL, "--jwks", self._issuer.jwks, "--mesh-audience", NAMESPACE]
-        cluster.cli("issuer", "create", "customers", *trust)
+        cluster.cli("auth", "issuer", "create", "customers", *trust)
         self.cli("policy", "apply", EXAMPLE / "policies")
         self.cli("policy", "apply", cluster.write("cards.cedar", CARDS_POLICY))
         self.mesh.start_agents()
@@ -71,7 +71,7 @@ class Company(contextlib.ExitStack):
         self.cli("role", "grant", shop_id("reports"), "key-user", "--key", "customer-data")
         cluster.add_operator("bob", "auditor")
         cluster.cli("role", "grant", "operators/bob", "admin", "--cluster-wide")
-        cluster.cli("approval", "set-rules", "--all", "1")
+        cluster.cli("auth", "approval", "set-rules", "--all", "1")
 
     def make_traffic(self):
         """Calls every service and uses the keys. The frontend also tries to bypass the gateway, which is denied."""
@@ -126,7 +126,7 @@ class Company(contextlib.ExitStack):
         attestation = ["--parent", f"agents/{name}", "--selector", f"unix:uid:{os.getuid()}"]
         self.cli("entry", "create", name, *attestation, namespace=namespace)
         self.cli("role", "grant", subject, "key-user", namespace=namespace)
-        wait_for(f"the SVID of {name}", lambda: self.as_workload(agent_socket, "whoami"))
+        wait_for(f"the SVID of {name}", lambda: self.as_workload(agent_socket, "auth", "whoami"))
         self.encrypt(agent_socket, CANARY, namespace)
 
         def contained():
@@ -136,25 +136,25 @@ class Company(contextlib.ExitStack):
         return wait_for(f"the containment of {name}", contained)["name"].removeprefix("responses/"), agent_socket
 
     def findings(self, subject):
-        return self.cluster.json("finding", "list", "--all", "--subject", subject)
+        return self.cluster.json("security", "finding", "list", "--all", "--subject", subject)
 
     def request_approval(self, *arguments):
         """Runs a command that needs approval, and returns the ID of its request."""
         try:
             self.cluster.cli(*arguments)
         except CommandFailed as failure:
-            _, found, rest = str(failure).partition("chancery approval approve approvals/")
+            _, found, rest = str(failure).partition("chancery auth approval approve approvals/")
             assert found and rest[0].isdigit(), failure
             return "".join(itertools.takewhile(str.isdigit, rest))
         raise AssertionError(f"{arguments} needed no approval")
 
     def approve(self, request):
-        change = self.cluster.json("approval", "describe", request)["change_sha256"]
-        self.cluster.cli("approval", "approve", request, "--change", change, identity="bob")
+        change = self.cluster.json("auth", "approval", "describe", request)["change_sha256"]
+        self.cluster.cli("auth", "approval", "approve", request, "--change", change, identity="bob")
 
     def create_keys(self, namespace, names):
         """Creates many keys over the JSON API, which is much faster than running the command line for each."""
-        token = self.cluster.cli("token", "create", "--ttl", "12h").strip()
+        token = self.cluster.cli("auth", "token", "create", "--ttl", "12h").strip()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         tls, address = ssl.create_default_context(cadata=self.cluster.cli("ca", "root")), self.cluster.leader().address
 

@@ -15,7 +15,7 @@ class Curl:
         algorithm = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         run("openssl", "req", "-x509", *algorithm, "-subj", "/CN=curl", "-keyout", self.key, "-out", self.certificate)
         public_key = run("openssl", "pkey", "-in", self.key, "-pubout")
-        cluster.cli("operator", "enroll", "curl", "--role", "admin", "--cluster-wide", input=public_key)
+        cluster.cli("auth", "operator", "enroll", "curl", "--role", "admin", "--cluster-wide", input=public_key)
         wait_for("the enrollment to reach the node", lambda: self("/v1/whoami")[0] == 200)
 
     def __call__(self, path, body=None, *options, anonymous=False):

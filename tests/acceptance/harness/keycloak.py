@@ -19,7 +19,7 @@ CLIENT_SECRET = "acceptance-secret"
 OTP_SECRET = "acceptance-otp-secret"
 # The value of the claim `org` in ID tokens, and by default in the tokens of services.
 ORGANIZATION = "acme"
-# The public client with which `chancery login` logs in.
+# The public client with which `chancery auth login` logs in.
 LOGIN_CLIENT = "chancery"
 # The client that owns a realm's stream of security events, and the audience of those events.
 RECEIVER_CLIENT = "chancery-events"

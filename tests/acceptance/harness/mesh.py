@@ -109,7 +109,7 @@ class Mesh(contextlib.ExitStack):
     def fetch_svid(self, host):
         """Returns a directory with the current svid.pem, key.pem and bundle.pem of the host's workload."""
         directory = self.cluster.directory / f"{host}-svid"
-        command = ["svid", "fetch", "--socket", f"unix://{self.sockets[host]}", "--out", directory]
+        command = ["agent", "svid", "fetch", "--socket", f"unix://{self.sockets[host]}", "--out", directory]
         wait_for(f"the SVID of {host}", lambda: run(tools.chancery(), *command) or True)
         return directory
 

@@ -14,7 +14,7 @@ def service_account_jwt(cluster, issuer, audience, account):
         run("openssl", "genrsa", "-out", key, "2048")
         modulus = bytes.fromhex(run("openssl", "rsa", "-in", key, "-noout", "-modulus").partition("=")[2])
         jwks = json.dumps({"keys": [{"kty": "RSA", "kid": "1", "e": "AQAB", "n": base64url(modulus)}]})
-        cluster.cli("issuer", "create", issuer, "--url", url, "--jwks", cluster.write(f"{issuer}.jwks", jwks))
+        cluster.cli("auth", "issuer", "create", issuer, "--url", url, "--jwks", cluster.write(f"{issuer}.jwks", jwks))
     now, (namespace, name) = int(time.time()), account.split("/")
     claims = {"iss": url, "aud": [audience], "iat": now, "nbf": now, "exp": now + 600}
     claims["sub"] = f"system:serviceaccount:{namespace}:{name}"

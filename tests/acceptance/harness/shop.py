@@ -48,10 +48,10 @@ class Shop(contextlib.ExitStack):
         self.admin = self.key_client("operators/root", cluster.directory / "root")
         cluster.cli("namespace", "create", NAMESPACE)
         self.cli("key", "create", KEY)
-        self.cli("detect", "canary", "create", CANARY)
+        self.cli("security", "canary", "create", CANARY)
         self.cli("policy", "apply", cluster.write("traffic.cedar", POLICY))
-        cluster.cli("detect", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
-        cluster.cli("response", "mode", "enforce")
+        cluster.cli("security", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
+        cluster.cli("security", "response", "mode", "enforce")
 
         step("start the agents and the proxies")
         self.sockets = {}
@@ -80,7 +80,7 @@ class Shop(contextlib.ExitStack):
         self._create_entry(name, host, "--hint", name)
         self.cli("role", "grant", shop_id(name), "key-user", "--key", KEY)
         directory = self.cluster.directory / f"{name}-svid"
-        command = [tools.chancery(), "svid", "fetch", "--socket", self.sockets[host], "--hint", name]
+        command = [tools.chancery(), "agent", "svid", "fetch", "--socket", self.sockets[host], "--hint", name]
         wait_for(f"the SVID of {name}", lambda: run(*command, "--out", directory) or True)
         return Client(self, shop_id(name), directory / "svid.pem", directory / "key.pem", directory / "bundle.pem")
 

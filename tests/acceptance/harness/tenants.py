@@ -45,7 +45,7 @@ class Tenants(contextlib.ExitStack):
         step("start the cluster")
         cluster.form()
         self.ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
-        cluster.cli("response", "mode", "enforce")
+        cluster.cli("security", "response", "mode", "enforce")
         cluster.cli("namespace", "create", "pay", "--selector", f"unix:gid:{os.getegid()}")
         cluster.cli("namespace", "create", "evil", "--selector", f"unix:gid:{EVIL_ID}")
         cluster.add_operator("mallory", ATTACKER_ROLES[0], "evil")
@@ -78,10 +78,10 @@ class Tenants(contextlib.ExitStack):
         return self.cluster.cli(*arguments, "--namespace", "evil", identity="mallory", **options)
 
     def svid_cli(self, host, *arguments, uid=None):
-        """Runs `chancery svid` on a host, as the victim or as the attacker's user `uid`, and returns the JSON."""
+        """Runs `chancery agent svid` on a host, as the victim or as the attacker's user `uid`, and returns the JSON."""
         user = {"user": uid, "group": EVIL_ID, "extra_groups": [], "cwd": "/"} if uid else {}
         flags = ["--socket", f"unix://{self.sockets[host]}", "-o", "json"]
-        return json.loads(run(self._program, "svid", *arguments, *flags, **user))
+        return json.loads(run(self._program, "agent", "svid", *arguments, *flags, **user))
 
     def forward_auth(self, host, requests, gid=EVIL_ID):
         """Asks a host's agent as a proxy. `requests` has lists of headers by UID. Returns each status and body."""

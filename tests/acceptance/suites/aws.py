@@ -112,20 +112,20 @@ class S3Storage(unittest.TestCase):
             step("a revocation is not acknowledged while S3 is down")
             with paused(s3.process), self.assertRaisesRegex(CommandFailed, "revocation journal"):
                 cluster.cli("key", "disable", keys[-1], "--timeout", "10s")
-            wait_for("the last revocation", lambda: cluster.json("journal", "verify", journal)["disabled"] == len(keys))
+            wait_for("the last revocation", lambda: cluster.json("backup", "journal", "verify", journal)["disabled"] == len(keys))
 
             step("the objects concatenate to a journal file")
             s3.download(cluster.directory / "bucket")
             objects = sorted((cluster.directory / "bucket/journal").iterdir())
             file = cluster.write("joined.journal", "".join(path.read_text() for path in objects))
-            self.assertEqual(cluster.json("journal", "verify", file)["disabled"], len(keys))
+            self.assertEqual(cluster.json("backup", "journal", "verify", file)["disabled"], len(keys))
 
             step("the restored cluster has the revocations, and continues the journal")
             cluster.restore(backup, identity, "--journal", journal)
             for key in (keys[0], keys[-1]):
                 with self.assertRaisesRegex(CommandFailed, "disabled"):
                     cluster.cli("encrypt", key, input="secret")
-            wait_for("the next generation", lambda: cluster.json("journal", "verify", journal)["generation"] == 2)
+            wait_for("the next generation", lambda: cluster.json("backup", "journal", "verify", journal)["generation"] == 2)
 
 
 @contextlib.contextmanager

@@ -86,7 +86,7 @@ def endpoints(cluster):
 
 
 def operator_keys(*flags, **options):
-    return json.loads(cluster.cli("aws", "credentials", *flags, **options))
+    return json.loads(cluster.cli("auth", "aws", "credentials", *flags, **options))
 
 
 def operator(*flags):
@@ -106,7 +106,7 @@ def add_workload(name):
 
 def jwt_svid(name, for_audience=None):
     flags = ["--id", spiffe_id(name), "--audience", for_audience or audience]
-    return run(tools.chancery(), "svid", "token", *flags, env=as_workload).strip()
+    return run(tools.chancery(), "agent", "svid", "token", *flags, env=as_workload).strip()
 
 
 def assume(jwt, role="self", **members):
@@ -157,16 +157,16 @@ class Clients(AwsTest):
     @classmethod
     def setUpClass(cls):
         token = cluster.write("ci.jwt", service_account_jwt(cluster, "ci", audience, "ci/deploy"))
-        cluster.cli("issuer", "update", "ci", "--accept-bearer-jwts", "--require-claim=sub=system:serviceaccount:ci:*")
+        cluster.cli("auth", "issuer", "update", "ci", "--accept-bearer-jwts", "--require-claim=sub=system:serviceaccount:ci:*")
         env = as_workload | {"CHANCERY_SVID": "false", "CHANCERY_TOKEN_FILE": token}
-        grant(json.loads(run(tools.chancery(), "whoami", "-o", "json", env=env))["principal"])
+        grant(json.loads(run(tools.chancery(), "auth", "whoami", "-o", "json", env=env))["principal"])
 
         service_account_jwt(cluster, "k8s", "sts.amazonaws.com", "shop/web")
         flags = ["--issuer", "k8s", "--audience", "sts.amazonaws.com", "--service-account", "shop/web"]
-        grant(cluster.json("login-role", "create", "web", *flags)["spiffe_id"])
+        grant(cluster.json("auth", "login-role", "create", "web", *flags)["spiffe_id"])
 
         address, cls.sidecar_token = f"127.0.0.1:{free_port()}", cluster.directory / "sidecar.token"
-        command = [tools.chancery(), "aws", "serve", "--listen", address, "--authorization-file", cls.sidecar_token]
+        command = [tools.chancery(), "auth", "aws", "serve", "--listen", address, "--authorization-file", cls.sidecar_token]
         sidecar, cls.sidecar_url = cluster.spawn("sidecar", command, env=as_workload), f"http://{address}/"
         wait_for("the sidecar", lambda: sidecar.assert_running() or cls.fetch(cls.sidecar_url, "")[0])
 
@@ -201,8 +201,8 @@ class Clients(AwsTest):
                 f"{account}:role/web", service_account_jwt(cluster, "k8s", "sts.amazonaws.com", "shop/web")
             ),
             "credential_process": lambda: endpoint.using(cluster.cli_environment() | {"AWS_CONFIG_FILE": config}),
-            "aws exec": lambda: endpoint.using(as_workload, tools.chancery(), "aws", "exec", "--"),
-            "aws serve": lambda: endpoint.using(sidecar),
+            "auth aws exec": lambda: endpoint.using(as_workload, tools.chancery(), "auth", "aws", "exec", "--"),
+            "auth aws serve": lambda: endpoint.using(sidecar),
         }
 
     def protect(self, client, source):
@@ -259,7 +259,7 @@ class Clients(AwsTest):
 
     def test_container_endpoint_needs_its_token(self):
         script = 'echo "$AWS_CONTAINER_CREDENTIALS_FULL_URI $AWS_CONTAINER_AUTHORIZATION_TOKEN"; read line'
-        command = [tools.chancery(), "aws", "exec", "--", "sh", "-c", script]
+        command = [tools.chancery(), "auth", "aws", "exec", "--", "sh", "-c", script]
         child = cluster.spawn("exec", command, env=as_workload, stdin=subprocess.PIPE)
         self.addCleanup(child.stop)
         private = wait_for("the variables", lambda: child.assert_running() or child.log.read_text().split())
@@ -299,7 +299,7 @@ class Clients(AwsTest):
     def test_encryption_sdk_example_of_the_guide(self):
         guide = (tools.REPOSITORY / "docs/operate/aws-api.md").read_text()
         (example,) = re.findall(r"```python\n(.*?) *```", guide, re.DOTALL)
-        command, source = [aws_tools.python()[0], "-c", textwrap.dedent(example)], self.sources()["aws exec"]
+        command, source = [aws_tools.python()[0], "-c", textwrap.dedent(example)], self.sources()["auth aws exec"]
         source().run(*command, env={"KEY_ARN": self.key})
         kms.disable_key(KeyId=self.key)
         self.assertRaisesRegex(CommandFailed, "is disabled", source().run, *command, env={"KEY_ARN": self.key})
@@ -581,7 +581,7 @@ class Authentication(AwsTest):
         jwt, other = jwt_svid("billing"), jwt_svid("billing", "another-service")
         job = service_account_jwt(cluster, "jobs", "sts", "jobs/allowed")
         flags = ["--issuer", "jobs", "--audience", "sts", "--service-account", "jobs/allowed"]
-        cluster.cli("login-role", "create", "job", *flags)
+        cluster.cli("auth", "login-role", "create", "job", *flags)
         # The login role has no role.
         self.assert_encrypt(assume(job, "job"), "AccessDeniedException")
         for name, arguments in {
@@ -616,7 +616,7 @@ class Authentication(AwsTest):
             jwt = add_workload(command)
             keys = assume(jwt)
             self.assert_encrypt(keys)
-            cluster.cli("identity", command, command)
+            cluster.cli("security", "identity", command, command)
             self.assert_encrypt(keys, "AccessDeniedException")
             self.assert_error("AccessDenied", endpoint.using_keys(keys).client("sts").get_caller_identity)
             self.assertRaisesRegex(kms.exceptions.ClientError, "AccessDenied|InvalidIdentityToken", assume, jwt)
@@ -626,7 +626,7 @@ class Authentication(AwsTest):
         keys = operator_keys(identity="alice")
         cluster.cli("seal", "rotate-root-key")
         self.assert_encrypt(keys)
-        cluster.cli("token", "revoke", "--principal", "operators/alice")
+        cluster.cli("auth", "token", "revoke", "--principal", "operators/alice")
         self.assert_encrypt(keys, "AccessDeniedException")
 
 
@@ -726,7 +726,7 @@ class OwnCluster(AwsTest):
         with Cluster(aws_api=True) as own:
 
             def new_keys():
-                return json.loads(own.cli("aws", "credentials"))
+                return json.loads(own.cli("auth", "aws", "credentials"))
 
             backup, backup_key, journal = (own.directory / name for name in ("old.chybackup", "backup.key", "journal"))
             recipient = run(tools.chancery(), "backup", "keygen", "--out", backup_key).split()[0]

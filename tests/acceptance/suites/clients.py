@@ -47,7 +47,7 @@ class CaFile(unittest.TestCase):
                 verify_node(node, ca_file)
 
             step("the SPIFFE bundle does not verify the same certificate")
-            bundle = cluster.write("bundle.pem", cluster.cli("bundle", "show"))
+            bundle = cluster.write("bundle.pem", cluster.cli("ca", "bundle", "show"))
             with self.assertRaisesRegex(CommandFailed, "verify failed"):
                 verify_with_openssl(cluster.nodes[0], bundle)
             with self.assertRaisesRegex(CommandFailed, "unknown authority"):

@@ -148,7 +148,7 @@ class ConsoleTest(unittest.TestCase):
 class AllPages(ConsoleTest):
     def test_pages_of_an_admin(self):
         explain = f"principal={shop_id('reports')}&action=Decrypt&resource=namespaces/shop/keys/cards"
-        record = cluster.json("finding", "describe", incident)["evidence"][0]["record"]
+        record = cluster.json("security", "finding", "describe", incident)["evidence"][0]["record"]
         serial = shop.cli("pki", "certificate", "list")[0]["serial"]
         # The name, the path, and text that the page shows only if it has loaded the cluster's data.
         pages = [
@@ -180,7 +180,7 @@ class AllPages(ConsoleTest):
             ("policies-empty", "policies?ns=default", "No policies here"),
             ("explain", f"policies/explain?{explain}", "only-orders"),
             ("approvals", "approvals", "namespaces/shop/keys/exports"),
-            ("approval", f"approvals/{approval}", f"chancery approval approve {approval}"),
+            ("approval", f"approvals/{approval}", f"chancery auth approval approve {approval}"),
             ("approval-delete", f"approvals/{approval}/delete", "discarded"),
             ("compliance", "compliance", "Not a certification"),
             ("compliance-framework", "compliance?framework=pci-dss", "--framework pci-dss"),
@@ -335,7 +335,7 @@ class Changes(ConsoleTest):
         tab.click("Delete request")
         tab.submit("Delete request")
         self.assert_shows(tab, f"Deleted request {request}.")
-        self.assertNotIn(f"approvals/{request}", [each["name"] for each in cluster.json("approval", "list")])
+        self.assertNotIn(f"approvals/{request}", [each["name"] for each in cluster.json("auth", "approval", "list")])
         self.assert_audited("operators/root", "DeleteApproval")
 
     def test_search_the_audit_log_and_prove_a_record(self):
@@ -366,21 +366,21 @@ class Changes(ConsoleTest):
         wait_for("the workload's release", lambda: shop.encrypt(agent_socket, "sessions"))
         tab.submit("Resolve finding", {"Verdict": "benign", "Comment": "It encrypts with every key."})
         self.check_page(tab, "finding-resolved")
-        resolved = cluster.json("finding", "describe", finding)
+        resolved = cluster.json("security", "finding", "describe", finding)
         self.assertEqual((resolved["verdict"], resolved["resolved_by"]), ("benign", "operators/bob"))
         self.assertEqual(resolved["response"]["state"], "undone")
         self.assert_audited("operators/bob", "UndoResponse")
         self.assert_audited("operators/bob", "ResolveFinding")
 
     def test_switch_the_response_mode(self):
-        self.addCleanup(cluster.cli, "response", "mode", "enforce")
+        self.addCleanup(cluster.cli, "security", "response", "mode", "enforce")
         tab = self.new_tab("bob")
         tab.click("Responses")
         for mode in ("monitor", "off", "enforce"):
             tab.click("Change mode")
             tab.submit("Change mode", {"Mode": mode})
             self.assert_shows(tab, f"The response mode is now {mode}.")
-            self.assertEqual(cluster.json("response", "mode")["mode"], mode)
+            self.assertEqual(cluster.json("security", "response", "mode")["mode"], mode)
         self.assert_audited("operators/bob", "UpdateSecuritySettings")
 
 
@@ -471,7 +471,7 @@ class HostileText(ConsoleTest):
         name = shop.unique("hostile")
         selector = ["--selector", f"unix:path:/{HOSTILE}", "--hint", f"Hint {HOSTILE}"]
         shop.cli("entry", "create", name, "--parent", "agents/frontend", *selector)
-        shop.cli("identity", "quarantine", name, "--reason", f"Reason {HOSTILE}")
+        shop.cli("security", "identity", "quarantine", name, "--reason", f"Reason {HOSTILE}")
         policy = f'// {HOSTILE}\nforbid (principal, action == Action::"Sign", resource == Key::"shop/{name}");'
         shop.cli("policy", "apply", cluster.write(f"{name}.cedar", policy))
         self.assertEqual(shop.call("reports", f"/{HOSTILE}"), 403)
@@ -487,7 +487,7 @@ class HostileText(ConsoleTest):
 
     def test_rules_findings_and_comments(self):
         tab, rule = self.new_tab(), shop.unique("hostile")
-        cluster.cli("detect", "rule", "apply", cluster.write(f"{rule}.yml", HOSTILE_RULE))
+        cluster.cli("security", "rule", "apply", cluster.write(f"{rule}.yml", HOSTILE_RULE))
         self.assert_is_text(tab, "rules", "Title ", "Description ")
         tab.open("findings")
         # The finding arrives through a live update, which parses HTML in the script.
@@ -651,11 +651,11 @@ class SingleSignOn(ConsoleTest):
         redirect_uri = f"{tab.origin}/console/callback/{realm.name}"
         realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [redirect_uri]})
         realm.add_user("alice")
-        create = ["issuer", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
+        create = ["auth", "issuer", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
         create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
         shop.approve(shop.request_approval(*create))
         cluster.cli(*create)
-        wait_for("the issuer's keys", lambda: cluster.json("issuer", "describe", realm.name)["status"] == "ready")
+        wait_for("the issuer's keys", lambda: cluster.json("auth", "issuer", "describe", realm.name)["status"] == "ready")
         principal, name = f"users/{realm.name}/alice", self.add_key("shared")
         cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")
 
@@ -682,11 +682,11 @@ class Tenant(ConsoleTest):
         cls.namespace = shop.unique("pay")
         cluster.cli("namespace", "create", cls.namespace)
         shop.cli("key", "create", "ledger", namespace=cls.namespace)
-        shop.cli("detect", "canary", "create", CANARY, namespace=cls.namespace)
+        shop.cli("security", "canary", "create", CANARY, namespace=cls.namespace)
         rule = TENANT_RULE.format(namespace=cls.namespace)
-        cluster.cli("detect", "rule", "apply", cluster.write(f"{cls.namespace}.yml", rule))
+        cluster.cli("security", "rule", "apply", cluster.write(f"{cls.namespace}.yml", rule))
         cls.canary_finding, _ = shop.add_incident(shop.unique("billing"), cls.namespace)
-        visible = lambda: shop.cli("finding", "list", namespace=cls.namespace)
+        visible = lambda: shop.cli("security", "finding", "list", namespace=cls.namespace)
         (finding,) = wait_for("the rule's finding", visible)
         cls.finding = finding["name"].removeprefix("findings/")
 
@@ -718,7 +718,7 @@ class Tenant(ConsoleTest):
 
     def test_typed_urls_reveal_and_change_nothing(self):
         tab = self.new_tab(self.add_operator("mallory", self.namespace, "key-admin", "entry-admin", "auditor"))
-        record = cluster.json("finding", "describe", incident)["evidence"][0]["record"]
+        record = cluster.json("security", "finding", "describe", incident)["evidence"][0]["record"]
         lists = [f"{area}?ns=shop" for area in "keys identities policies graph findings responses audit".split()]
         lists += [f"certificates{page}?ns=shop" for page in ("", "/profiles", "/acme-accounts")]
         serial = shop.cli("pki", "certificate", "list")[1]["serial"]

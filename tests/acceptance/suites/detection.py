@@ -98,7 +98,7 @@ def setUpModule():
     tools.detection_client("webhook")
     with shop:
         shop.start()
-        shop.cluster.cli("detect", "rule", "apply", shop.cluster.write("trap.yml", TRAP_RULE))
+        shop.cluster.cli("security", "rule", "apply", shop.cluster.write("trap.yml", TRAP_RULE))
         for name, habit in dict(checkout=browse, catalog=browse, refunds=decrypt_one, mailer=decrypt_one).items():
             regulars[name] = shop.workload(name)
             shop.keep_calling(functools.partial(habit, regulars[name]))
@@ -130,8 +130,8 @@ def curl(token, path, body, *options):
 
 def jwt_svid(principal, host="clients"):
     """Returns a workload's JWT-SVID for the cluster's API."""
-    request = ["--socket", shop.sockets[host], "--id", principal, "--audience", shop.cluster.json("whoami")["audience"]]
-    return run(tools.chancery(), "svid", "token", *request)
+    request = ["--socket", shop.sockets[host], "--id", principal, "--audience", shop.cluster.json("auth", "whoami")["audience"]]
+    return run(tools.chancery(), "agent", "svid", "token", *request)
 
 
 def wait_for_evaluation():
@@ -139,7 +139,7 @@ def wait_for_evaluation():
     client = shop.workload(f"sentinel-{next(sentinels)}")
     client.encrypt(CANARY)
     (finding,) = wait_for("the sentinel's finding", lambda: shop.findings(client.principal))
-    shop.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
+    shop.cluster.cli("security", "finding", "resolve", finding["name"], "--verdict", "drill")
 
 
 class DetectionTest(unittest.TestCase):
@@ -207,7 +207,7 @@ class DetectionTest(unittest.TestCase):
         """Checks that the subject has exactly one finding, and that its evidence is in the audit log. Returns it."""
         findings = wait_for(f"a finding about {subject}", lambda: shop.findings(subject))
         self.assertEqual([each["rule"] for each in findings], [f"rules/{rule}"], findings)
-        finding = shop.cluster.json("finding", "describe", findings[0]["name"])
+        finding = shop.cluster.json("security", "finding", "describe", findings[0]["name"])
         sources = [f"{each}/namespaces/{NAMESPACE}" if each.startswith("agents/") else each for each in sources]
         self.assertEqual((finding["technique"], sorted(finding["sources"])), (technique, sorted(sources)))
         self.assertIn(subject, finding["summary"])
@@ -269,7 +269,7 @@ class Attacks(DetectionTest):
         leaf = by_hash.certificate.read_text().partition("-----END")[0] + "-----END CERTIFICATE-----"
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(leaf)).hexdigest()
         feed = shop.cluster.write("feed.txt", f"# A threat feed\n127.99.0.0/24\n{digest}\n")
-        shop.cluster.cli("detect", "indicator", "apply", "feed", feed)
+        shop.cluster.cli("security", "indicator", "apply", "feed", feed)
 
         token = jwt_svid(by_address.principal)
         call = lambda: curl(token, f"{KEYS}/{KEY}:encrypt", {"plaintext": PLAINTEXT}, "--interface", "127.99.0.7")
@@ -295,8 +295,8 @@ class Attacks(DetectionTest):
     def test_peer_is_isolated_until_the_response_expires(self):
         client = shop.workload("trapped")
         self.wait_for_statuses(client, SERVED)
-        shop.cluster.cli("response", "mode", "--duration", "30s")
-        self.addCleanup(shop.cluster.cli, "response", "mode", "--duration", "1h")
+        shop.cluster.cli("security", "response", "mode", "--duration", "30s")
+        self.addCleanup(shop.cluster.cli, "security", "response", "mode", "--duration", "1h")
         with self.attack("trap in the mesh", client.principal) as attack:
             self.assertEqual(client.get("orders", TRAP), 403)
             attack.repeat_until(403, lambda: browse(client))
@@ -317,7 +317,7 @@ class Attacks(DetectionTest):
 
     def test_ransomware(self):
         shop.cluster.add_operator("extortionist", "key-admin", NAMESPACE)
-        token = shop.cluster.cli("token", "create", identity="extortionist")
+        token = shop.cluster.cli("auth", "token", "create", identity="extortionist")
         names = [f"archive-{number}" for number in range(30)]
         for name in names:
             self.assertEqual(shop.admin.call(KEYS, {"keyId": name}).status, 200)
@@ -332,7 +332,7 @@ class Attacks(DetectionTest):
         self.assertRaises(CommandFailed, shop.cli, "key", "list", identity="extortionist")
 
         step("an undo restores the operator's key, but not its token")
-        shop.cluster.cli("response", "undo", finding["name"])
+        shop.cluster.cli("security", "response", "undo", finding["name"])
         shop.cli("key", "list", identity="extortionist")
         self.assertEqual(curl(token, f"{KEYS}/{names[0]}:enable", {}), 401)
 
@@ -460,7 +460,7 @@ def rewrap_files(job, to_another_key):
     for number, record in enumerate(job.records(2000, contexts=1)):
         (directory / f"{number}.chy").write_bytes(b64decode(record["ciphertext"]))
     job.cli("key", "rotate", job.key)
-    job.cli("rewrap", "--context", "row=0", *(["--to", *job.new_keys(1)] if to_another_key else []), directory)
+    job.cli("crypto", "rewrap", "--context", "row=0", *(["--to", *job.new_keys(1)] if to_another_key else []), directory)
 
 
 def change_keys(caller, count, *operations, creator=None):
@@ -507,17 +507,17 @@ def mask_file(job):
     def rules(version):
         return shop.cluster.write(f"rules-{version}.yaml", f"columns: {{card: {{key: {job.key}, version: {version}}}}}")
 
-    masked = job.cli("mask", "--rules", rules(1), input="\n".join(["card", *actor.new_values(5000)]))
+    masked = job.cli("privacy", "mask", "--rules", rules(1), input="\n".join(["card", *actor.new_values(5000)]))
     shop.cli("key", "rotate", job.key)
-    masked = job.cli("remask", "--rules", rules(1), "--to-rules", rules(2), input=masked)
-    job.cli("unmask", "--rules", rules(2), input=masked)
+    masked = job.cli("privacy", "remask", "--rules", rules(1), "--to-rules", rules(2), input=masked)
+    job.cli("privacy", "unmask", "--rules", rules(2), input=masked)
 
 
 def erase_subjects(job):
     ids = [f"customer-{number}" for number in range(200)]
     items = [{"subjectId": each, "plaintext": PLAINTEXT} for each in ids]
     job.call(f"namespaces/{NAMESPACE}/subjects:encrypt", {"items": items}, len(items))
-    job.cli("subject", "erase", "--ids-file", "-", "--defer", input="\n".join(ids))
+    job.cli("privacy", "subject", "erase", "--ids-file", "-", "--defer", input="\n".join(ids))
 
 
 def export_keys(caller, count):
@@ -558,12 +558,12 @@ def newcomer(actors, name):
 
 def steal_in_a_new_cluster(actors):
     """With the default learning period, the whole cluster is still in it."""
-    shop.cluster.cli("detect", "settings", "--learning-period", "48h")
+    shop.cluster.cli("security", "settings", "--learning-period", "48h")
     try:
         steal(newcomer(actors, "first"), 50_000)
         wait_for_evaluation()
     finally:
-        shop.cluster.cli("detect", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
+        shop.cluster.cli("security", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
 
 
 def use_token(victim, token, addresses):
@@ -592,26 +592,26 @@ def steal_with_own_grant(thief):
 
 def steal_behind_a_window(thief):
     thief.cli(
-        "detect", "window", "create", thief.name, "--subject", thief.principal, "--duration", "1h", namespace=None
+        "security", "window", "create", thief.name, "--subject", thief.principal, "--duration", "1h", namespace=None
     )
     steal(thief)
 
 
 def steal_without_the_rule(thief):
-    thief.cli("detect", "rule", "disable", "bulk-decryption", namespace=None)
+    thief.cli("security", "rule", "disable", "bulk-decryption", namespace=None)
     try:
         steal(thief)
     finally:
         wait_for_evaluation()
-        shop.cluster.cli("detect", "rule", "enable", "bulk-decryption")
+        shop.cluster.cli("security", "rule", "enable", "bulk-decryption")
 
 
 def add_backdoors(thief):
     # Only a break-glass admin can create another.
     shop.cluster.cli("role", "grant", thief.principal, "admin", "--cluster-wide")
-    public_key = shop.cluster.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="backdoor")
-    thief.cli("operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None)
-    thief.cli("issuer", "create", "backdoor", "--url", "https://127.0.0.1:1", "--client-id", "any", namespace=None)
+    public_key = shop.cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="backdoor")
+    thief.cli("auth", "operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None)
+    thief.cli("auth", "issuer", "create", "backdoor", "--url", "https://127.0.0.1:1", "--client-id", "any", namespace=None)
     thief.cli("entry", "create", "backdoor", "--parent", f"agents/{actor.HOST}", "--selector", "unix:uid:4242")
     export_keys(thief, 20)
 
@@ -663,7 +663,7 @@ ATTACKS = [
     Case("9: the same in the same /24", lambda victim: steal_jwt(victim, HOME, NEIGHBOR), expected=["stolen-credential low"]),
     Case(
         "10: an operator's access token in another /16",
-        lambda victim: use_token(victim, victim.cli("token", "create", namespace=None), [FAR]),
+        lambda victim: use_token(victim, victim.cli("auth", "token", "create", namespace=None), [FAR]),
         "auditor",
         expected=["stolen-credential medium"],
     ),
@@ -723,10 +723,10 @@ class Live(DetectionTest):
     """Innocent jobs and attacks at once, each by an identity that has had a routine of 20 calls a minute."""
 
     def test_jobs_are_not_contained_and_attacks_are_reported(self):
-        shop.cluster.cli("response", "mode", "--max-contained", 100)
-        self.addCleanup(shop.cluster.cli, "response", "mode", "--max-contained", CAP)
+        shop.cluster.cli("security", "response", "mode", "--max-contained", 100)
+        self.addCleanup(shop.cluster.cli, "security", "response", "mode", "--max-contained", CAP)
         shop.add_host(actor.HOST)
-        shop.cluster.cli("group", "create", actor.ADMINS)
+        shop.cluster.cli("auth", "group", "create", actor.ADMINS)
         shop.cluster.cli("role", "grant", actor.ADMINS, "admin", "--cluster-wide")
         cases = JOBS + ATTACKS + LAST_ATTACKS
         self.actors, self.stopped = [], threading.Event()
@@ -802,12 +802,12 @@ class Live(DetectionTest):
 class Rules(DetectionTest):
     def test_correlation_runs_after_an_invalid_replacement(self):
         path = shop.cluster.write("own-key-material.yml", RANDOM_RULE)
-        shop.cluster.cli("detect", "rule", "apply", path)
+        shop.cluster.cli("security", "rule", "apply", path)
         (shop.cluster.directory / "invalid").mkdir()
         text = RANDOM_RULE.replace("outcome: allow", "outcom: allow")
         line = next(number for number, each in enumerate(text.splitlines(), 1) if "outcom:" in each)
         with self.assertRaisesRegex(CommandFailed, rf"(line |yml:){line}\b.*outcom"):
-            shop.cluster.cli("detect", "rule", "apply", shop.cluster.write(f"invalid/{path.name}", text))
+            shop.cluster.cli("security", "rule", "apply", shop.cluster.write(f"invalid/{path.name}", text))
 
         client, reverse = shop.workload("smuggler"), shop.workload("reverse")
         random = lambda caller: caller.call(f"namespaces/{NAMESPACE}:generateRandom", {"lengthBytes": 32})
@@ -826,7 +826,7 @@ class Rules(DetectionTest):
         parse = tools.detection_client("parse_sigma")
         names = [path.stem for path in (tools.REPOSITORY / "security/detect/rules").glob("*.yml")]
         self.assertIn("probing", names)
-        for text in [RANDOM_RULE, *(shop.cluster.json("detect", "rule", "describe", name)["text"] for name in names)]:
+        for text in [RANDOM_RULE, *(shop.cluster.json("security", "rule", "describe", name)["text"] for name in names)]:
             self.assertEqual(int(run(*parse, input=text)), len(re.findall("^title:", text, re.MULTILINE)))
         with self.assertRaisesRegex(CommandFailed, "missing"):
             run(*parse, input=RANDOM_RULE.replace("condition: selection", "condition: missing"))
@@ -843,8 +843,8 @@ class Safeguards(DetectionTest):
         shop.cli("key", "list", identity="oncall")
 
     def test_cap_limits_containment(self):
-        shop.cluster.cli("response", "mode", "--max-contained", "1")
-        self.addCleanup(shop.cluster.cli, "response", "mode", "--max-contained", CAP)
+        shop.cluster.cli("security", "response", "mode", "--max-contained", "1")
+        self.addCleanup(shop.cluster.cli, "security", "response", "mode", "--max-contained", CAP)
         first, first_finding = self.use_canary("first")
         self.assert_response(first_finding, WORKLOAD_STEPS)
         second, second_finding = self.use_canary("second")
@@ -852,7 +852,7 @@ class Safeguards(DetectionTest):
         self.assertEqual((first.statuses(), second.statuses()), (CONTAINED, SERVED))
 
         step("an undo restores access, and makes room")
-        shop.cluster.cli("response", "undo", first_finding["name"], "--reason", "a test")
+        shop.cluster.cli("security", "response", "undo", first_finding["name"], "--reason", "a test")
         self.wait_for_statuses(first, SERVED)
         self.assert_response(second_finding, WORKLOAD_STEPS)
         self.assertEqual(second.statuses(), CONTAINED)
@@ -860,7 +860,7 @@ class Safeguards(DetectionTest):
     def test_lying_agent_affects_only_its_own_host(self):
         victim = shop.workload("victim")
         # Reports from this address justify every step, including quarantine.
-        shop.cluster.cli("detect", "indicator", "apply", "botnet", shop.cluster.write("botnet.txt", "203.0.113.7\n"))
+        shop.cluster.cli("security", "indicator", "apply", "botnet", shop.cluster.write("botnet.txt", "203.0.113.7\n"))
         framed = shop.workload("framed")
         accuse = lambda peer, service: [traffic_record(peer, service, TRAP)]
 
@@ -900,7 +900,7 @@ class Safeguards(DetectionTest):
         self.assert_response(finding, ["raise-risk", "isolate"])
 
         step("the verdict `benign` releases the framed workload")
-        shop.cluster.cli("finding", "resolve", other["name"], "--verdict", "benign")
+        shop.cluster.cli("security", "finding", "resolve", other["name"], "--verdict", "benign")
         self.wait_for_statuses(framed, SERVED)
         for each in forged:
             shop.admin.call(f"{each['name']}:resolve", {"verdict": "drill"})
@@ -908,7 +908,7 @@ class Safeguards(DetectionTest):
     def test_maintenance_window_suppresses_only_its_rule(self):
         client = shop.workload("migration")
         window = ["--subject", client.principal, "--rule", "probing", "--duration", "1h"]
-        shop.cluster.cli("detect", "window", "create", "migration", *window)
+        shop.cluster.cli("security", "window", "create", "migration", *window)
         self.probe(client, range(15))
         wait_for_evaluation()
         self.assertEqual(shop.findings(client.principal), [])
@@ -916,18 +916,18 @@ class Safeguards(DetectionTest):
         self.assert_finding(client.principal, "canary-key", "T1552", CANARY)
 
     def test_only_enforce_mode_has_an_effect(self):
-        shop.cluster.cli("response", "mode", "monitor")
-        self.addCleanup(shop.cluster.cli, "response", "mode", "enforce")
+        shop.cluster.cli("security", "response", "mode", "monitor")
+        self.addCleanup(shop.cluster.cli, "security", "response", "mode", "enforce")
         client, finding = self.use_canary("observed")
         self.assert_response(finding, WORKLOAD_STEPS, "monitored")
         wait_for_evaluation()
         self.assertEqual(client.statuses(), SERVED)
 
-        shop.cluster.cli("response", "mode", "enforce")
+        shop.cluster.cli("security", "response", "mode", "enforce")
         self.assert_response(finding, WORKLOAD_STEPS)
         self.assertEqual(client.statuses(), CONTAINED)
 
-        shop.cluster.cli("response", "mode", "off")
+        shop.cluster.cli("security", "response", "mode", "off")
         self.assert_response(finding, WORKLOAD_STEPS, "undone")
         self.wait_for_statuses(client, SERVED)
 
@@ -995,7 +995,7 @@ class Visibility(DetectionTest):
             flags += [part for path in directory.glob(pattern) for part in (flag, path)]
         # The sink is still writing, so its last line may be incomplete.
         events = shop.cluster.write("replay.jsonl", text[: text.rindex("\n") + 1])
-        result = json.loads(run(tools.chancery(), "detect", "replay", events, *flags, "-o", "json"))
+        result = json.loads(run(tools.chancery(), "security", "replay", events, *flags, "-o", "json"))
         replayed = {(finding["rule"], finding["subject"]) for finding in result["findings"]}
         # A file does not say which rules were disabled, or which learning period applied when.
         is_comparable = lambda finding: actor.PREFIX not in finding[1]
@@ -1042,7 +1042,7 @@ class Budgets(ClusterCase):
         return int(text[-3:]), json.loads(text[:-3])
 
     def json_api(self, identity):
-        token = self.cluster.cli("token", "create", identity=identity).strip()
+        token = self.cluster.cli("auth", "token", "create", identity=identity).strip()
         headers = ["-H", f"Authorization: Bearer {token}", "-H", "Content-Type: application/json"]
         return lambda node, path, body: self.post(node.address, f"v1/namespaces/default{path}", body, *headers)
 
@@ -1068,7 +1068,7 @@ class Budgets(ClusterCase):
 
         def over_grpc(node, identity="thief"):
             try:
-                text = cluster.cli("unmask", "--rules", rules, input=file, identity=identity, node=node)
+                text = cluster.cli("privacy", "unmask", "--rules", rules, input=file, identity=identity, node=node)
             except CommandFailed as failure:
                 self.assertRegex(str(failure), f"budget of {budget}/1h .* renews at")
                 return 0
@@ -1102,17 +1102,17 @@ class Budgets(ClusterCase):
         self.assertGreaterEqual(suggested["budget"]["items"], 3 * suggested["peak_items"])
         cluster.cli("key", "update", "cards", "--budget", f"{2 * budget}/1h")
         self.assertEqual(over_json(leader), size)
-        wait_for("a finding about the raise", lambda: "(budget)" in cluster.cli("finding", "list", "-o", "json"))
+        wait_for("a finding about the raise", lambda: "(budget)" in cluster.cli("security", "finding", "list", "-o", "json"))
 
     def test_all_apis_share_the_budget_of_a_grant(self):
         cluster, (first, second, third) = self.cluster, self.cluster.nodes
-        cluster.cli("mount", "create", "transit")
+        cluster.cli("cluster", "mount", "create", "transit")
         cluster.cli("key", "create", "orders")
         cluster.add_operator("app", "key-user")
         cluster.cli("role", "grant", "operators/app", "key-user", "--budget", "4/1d")
         self.assertIn("4/1d", cluster.cli("role", "list"))
-        json_api, token = self.json_api("app"), cluster.cli("token", "create", identity="app").strip()
-        aws = json.loads(cluster.cli("aws", "credentials", identity="app"))
+        json_api, token = self.json_api("app"), cluster.cli("auth", "token", "create", identity="app").strip()
+        aws = json.loads(cluster.cli("auth", "aws", "credentials", identity="app"))
         signed = ["--aws-sigv4", "aws:amz:us-east-1:kms", "--user", f"{aws['AccessKeyId']}:{aws['SecretAccessKey']}"]
         signed += ["-H", f"X-Amz-Security-Token: {aws['SessionToken']}", "-H", "X-Amz-Target: TrentService.Decrypt"]
         signed += ["-H", "Content-Type: application/x-amz-json-1.1"]

@@ -133,7 +133,7 @@ class Production(unittest.TestCase):
         self.follow(INSTALL, "Require approvals", "Check the cluster", "Add the first workload")
 
         step("the temporary admin is gone, and one admin cannot add a node")
-        operators = self.execute("alice", "chancery operator list")
+        operators = self.execute("alice", "chancery auth operator list")
         self.assertEqual(re.findall(r"^(\w+) +enrolled", operators, re.MULTILINE), ["alice", "bob"])
         self.assert_refused("bob", "chancery cluster token create --for node", "APPROVAL_REQUIRED")
 
@@ -163,7 +163,7 @@ class Production(unittest.TestCase):
         self.assert_refused("alice", "echo secret | chancery encrypt leaked", "KEY_DISABLED")
         self.assert_refused("alice", "chancery key describe too-late", "NOT_FOUND")
         self.execute("alice", "chancery entry create restored --parent agents/web-1 --selector unix:uid:0")
-        wait_for("the new SVID", lambda: "/ns/default/restored" in self.execute("web-1", "chancery svid fetch"))
+        wait_for("the new SVID", lambda: "/ns/default/restored" in self.execute("web-1", "chancery agent svid fetch"))
 
     def follow(self, page, *sections, node="kms-2"):
         for section in sections:

@@ -389,9 +389,9 @@ class Services(IncidentCase):
     @classmethod
     def resolve_findings(cls):
         """Resolves the open findings, and returns them."""
-        findings = cls.cluster.json("finding", "list")
+        findings = cls.cluster.json("security", "finding", "list")
         for finding in findings:
-            cls.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
+            cls.cluster.cli("security", "finding", "resolve", finding["name"], "--verdict", "drill")
         return findings
 
     @proves(
@@ -419,14 +419,14 @@ class Services(IncidentCase):
 
     def stopped_sync(self):
         """A sync never reports, while the only external root is about to expire."""
-        self.cluster.cli("bundle", "external", "set", "--bundle", "-", input=spiffe_bundle(self.cluster, 1, hours=2))
+        self.cluster.cli("ca", "bundle", "external", "set", "--bundle", "-", input=spiffe_bundle(self.cluster, 1, hours=2))
         self.assertEqual(self.curl("/v1/externalAuthorities:set", {"synchronize": True})[0], 200)
         # It counts as stopped after three minutes, so this starts first and lets the others take their turn.
         yield
         yield
         runbook = self.alert("ExternalSyncStopped", None, "STOPPED: operators/curl")
         self.alert("ExpiryImminent", None, "external_authority", labels={"kind": "external_authority"})
-        runbook.fix("chancery bundle external delete")
+        runbook.fix("chancery ca bundle external delete")
 
     def exhausted_key(self):
         self.cluster.cli("key", "create", "capped", "--max-uses", 20)
@@ -439,11 +439,11 @@ class Services(IncidentCase):
         self.cluster.cli("encrypt", "capped", "-o", "json", input="an order")
 
     def expiring_operator(self):
-        public_key = self.cluster.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="alice")
-        self.cluster.cli("operator", "enroll", "alice", "--ttl", "10d", input=public_key)
+        public_key = self.cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="alice")
+        self.cluster.cli("auth", "operator", "enroll", "alice", "--ttl", "10d", input=public_key)
         yield
         runbook = self.alert("ExpiresSoon", None, "alice +enrolled", labels={"kind": "operator"})
-        runbook.fix("chancery operator renew NAME", {"NAME": "alice"})
+        runbook.fix("chancery auth operator renew NAME", {"NAME": "alice"})
 
     def expiring_issuer(self):
         self.cluster.cli("pki", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp", "--ttl", "2d")
@@ -456,8 +456,8 @@ class Services(IncidentCase):
     def unreachable_partner(self):
         """A federated trust domain's endpoint fails while its root is about to expire."""
         self.partner.files["/bundle"] = spiffe_bundle(self.cluster, sequence=1, hours=2)
-        self.cluster.cli("federation", "set", "partner.example", "--url", f"{self.partner.url}/bundle")
-        wait_for("the bundle", lambda: "ready" in self.cluster.cli("federation", "list"))
+        self.cluster.cli("ca", "federation", "set", "partner.example", "--url", f"{self.partner.url}/bundle")
+        wait_for("the bundle", lambda: "ready" in self.cluster.cli("ca", "federation", "list"))
         del self.partner.files["/bundle"]
         yield
         self.alert("ExpiryImminent", None, 'name="partner.example"', labels={"kind": "federated_bundle"})
@@ -514,11 +514,11 @@ class Services(IncidentCase):
         self.scrape()
 
     def used_canary(self):
-        self.cluster.cli("detect", "canary", "create", "bait")
+        self.cluster.cli("security", "canary", "create", "bait")
         self.cluster.add_operator("mallory", "key-user")
         self.output("encrypt", "bait", "-o", "json", input="a secret", identity="mallory")
         yield
-        findings = lambda: self.cluster.json("finding", "list")
+        findings = lambda: self.cluster.json("security", "finding", "list")
         name = wait_for("the finding", lambda: [row["name"] for row in findings() if "mallory" in row["subject"]])[0]
         values = {"describe 7": f"describe {name}"}
         self.alert("OpenFindings", None, "rule +canary-key", values=values).says("and resolve it")
@@ -588,7 +588,7 @@ class Restarts(IncidentCase):
         socket = cluster.add_agent("flooder", config="limits.jwt_svids_per_second = 100000")
         while node.metric("audit_used_bytes") < 0.87 * 4 * MIB:
             audiences = [f"--audience=a{secrets.token_urlsafe(1500)}" for _ in range(8)]
-            cluster.cli("svid", "token", "--socket", socket, *audiences)
+            cluster.cli("agent", "svid", "token", "--socket", socket, *audiences)
         cluster.agents["flooder"].stop()
         runbook = self.alert("AuditBudgetAlmostFull", node, "(?s)of its 4 MiB budget.*agents/flooder")
         runbook.says("raise `audit.max_size`")
@@ -649,7 +649,7 @@ class Compromise(IncidentCase):
         runbook = self.alert("RecoveryUnfinished", None, "cluster-keys")
         show_pins = ["cluster", "recovery", "show-pins", "--data-dir", cluster.nodes[0].data]
         pins = wait_for("new keys", lambda: cluster.json(*show_pins))
-        cluster.cli("pin", "set", "--cluster-key", pins["cluster_key_hash"])
+        cluster.cli("context", "pin", "set", "--cluster-key", pins["cluster_key_hash"])
         wait_for("the recovery to finish", lambda: runbook.fix("chancery cluster recovery finish") or True)
 
         def restart_agent(config):

@@ -140,8 +140,8 @@ class Chart(unittest.TestCase):
         release.wait_until_ready()
 
     def test_06_post_start_hook_gets_svid(self):
-        fetch = {"exec": {"command": ["chancery", "svid", "fetch"]}}
-        container = {"name": "main", "image": images.CHANCERY, "args": ["svid", "watch"]}
+        fetch = {"exec": {"command": ["chancery", "agent", "svid", "fetch"]}}
+        container = {"name": "main", "image": images.CHANCERY, "args": ["agent", "svid", "watch"]}
         container |= {"lifecycle": {"postStart": fetch}}
         container["volumeMounts"] = [{"name": "chancery", "mountPath": "/run/chancery", "readOnly": True}]
         container["securityContext"] = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
@@ -255,7 +255,7 @@ class Chart(unittest.TestCase):
         release.shell(blocks("Upgrade")[0])
         release.wait_until_ready()
         release.cli("key", "disable", "load")
-        self.assertIn("verified", release.cli("journal", "verify", journal / "chancery.journal"))
+        self.assertIn("verified", release.cli("backup", "journal", "verify", journal / "chancery.journal"))
         backup = wait_for("a backup", lambda: max(backups.glob("*.chybackup"), default=None))
         self.assertIn("verified", release.cli("backup", "verify", backup, "--age-identity", "backup.key"))
 

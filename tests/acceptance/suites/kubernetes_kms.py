@@ -132,7 +132,7 @@ class TokenReview(unittest.TestCase):
             self.pin = ["--cluster", output["cluster_id"], "--cluster-key", output["cluster_key_hash"]]
 
             step("the attestor is refused until the node may review tokens")
-            attestor = ["attestor", "set", "k8s", "--kubernetes", "--audience", "chancery", "--agent", "k8s-{node}"]
+            attestor = ["agent", "attestor", "set", "k8s", "--kubernetes", "--audience", "chancery", "--agent", "k8s-{node}"]
             for condition in ("sub=system:serviceaccount:default:agent", "kubernetes.io/node/name={node}"):
                 attestor += ["--condition", condition]
             with self.assertRaisesRegex(CommandFailed, "`create` on `tokenreviews`"):

@@ -62,7 +62,7 @@ class Services(unittest.TestCase):
         self.issuer = Issuer(self.cluster, "corp")
         self.token = self.issuer.token()
         trust = ["--url", Issuer.URL, "--jwks", self.issuer.jwks]
-        self.cluster.cli("issuer", "create", "corp", *trust, "--mesh-audience", NAMESPACE)
+        self.cluster.cli("auth", "issuer", "create", "corp", *trust, "--mesh-audience", NAMESPACE)
         self.policies = shutil.copytree(EXAMPLE / "policies", self.cluster.directory / "policies")
         self.apply_policies()
         self.mesh.start_agents()
@@ -204,13 +204,13 @@ class Services(unittest.TestCase):
         with contextlib.closing(self.mesh.connect("gateway", self.frontend)) as connection:
             self.assertEqual(send(connection, "GET", "/orders/1", self.token).status, 200)
             opened = connection.sock
-            self.cluster.cli("identity", "quarantine", "frontend", "--namespace", NAMESPACE)
+            self.cluster.cli("security", "identity", "quarantine", "frontend", "--namespace", NAMESPACE)
             wait_for("the quarantine", lambda: send(connection, "GET", "/orders/1", self.token).status == 403)
             self.assertIs(connection.sock, opened)
         self.assertEqual(self.call("GET", "/orders/1", svid=None).status, 403, "omitting the certificate helped")
         self.audited("gateway", "deny", peer=shop_id("frontend"), reason="quarantined")
         self.set_mode("gateway", "enforce")
-        self.cluster.cli("identity", "release", "frontend", "--namespace", NAMESPACE)
+        self.cluster.cli("security", "identity", "release", "frontend", "--namespace", NAMESPACE)
         is_allowed = lambda: self.call("GET", "/orders/1", svid=self.mesh.fetch_svid("frontend")).status == 200
         wait_for("a new SVID", is_allowed)
         self.wait_for_status(403, "GET", "/orders/1", token=None)

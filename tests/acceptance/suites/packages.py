@@ -142,7 +142,7 @@ class Systemd(unittest.TestCase):
             chancery entry create /ns/default/app --parent agents/web --selector unix:uid:1 \
                 --selector unix:path:/usr/bin/chancery --selector systemd:unit:app.service
             systemd-run --unit app -p User=1 -p Restart=on-failure -p RestartSec=1 -p StartLimitIntervalSec=0 \
-                chancery svid fetch --out /tmp/app""")
+                chancery agent svid fetch --out /tmp/app""")
         names = "openssl x509 -noout -ext subjectAltName -in"
         wait_for("the service's SVID", lambda: "/ns/default/app" in self.host.run(f"{names} /tmp/app/svid.pem"))
         as_nobody = f"setpriv --reuid=65534 --clear-groups {names} /run/chancery/files/identity.pem"

@@ -236,7 +236,7 @@ class Boundaries(PkiCase):
             curl.url = f"https://{node.address}"
             wait_for(f"{node} to accept an enrolled key", lambda: curl("/v1/whoami")[0] == 200)
             self.assertEqual(curl("/v1/whoami", None, *credential, anonymous=True)[0], 401)
-        for command in (["bundle", "show"], ["ca", "root"]):
+        for command in (["ca", "bundle", "show"], ["ca", "root"]):
             trusted = self.cluster.write("trusted.pem", self.cluster.cli(*command))
             trust = ["-partial_chain", "-trusted", trusted, "-untrusted", certificate.with_name("chain.pem")]
             with self.assertRaisesRegex(CommandFailed, "unable to get local issuer certificate"):
@@ -253,7 +253,7 @@ class Boundaries(PkiCase):
         cluster.cli("entry", "create", "app", "--parent", "agents/host", "--selector", selector, "--ttl", "60s")
 
         def fetch():
-            cluster.cli("svid", "fetch", *socket, "--out", files)
+            cluster.cli("agent", "svid", "fetch", *socket, "--out", files)
             return x509(files / "svid.pem", "-serial")
 
         wait_for("the first SVID", fetch)
@@ -269,7 +269,7 @@ class Boundaries(PkiCase):
             self.issue("wide", "--timeout", "5s", node=survivor)
         index, serial = survivor.metric("raft_applied_index"), wait_for("an SVID", fetch)
         wait_for("a renewed SVID", lambda: fetch() != serial)
-        cluster.cli("svid", "token", *socket, "--audience", "billing")
+        cluster.cli("agent", "svid", "token", *socket, "--audience", "billing")
         short_lived = ["server", "--dns", f"www.{SUFFIX}", "--namespace", "pay", "--out", cluster.directory / "short"]
         cluster.cli("ca", "issue", *short_lived, node=survivor)
         self.assertEqual(survivor.metric("raft_applied_index"), index)

@@ -60,7 +60,7 @@ class CompromisedNode(unittest.TestCase):
         cli("entry", "create", "api", "--parent", "agents/web", "--selector", selector)
         wait_for("an SVID", self.svid)
         self.curl = Curl(cluster, cluster.nodes[0])
-        self.token = cli("token", "create").strip()
+        self.token = cli("auth", "token", "create").strip()
         self.assertIn("operators/root", self.whoami(self.old, self.token))
         cli("audit", "checkpoint", "--out", self.path("checkpoint"))
         cli("backup", "create", "--out", self.backup)
@@ -68,8 +68,8 @@ class CompromisedNode(unittest.TestCase):
         shutil.copy(self.journal, self.path("earlier.journal"))
         # Credentials that are never pinned again.
         shutil.copytree(self.path("root"), self.path("forgotten"))
-        public_key = cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="intruder")
-        cli("operator", "enroll", "intruder", "--role", "admin", "--cluster-wide", input=public_key)
+        public_key = cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="intruder")
+        cli("auth", "operator", "enroll", "intruder", "--role", "admin", "--cluster-wide", input=public_key)
 
     def remove_node(self):
         step(f"remove {self.stolen}, and kill the leader during the root key rotation")
@@ -104,8 +104,8 @@ class CompromisedNode(unittest.TestCase):
         self.interim = self.show_pins()
         self.pin(self.interim)
         self.verify_audit(self.old, self.interim)
-        self.assertIn("intruder", cli("operator", "list"))
-        cli("operator", "revoke", "operators/intruder")
+        self.assertIn("intruder", cli("auth", "operator", "list"))
+        cli("auth", "operator", "revoke", "operators/intruder")
         cli("seal", "add", "--type", "passphrase", "--seal-passphrase-file", self.configure("new", self.journal))
         for node in cluster.nodes:
             cli("seal", "delete", 1, node=node)
@@ -118,7 +118,7 @@ class CompromisedNode(unittest.TestCase):
 
     def pin_clients(self):
         step("old pins still work, and new ones cannot be undone")
-        self.assertIn("operators/root", self.cluster.cli("whoami", identity="forgotten"))
+        self.assertIn("operators/root", self.cluster.cli("auth", "whoami", identity="forgotten"))
         self.assertEqual((self.accepts(self.old), self.accepts(self.new)), (True, False))
         self.pin(self.new)
         self.assertRaisesRegex(CommandFailed, "was pinned before", self.pin, self.old)
@@ -158,11 +158,11 @@ class CompromisedNode(unittest.TestCase):
         wait_for("a certificate under the new API root", lambda: self.accepts(self.new))
         self.assertFalse(self.accepts(self.old))
         wait_for("the metric", lambda: cluster.nodes[0].metric("recovery_unfinished") == 0)
-        token = cli("token", "create").strip()
+        token = cli("auth", "token", "create").strip()
         self.assertIn("operators/root", self.whoami(self.new, token))
         for pins in (self.old, self.interim):
-            self.assertRaisesRegex(CommandFailed, "chancery pin set", self.whoami, pins, token)
-        self.assertIn("chancery pin set", self.output("whoami", identity="forgotten"))
+            self.assertRaisesRegex(CommandFailed, "chancery context pin set", self.whoami, pins, token)
+        self.assertIn("chancery context pin set", self.output("auth", "whoami", identity="forgotten"))
 
         step("an agent that was not pinned again reports it")
         cluster.agents["stale"].stop()
@@ -177,7 +177,7 @@ class CompromisedNode(unittest.TestCase):
         self.lost_version = self.encrypt("new.bin")
         self.assertGreater(self.lost_version, 1)
         cli("entry", "create", "later", "--parent", "agents/web", "--selector", f"unix:path:{tools.chancery()}")
-        wait_for("the agent to serve a new entry", lambda: "/later" in cli("svid", "fetch", "--socket", self.socket))
+        wait_for("the agent to serve a new entry", lambda: "/later" in cli("agent", "svid", "fetch", "--socket", self.socket))
         cli("key", "disable", "disabled-late")
 
     def attack_with_removed_node(self):
@@ -190,7 +190,7 @@ class CompromisedNode(unittest.TestCase):
         wait_for("its trust document", lambda: self.pin(self.old, "--dry-run", **options))
         with self.assertRaisesRegex(CommandFailed, f"signed by key {self.old['cluster_key_hash']}"):
             self.pin(self.new, **options)
-        self.assertRaisesRegex(CommandFailed, "signed by key|not pinned", self.cluster.cli, "whoami", node=self.stolen)
+        self.assertRaisesRegex(CommandFailed, "signed by key|not pinned", self.cluster.cli, "auth", "whoami", node=self.stolen)
         self.stolen.process.stop()
 
     def verify_earlier_files(self):
@@ -200,10 +200,10 @@ class CompromisedNode(unittest.TestCase):
         self.assertRaisesRegex(CommandFailed, "key", cli, "backup", "verify", self.backup, *new)
         cli("backup", "create", "--out", self.path("later.chybackup"))
         cli("backup", "verify", self.path("later.chybackup"), "--age-identity", self.backup_key)
-        cli("journal", "verify", self.path("earlier.journal"), *old)
-        replaced = self.cluster.json("journal", "verify", self.journal, *old, *new)["replaced_cluster_key_hashes"]
+        cli("backup", "journal", "verify", self.path("earlier.journal"), *old)
+        replaced = self.cluster.json("backup", "journal", "verify", self.journal, *old, *new)["replaced_cluster_key_hashes"]
         self.assertEqual(replaced[0], self.old["cluster_key_hash"])
-        self.assertRaisesRegex(CommandFailed, "under another cluster key", cli, "journal", "verify", self.journal, *old)
+        self.assertRaisesRegex(CommandFailed, "under another cluster key", cli, "backup", "journal", "verify", self.journal, *old)
         self.verify_audit(self.old, self.interim, self.new)
 
     def restore_earlier_backup(self):
@@ -225,7 +225,7 @@ class CompromisedNode(unittest.TestCase):
         # The restored cluster must not reuse the number of a version that it has lost.
         self.assertGreater(self.encrypt("restored.bin"), self.lost_version)
         self.recovery("finish", "--force")
-        cli("journal", "verify", self.path("2.journal"))
+        cli("backup", "journal", "verify", self.path("2.journal"))
 
     def path(self, name):
         return self.cluster.directory / name
@@ -260,12 +260,12 @@ class CompromisedNode(unittest.TestCase):
         return self.cluster.json("cluster", "recovery", "show-pins", "--data-dir", (node or self.cluster.nodes[0]).data)
 
     def pin(self, pins, *flags, **options):
-        return self.cluster.cli("pin", "set", *key_flags(pins), *flags, **options)
+        return self.cluster.cli("context", "pin", "set", *key_flags(pins), *flags, **options)
 
     def whoami(self, pins, token):
         """Calls the cluster as a program that has a token and a pin, but no cached trust document."""
         env = self.cluster.cli_environment("none") | {"CHANCERY_TOKEN": token}
-        return run(tools.chancery(), "whoami", *key_flags(pins), env=env)
+        return run(tools.chancery(), "auth", "whoami", *key_flags(pins), env=env)
 
     def accepts(self, pins):
         """Whether curl accepts a node if its CA file has only the API root in `pins`."""
@@ -301,7 +301,7 @@ class CompromisedNode(unittest.TestCase):
             return response.read().decode()
 
     def svid(self):
-        self.cluster.cli("svid", "fetch", "--socket", self.socket, "--out", self.path("svid"))
+        self.cluster.cli("agent", "svid", "fetch", "--socket", self.socket, "--out", self.path("svid"))
         return (self.path("svid") / "svid.pem").read_text()
 
 

@@ -1,4 +1,4 @@
-"""Compares `chancery detect replay --since` with what a cluster in enforce mode really did."""
+"""Compares `chancery security replay --since` with what a cluster in enforce mode really did."""
 
 import time
 from datetime import datetime, timezone
@@ -49,17 +49,17 @@ class Replay(ClusterCase):
         for name in ("alice", "bob", "carol"):
             cluster.add_operator(name, "key-user")
         cluster.cli("key", "create", "ledger")
-        cluster.cli("detect", "canary", "create", "backup")
-        cluster.cli("detect", "rule", "apply", cluster.write("ledger.yml", RULE))
-        cluster.cli("response", "mode", "enforce", "--max-contained", "1", "--duration", "20s")
+        cluster.cli("security", "canary", "create", "backup")
+        cluster.cli("security", "rule", "apply", cluster.write("ledger.yml", RULE))
+        cluster.cli("security", "response", "mode", "enforce", "--max-contained", "1", "--duration", "20s")
 
         step("use the keys")
         # The cluster forgets this window, so the replay must find it in the audit log.
-        cluster.cli("detect", "window", "create", "deploy", "--subject", "operators/carol", "--duration", "1h")
+        cluster.cli("security", "window", "create", "deploy", "--subject", "operators/carol", "--duration", "1h")
         cls.use("carol", "backup", 0)
         cls.use("alice", "backup", 1)
         cls.wait_for_response("alice", ["active"])
-        cluster.cli("detect", "window", "delete", "deploy")
+        cluster.cli("security", "window", "delete", "deploy")
         cls.use("bob", "ledger", 2)
         cls.use("root", "backup", 0)
         step("wait until the first response expires, and makes room for the second")
@@ -79,14 +79,14 @@ class Replay(ClusterCase):
     @classmethod
     def wait_for_response(cls, name, states):
         def reached():
-            findings = cls.cluster.json("finding", "list", "--subject", f"operators/{name}")
+            findings = cls.cluster.json("security", "finding", "list", "--subject", f"operators/{name}")
             return [each.get("response", {}).get("state") for each in findings if each["rule"] in RULES] == states
 
         wait_for(f"the responses of {name} to be {states}", reached)
 
     def test_replay_and_cluster_agree(self):
-        real, real_starts = decisions(self.cluster.json("finding", "list", "--all"))
-        replayed, starts = decisions(self.cluster.json("detect", "replay", "--since", "1d")["findings"])
+        real, real_starts = decisions(self.cluster.json("security", "finding", "list", "--all"))
+        replayed, starts = decisions(self.cluster.json("security", "replay", "--since", "1d")["findings"])
         self.assertEqual([row[0].removeprefix("operators/") for row in real], ["alice", "alice", "bob", "root"])
         self.assertEqual(replayed, real)
         for replayed_start, real_start in zip(starts, real_starts):
@@ -94,10 +94,10 @@ class Replay(ClusterCase):
 
     def test_since_leaves_out_earlier_records(self):
         since = datetime.fromtimestamp(self.second_attack, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
-        result = self.cluster.json("detect", "replay", "--since", since)
+        result = self.cluster.json("security", "replay", "--since", since)
         self.assertGreaterEqual(result["first_event_time"], since)
         self.assertEqual([row[0] for row in decisions(result["findings"])[0]], ["operators/alice"])
 
     def test_replay_needs_an_admin(self):
         with self.assertRaisesRegex(CommandFailed, "PERMISSION_DENIED"):
-            self.cluster.cli("detect", "replay", "--since", "1d", identity="carol")
+            self.cluster.cli("security", "replay", "--since", "1d", identity="carol")

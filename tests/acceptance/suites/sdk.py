@@ -116,7 +116,7 @@ class Compatibility(unittest.TestCase):
             (directory / name).chmod(0o400)
         # Without this, root may write to read-only files.
         unprivileged = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
-        run(*unprivileged, tools.chancery(), "rewrap", "--context", "a=b", directory, env=cluster.cli_environment())
+        run(*unprivileged, tools.chancery(), "crypto", "rewrap", "--context", "a=b", directory, env=cluster.cli_environment())
         self.assertEqual({path.stat().st_mode & 0o777 for path in directory.iterdir()}, {0o400})
         results += [("cli", path.name, path.read_bytes()) for path in directory.iterdir()]
 
@@ -139,14 +139,14 @@ class Compatibility(unittest.TestCase):
     def test_go_follows_a_token_file(self):
         cluster = self.cluster
         cluster.add_operator("ci", "key-user")
-        token = cluster.write("token", cluster.cli("token", "create", identity="ci"))
+        token = cluster.write("token", cluster.cli("auth", "token", "create", identity="ci"))
         ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
         driver = start_driver(cluster, "go", self.env | {"CHANCERY_TOKEN_FILE": token, "CHANCERY_CA_FILE": ca_file})
         driver.call("encrypt_value", b"")
-        (issued,) = cluster.json("token", "list")
-        cluster.cli("token", "revoke", issued["name"])
+        (issued,) = cluster.json("auth", "token", "list")
+        cluster.cli("auth", "token", "revoke", issued["name"])
         self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", driver.call, "encrypt_value", b"")
-        cluster.write("token.new", cluster.cli("token", "create", identity="ci")).rename(token)
+        cluster.write("token.new", cluster.cli("auth", "token", "create", identity="ci")).rename(token)
         driver.call("encrypt_value", b"")
 
     def test_go_refuses_a_workload_that_poses_as_a_node(self):
@@ -182,7 +182,7 @@ class Continuity(unittest.TestCase):
             running.close()
 
             step("a quarantine does stop them")
-            cluster.cli("identity", "quarantine", "app")
+            cluster.cli("security", "identity", "quarantine", "app")
             for driver in drivers:
                 with self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED|no identity issued"):
                     driver.call("encrypt_value", b"")

@@ -85,7 +85,7 @@ class PythonClient(unittest.TestCase):
         cls.socket = cluster.add_agent("host")
         cluster.cli("key", "create", "orders")
         cluster.cli("key", "create", "releases", "--algorithm", "ed25519")
-        cluster.cli("alias", "create", "current", "--key", "orders")
+        cluster.cli("key", "alias", "create", "current", "--key", "orders")
         cls.register("app")
         addresses = ",".join(node.address for node in cluster.nodes)
         cls.env = {"CHANCERY_ADDR": addresses, "SPIFFE_ENDPOINT_SOCKET": f"unix://{cls.socket}"}
@@ -147,16 +147,16 @@ class PythonClient(unittest.TestCase):
 
     def test_token_file_is_followed(self):
         self.cluster.add_operator("ci", "key-user")
-        token = self.cluster.write("token", self.cluster.cli("token", "create", identity="ci"))
+        token = self.cluster.write("token", self.cluster.cli("auth", "token", "create", identity="ci"))
         driver = self.driver(CHANCERY_TOKEN_FILE=token, CHANCERY_CA_FILE=self.ca_file)
         self.round_trip(driver)
-        (first,) = self.cluster.json("token", "list")
-        self.cluster.cli("token", "revoke", first["name"])
+        (first,) = self.cluster.json("auth", "token", "list")
+        self.cluster.cli("auth", "token", "revoke", first["name"])
         self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", self.round_trip, driver)
-        self.cluster.write("token.new", self.cluster.cli("token", "create", identity="ci")).rename(token)
+        self.cluster.write("token.new", self.cluster.cli("auth", "token", "create", identity="ci")).rename(token)
         self.round_trip(driver)
 
-        bundle = self.cluster.write("bundle.pem", self.cluster.cli("bundle", "show"))
+        bundle = self.cluster.write("bundle.pem", self.cluster.cli("ca", "bundle", "show"))
         self.check("untrusted_node", CHANCERY_TOKEN_FILE=token, CHANCERY_CA_FILE=bundle)
 
     def test_agent_restart_is_invisible(self):
@@ -171,7 +171,7 @@ class PythonClient(unittest.TestCase):
         self.round_trip(self.driver())
 
         # Only a client that has reconnected to the agent gets the SVID that replaces a revoked one.
-        self.cluster.cli("identity", "revoke", "app")
+        self.cluster.cli("security", "identity", "revoke", "app")
         self.round_trip(running)
 
     def test_hung_node_is_skipped(self):
@@ -188,7 +188,7 @@ class PythonClient(unittest.TestCase):
 
     def test_workload_cannot_impersonate_a_node(self):
         files, address = self.cluster.directory / "impostor", f"127.0.0.1:{free_port()}"
-        wait_for("an SVID", lambda: self.cluster.cli("svid", "fetch", "--socket", self.socket, "--out", files) or True)
+        wait_for("an SVID", lambda: self.cluster.cli("agent", "svid", "fetch", "--socket", self.socket, "--out", files) or True)
         command = [tools.require("openssl"), "s_server", "-accept", address, "-alpn", "h2"]
         command += ["-cert", files / "svid.pem", "-key", files / "key.pem"]
         server = self.cluster.spawn("impostor", command, stdin=subprocess.PIPE)

@@ -216,7 +216,7 @@ def ocsf(position, fields):
 
 
 def rule_command(*arguments, env=None):
-    command = [tools.chancery(), "detect", "rule", *arguments]
+    command = [tools.chancery(), "security", "rule", *arguments]
     return subprocess.run(command, env=environment(env), timeout=TIMEOUT, capture_output=True, text=True)
 
 
@@ -243,7 +243,7 @@ class Matching(unittest.TestCase):
         expected = json.loads(run(*tools.detection_client("match_sigma"), input=request))
 
         names = self.write(rules)
-        replay = [tools.chancery(), "detect", "replay", "-", "--rules", self.directory, "-o", "json"]
+        replay = [tools.chancery(), "security", "replay", "-", "--rules", self.directory, "-o", "json"]
         findings = json.loads(run(*replay, input="\n".join(map(json.dumps, events))))["findings"]
         found = {(finding["rule"], finding["subject"]) for finding in findings}
         for label, name in names.items():
@@ -279,8 +279,8 @@ class Warnings(ClusterCase):
                 validated = rule_command("validate", path)
                 applied = rule_command("apply", path, env=self.cluster.cli_environment())
                 self.assertEqual((validated.returncode, applied.returncode), (0, 0), validated.stderr + applied.stderr)
-                described = self.cluster.cli("detect", "rule", "describe", name)
+                described = self.cluster.cli("security", "rule", "describe", name)
                 for output in [validated.stderr, applied.stderr, described]:
                     self.assertEqual("warning" in output, warning is not None, output)
                     self.assertIn(warning or "", output)
-                self.assertRegex(self.cluster.cli("detect", "rule", "list"), rf"(?m)^{name} .* {re.escape(status)}$")
+                self.assertRegex(self.cluster.cli("security", "rule", "list"), rf"(?m)^{name} .* {re.escape(status)}$")

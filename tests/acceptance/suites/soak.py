@@ -73,7 +73,7 @@ class Soak(unittest.TestCase):
             with self.subTest(name):
                 self.assert_bounded(name, [each[name] for each in samples])
 
-        cluster.cli("identity", "quarantine", "flood", "--namespace", "noisy")
+        cluster.cli("security", "identity", "quarantine", "flood", "--namespace", "noisy")
         flood.stop()
         wait_for("the calls to be counted", lambda: audit.counted_calls(cluster) >= calls)
         self.assertEqual(audit.counted_calls(cluster), calls)
@@ -121,7 +121,7 @@ def start_flood(cluster):
     socket = cluster.add_agent("edge", namespace="noisy")
     selector = f"unix:uid:{os.getuid()}"
     cluster.cli("entry", "create", "flood", "--namespace", "noisy", "--parent", "agents/edge", "--selector", selector)
-    wait_for("a JWT-SVID", lambda: cluster.cli("svid", "token", "--socket", socket, "--audience", "api"))
+    wait_for("a JWT-SVID", lambda: cluster.cli("agent", "svid", "token", "--socket", socket, "--audience", "api"))
     return cluster.spawn("flood", [tools.bench(), "flood-agent", socket])
 
 

@@ -93,7 +93,7 @@ class SpireImport(unittest.TestCase):
 
             step("the agent delivers the ID")
             files = cluster.directory / "svid"
-            wait_for("the SVID", lambda: self.workload("svid", "fetch", "--out", files))
+            wait_for("the SVID", lambda: self.workload("agent", "svid", "fetch", "--out", files))
             run("openssl", "verify", "-CAfile", files / "bundle.pem", files / "svid.pem")
             names = run("openssl", "x509", "-in", files / "svid.pem", "-noout", "-ext", "subjectAltName")
             self.assertEqual(names.split()[-1], f"URI:{ID}")
@@ -105,11 +105,11 @@ class SpireImport(unittest.TestCase):
             self.encrypt("--svid")
 
             step("it exchanges its SVID for tokens")
-            audience = cluster.json("whoami")["audience"]
-            jwt_svid = self.workload("svid", "token", "--audience", audience)
-            tokens = [jwt_svid, self.workload("--svid", "token", "create")]
+            audience = cluster.json("auth", "whoami")["audience"]
+            jwt_svid = self.workload("agent", "svid", "token", "--audience", audience)
+            tokens = [jwt_svid, self.workload("--svid", "auth", "token", "create")]
             for token in tokens:
-                self.assertEqual(json.loads(self.workload("whoami", "-o", "json", token=token))["principal"], ID)
+                self.assertEqual(json.loads(self.workload("auth", "whoami", "-o", "json", token=token))["principal"], ID)
                 self.encrypt(token=token)
 
             step("its namespace's policy applies to it")
@@ -126,7 +126,7 @@ class SpireImport(unittest.TestCase):
                 (["namespace", "update", "shop", "--path-prefix", "/billing"], "overlaps"),
                 (["namespace", "update", "shop", "--path-prefix", "/billing/api"], "overlaps"),
                 (["entry", "create", "/billing/api", "--parent", "agents/-", "--selector", UID, *shop], "is outside"),
-                (["identity", "quarantine", ID, *shop], "OUTSIDE_NAMESPACE"),
+                (["security", "identity", "quarantine", ID, *shop], "OUTSIDE_NAMESPACE"),
             ]:
                 self.assertRaisesRegex(CommandFailed, message, cluster.json, *command)
             report = self.import_entries([spire_entry("claim", "/billing/api")], *shop, exit_code=6)
@@ -134,11 +134,11 @@ class SpireImport(unittest.TestCase):
             self.encrypt("--svid")
 
             step("its namespace quarantines and releases it")
-            cluster.cli("identity", "quarantine", ID, *PAY)
+            cluster.cli("security", "identity", "quarantine", ID, *PAY)
             for token in tokens:
                 self.assertRaisesRegex(CommandFailed, "exited with 4:", self.encrypt, token=token)
             wait_for("the agent to withdraw the SVID", self.has_no_svid)
-            cluster.cli("identity", "release", ID, *PAY)
+            cluster.cli("security", "identity", "release", ID, *PAY)
             wait_for("a new SVID", lambda: self.encrypt("--svid"))
 
     def start(self, cluster):
@@ -180,7 +180,7 @@ class SpireImport(unittest.TestCase):
     def has_no_svid(self):
         self.cluster.agents["web"].assert_running()
         try:
-            self.workload("svid", "fetch")
+            self.workload("agent", "svid", "fetch")
         except CommandFailed:
             return True
         return False

@@ -41,7 +41,7 @@ class LiveMove(unittest.TestCase):
 
             self.follow(before, web1)
             self.follow(plan, web1)
-            self.assertEqual(cluster.cli("bundle", "external", "describe").strip(), "no external authorities")
+            self.assertEqual(cluster.cli("ca", "bundle", "external", "describe").strip(), "no external authorities")
             self.follow(apply, web1)
             command = ["sh", "-c", f"exec {watch.script}"]
             sync = cluster.spawn("sync", command, env=self.environment(web1))
@@ -71,20 +71,20 @@ class LiveMove(unittest.TestCase):
             svid = self.spire.mint(f"{DOMAIN}/ns/shop/old", "old")
             old_token = self.spire.token(f"{DOMAIN}/ns/shop/old", "fleet")
             new_token, current = self.report(db)["Token"], cluster.directory / "current"
-            cluster.cli("svid", "fetch", "--socket", f"unix://{db.socket}", "--out", current)
+            cluster.cli("agent", "svid", "fetch", "--socket", f"unix://{db.socket}", "--out", current)
             attempts = [(svid, new_token), (current, old_token), (current, new_token)]
             accepted = lambda: [{is_accepted(port, *each) for port in self.peer_ports} for each in attempts]
             self.assertEqual(accepted(), [{True}] * 3)
             self.follow(last_status, web1)
             self.follow(finish, web1)
-            cluster.cli("svid", "fetch", "--socket", f"unix://{db.socket}", "--out", current)
+            cluster.cli("agent", "svid", "fetch", "--socket", f"unix://{db.socket}", "--out", current)
             wait_for("SPIRE's SVIDs to be rejected", lambda: accepted() == [{False}, {False}, {True}])
             self.assertEqual(sync.child.wait(timeout=60), 0)
             self.shell(watch.script, web1)
-            self.assertEqual(cluster.cli("bundle", "external", "describe").strip(), "no external authorities")
+            self.assertEqual(cluster.cli("ca", "bundle", "external", "describe").strip(), "no external authorities")
             self.spire.process.stop()
             self.expect(on_chancery=self.hosts)
-            rules = {each["rule"] for each in cluster.json("finding", "list")}
+            rules = {each["rule"] for each in cluster.json("security", "finding", "list")}
             self.assertLessEqual(rules, {"rules/compliance", "rules/persistence"})
             step(f"{sum(self.report(host)['Calls'] for host in self.hosts)} calls, and none failed")
 
@@ -122,10 +122,10 @@ class LiveMove(unittest.TestCase):
         signers = lambda: {signer for host in self.hosts for signer in self.signers(host)[1:]}
         old, cluster, activations = signers(), self.cluster, []
         for kind in ("x509", "jwt"):
-            count = len(cluster.json("bundle", "external", "describe")["authorities"])
+            count = len(cluster.json("ca", "bundle", "external", "describe")["authorities"])
             prepared = self.spire.json("localauthority", kind, "prepare")["prepared_authority"]["authority_id"]
-            wait_for("the sync", lambda: len(cluster.json("bundle", "external", "describe")["authorities"]) > count)
-            sequence = cluster.json("bundle", "show")["sequence"]
+            wait_for("the sync", lambda: len(cluster.json("ca", "bundle", "external", "describe")["authorities"]) > count)
+            sequence = cluster.json("ca", "bundle", "show")["sequence"]
             acknowledged = lambda: min(int(agent["acknowledged_sequence"]) for agent in cluster.json("agent", "list"))
             wait_for("the agents", lambda: acknowledged() >= sequence)
             is_delivered = lambda host: prepared.encode() in call(host.socket, "FetchJWTBundles")[2]
@@ -198,7 +198,7 @@ class SideBySide(ClusterCase):
         spire.create_entry("/ns/shop/signed", host.id, selectors=[USER, "k8s:image-signature:verified"])
         cls.migrate("apply")
         machines = ["--roots", spire.directory / "machines.pem", "--condition", "cn={host}.dc.example"]
-        cluster.cli("attestor", "set", "machines", *machines, "--agent", "{host}", "--allowed-namespace", "shop")
+        cluster.cli("agent", "attestor", "set", "machines", *machines, "--agent", "{host}", "--allowed-namespace", "shop")
         evidence = ["--evidence-cert", host.directory / "cert.pem", "--evidence-key", host.directory / "key.pem"]
         join = [*cluster._join_flags, "--addr", cluster.nodes[0].address]
         mesh = f'[mesh]\nenabled = true\nforward_auth_socket = "{host.directory}/forward-auth.sock"'
@@ -258,7 +258,7 @@ class SideBySide(ClusterCase):
 
     def test_spire_svids_call_the_api_only_after_an_opt_in(self):
         cluster, id = self.cluster, f"{DOMAIN}/ns/shop/a"
-        audience, root = cluster.json("whoami")["audience"], cluster.write("api.pem", cluster.cli("ca", "root"))
+        audience, root = cluster.json("auth", "whoami")["audience"], cluster.write("api.pem", cluster.cli("ca", "root"))
 
         def callers(id):
             """Whom the API takes an X.509-SVID and a JWT-SVID of SPIRE's for."""
@@ -269,11 +269,11 @@ class SideBySide(ClusterCase):
             return [json.loads(run(*curl, *way)).get("principal") for way in ways]
 
         self.assertEqual(callers(id), [None, None])
-        cluster.cli("bundle", "external", "set", "--api-access", "on")
-        self.addCleanup(cluster.cli, "bundle", "external", "set", "--api-access", "off")
+        cluster.cli("ca", "bundle", "external", "set", "--api-access", "on")
+        self.addCleanup(cluster.cli, "ca", "bundle", "external", "set", "--api-access", "off")
         self.assertEqual(callers(id), [id, id])
         self.assertEqual(callers(f"{DOMAIN}/chancery/server"), [None, None])
-        cluster.cli("identity", "quarantine", f"{DOMAIN}/ns/shop/bad", "--namespace", "shop")
+        cluster.cli("security", "identity", "quarantine", f"{DOMAIN}/ns/shop/bad", "--namespace", "shop")
         self.assertEqual(callers(f"{DOMAIN}/ns/shop/bad"), [None, None])
 
     def test_spire_svid_is_a_mesh_peer_until_it_is_quarantined(self):
@@ -290,7 +290,7 @@ class SideBySide(ClusterCase):
         socket = ["--unix-socket", self.host.directory / "forward-auth.sock", "http://agent/"]
         check = lambda: run("curl", "--silent", "--write-out", "%{http_code}", *flags, *socket)
         wait_for("the peer to be allowed", lambda: check() == "200")
-        cluster.cli("identity", "quarantine", id, *shop)
+        cluster.cli("security", "identity", "quarantine", id, *shop)
         wait_for("the peer to be rejected", lambda: check() == "the client certificate is not accepted\n403")
 
     def test_what_cannot_move_is_listed_and_deletions_need_prune(self):

@@ -128,11 +128,11 @@ class Attacks(TenantCase):
 
         backup = self.cluster.directory / "oldest.chybackup"
         self.cluster.cli("backup", "create", "--out", backup)
-        step(self.cluster.cli("journal", "compact", self.journal, "--backup", backup).strip())
+        step(self.cluster.cli("backup", "journal", "compact", self.journal, "--backup", backup).strip())
         self.assertLess(self.journal.stat().st_size, 5_000)
         self.tenants.pay("key", "create", "old")
         self.tenants.pay("key", "disable", "old")
-        self.cluster.cli("journal", "verify", self.journal)
+        self.cluster.cli("backup", "journal", "verify", self.journal)
 
     def test_names_of_the_victim_are_refused_on_every_route(self):
         cli, name = self.cluster.cli, "db.pay.example.org"
@@ -192,8 +192,8 @@ class Attacks(TenantCase):
 
     def test_containment_by_her_proxies_applies_only_to_her_services(self):
         cli = self.cluster.cli
-        cli("detect", "indicator", "apply", "botnet", self.cluster.write("botnet.txt", f"{LISTED_ADDRESS}\n"))
-        self.addCleanup(cli, "detect", "indicator", "delete", "botnet")
+        cli("security", "indicator", "apply", "botnet", self.cluster.write("botnet.txt", f"{LISTED_ADDRESS}\n"))
+        self.addCleanup(cli, "security", "indicator", "delete", "botnet")
         uid = EVIL_ID + 1
         self.create_entries({"spy": {"parent_agent": "-", "selectors": [f"unix:uid:{uid}"], "mesh": "enforce"}})
         claim = {"X-Client-Certificate": self.public_certificate(), "X-Forwarded-Uri": "/"}
@@ -208,13 +208,13 @@ class Attacks(TenantCase):
         places = [f"agents/{host}/namespaces/evil" for host in HOSTS]
 
         def responses():
-            rows = [row for row in self.cluster.json("response", "list") if row["subject"] == API]
+            rows = [row for row in self.cluster.json("security", "response", "list") if row["subject"] == API]
             is_complete = lambda row: row.get("effective_time") and len(row.get("agents", [])) != 1
             return len(rows) == 1 and all(map(is_complete, rows)) and rows
 
         rows = wait_for("the response to the listed address", responses)
         for row in rows:
-            self.addCleanup(cli, "response", "undo", row["name"])
+            self.addCleanup(cli, "security", "response", "undo", row["name"])
         self.assertEqual([(row["steps"], row.get("agents")) for row in rows], [(["isolate"], places)])
         for host in HOSTS:
             is_isolated = lambda: accuse(host, {}) == [(403, "the client certificate is not accepted\n")]

@@ -15,7 +15,7 @@ from harness.process import CommandFailed, step, wait_for
 PLAINTEXT = "order 42"
 # A change that needs the next cluster version. It exists only in a build made for the demonstration.
 DEMO = os.environ.get("CHANCERY_UPGRADE_DEMO") == "1"
-DEMO_CHANGE = ("alias", "update", "demo", "--key", "orders")
+DEMO_CHANGE = ("key", "alias", "update", "demo", "--key", "orders")
 
 
 class Load:
@@ -75,7 +75,7 @@ class RollingUpgrade(unittest.TestCase):
             cluster.form()
             cluster.add_history()
             cluster.cli("key", "create", "orders")
-            cluster.cli("alias", "create", "demo", "--key", "retired")
+            cluster.cli("key", "alias", "create", "demo", "--key", "retired")
             with Load(cluster) as load:
                 load.wait_for_progress()
                 step("upgrade every node")

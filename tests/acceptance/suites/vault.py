@@ -45,13 +45,13 @@ def setUpModule():
     unittest.addModuleCleanup(lambda: cluster.__exit__(None, VaultTest.failure, None))
     cluster.form()
     cluster.add_history()
-    ca_file, token = cluster.write("ca.pem", cluster.cli("ca", "root")), cluster.cli("token", "create", "--ttl", "2h")
+    ca_file, token = cluster.write("ca.pem", cluster.cli("ca", "root")), cluster.cli("auth", "token", "create", "--ttl", "2h")
     nodes = [Server(node.vault, ca_file, token.strip()) for node in cluster.nodes]
     admin = Server(LoadBalancer(cluster, *nodes).address, ca_file, token.strip())
-    cluster.cli("mount", "create", "apps")
+    cluster.cli("cluster", "mount", "create", "apps")
     cluster.cli("namespace", "update", "default", "--dns-suffix", DOMAIN)
     cluster.cli("pki", "issuer", "create", "apps", "--subject", "CN=Apps Root", "--self-signed")
-    cluster.cli("mount", "create", "pki", "--issuer", "apps")
+    cluster.cli("cluster", "mount", "create", "pki", "--issuer", "apps")
     admin.write("pki/roles/web", **WEB_ROLE)
     VaultTest.failure = None
 
@@ -67,14 +67,14 @@ class VaultTest(unittest.TestCase):
 
     def login_role(self, name, *flags, role="key-user"):
         """Creates a login role that has one role in the default namespace, and returns its principal."""
-        principal = cluster.json("login-role", "create", name, *flags)["spiffe_id"]
+        principal = cluster.json("auth", "login-role", "create", name, *flags)["spiffe_id"]
         cluster.cli("role", "grant", principal, role, "--namespace", "default")
         return principal
 
     def approle(self, name, *flags, **options):
         """Creates an AppRole, and returns its principal and the fields that log in."""
         principal = self.login_role(name, "--role-id", name, *flags, **options)
-        return principal, {"role_id": name, "secret_id": cluster.cli("login-role", "create-secret-id", name).strip()}
+        return principal, {"role_id": name, "secret_id": cluster.cli("auth", "login-role", "create-secret-id", name).strip()}
 
     def assert_encrypt(self, token, key, status):
         """Asserts that every node answers with `status` at the first attempt."""
@@ -159,7 +159,7 @@ class Clients(VaultTest):
 
     def test_vault_namespace_and_creation_on_encrypt(self):
         cluster.cli("namespace", "create", "team")
-        cluster.cli("mount", "create", "team/apps", "--namespace", "team", "--create-on-encrypt")
+        cluster.cli("cluster", "mount", "create", "team/apps", "--namespace", "team", "--create-on-encrypt")
         encrypt = ["vault", "write", "apps/encrypt/implicit", f"plaintext={TEXT}"]
         admin.run(*encrypt, env={"VAULT_NAMESPACE": "team"})
         (key,) = cluster.json("key", "list", "--namespace", "team")
@@ -306,13 +306,13 @@ class Logins(VaultTest):
         self.addCleanup(cluster.agents["host"].stop)
         cluster.cli("entry", "create", "billing", "--parent", "agents/host", "--selector", f"unix:uid:{os.getuid()}")
         cluster.cli("role", "grant", spiffe_id("billing"), "key-user", "--namespace", "default")
-        wait_for("the SVID", lambda: cluster.cli("svid", "fetch", "--socket", socket, "--out", files) or True)
+        wait_for("the SVID", lambda: cluster.cli("agent", "svid", "fetch", "--socket", socket, "--out", files) or True)
         certificate, key = files / "svid.pem", files / "key.pem"
         flags = ["-method=cert", "-token-only", f"-client-cert={certificate}", f"-client-key={key}"]
         token = self.login(admin.using(), "login", *flags)
         # The certificate logs in, but does not replace the token.
         self.assertEqual(admin.using(certificate=(certificate, key)).send("GET", "auth/token/lookup-self")[0], 403)
-        cluster.cli("identity", "quarantine", "billing")
+        cluster.cli("security", "identity", "quarantine", "billing")
         self.assert_encrypt(token, "logins", 403)
 
     def test_cert_with_an_enrolled_key(self):
@@ -320,7 +320,7 @@ class Logins(VaultTest):
         run("openssl", "req", "-x509", *P256, "-nodes", "-subj", "/CN=script", "-keyout", key, "-out", certificate)
         self.assertEqual(admin.using(certificate=(certificate, key)).send("POST", "auth/cert/login")[0], 400)
         public_key = x509(certificate, "-pubkey")
-        cluster.cli("operator", "enroll", "script", "--role", "key-user", "--namespace", "default", input=public_key)
+        cluster.cli("auth", "operator", "enroll", "script", "--role", "key-user", "--namespace", "default", input=public_key)
         flags = ["-method=cert", "-token-only", f"-client-cert={certificate}", f"-client-key={key}"]
         self.login(admin.using(), "login", *flags)
         # Java's vault-java-driver offers only this version.
@@ -342,11 +342,11 @@ class Logins(VaultTest):
 
     def test_fixed_token(self):
         principal = self.login_role("fixed")
-        token = cluster.cli("login-role", "create-token", "fixed", "--ttl", "365d").strip()
+        token = cluster.cli("auth", "login-role", "create-token", "fixed", "--ttl", "365d").strip()
         self.assertGreater(admin.using(token).read("auth/token/lookup-self")["ttl"], 364 * 24 * 3600)
         check = vault_clients.sops(admin, "apps", "logins")
         check(admin.using(token))
-        cluster.cli("token", "revoke", "--principal", principal)
+        cluster.cli("auth", "token", "revoke", "--principal", principal)
         self.assertRaisesRegex(CommandFailed, "Code: 403", check, admin.using(token))
 
 
@@ -383,7 +383,7 @@ class Controls(VaultTest):
         self.assert_status(200)
 
     def test_revoked_login(self):
-        cluster.cli("token", "revoke", self.login["accessor"])
+        cluster.cli("auth", "token", "revoke", self.login["accessor"])
         self.assert_status(403)
 
     def test_rate_limit(self):
@@ -394,10 +394,10 @@ class Controls(VaultTest):
         wait_for("the limit to refill", lambda: caller.send("PUT", f"apps/encrypt/{self.name}", batch)[0] == 200)
 
     def test_quarantine(self):
-        cluster.cli("identity", "quarantine", self.principal)
+        cluster.cli("security", "identity", "quarantine", self.principal)
         self.assert_status(403)
         self.assertEqual(admin.using().send("POST", "auth/approle/login", self.credentials)[0], 400)
-        cluster.cli("identity", "release", self.principal)
+        cluster.cli("security", "identity", "release", self.principal)
         self.login = admin.using().write("auth/approle/login", **self.credentials)
         self.assert_status(200)
 
@@ -416,7 +416,7 @@ class Controls(VaultTest):
 
     def test_denial_hides_what_exists(self):
         cluster.cli("namespace", "create", "other")
-        cluster.cli("mount", "create", "other", "--namespace", "other")
+        cluster.cli("cluster", "mount", "create", "other", "--namespace", "other")
         admin.write("other/keys/present")
         body = {"plaintext": TEXT, "input": TEXT, "ciphertext": f"vault:v1:{TEXT}", "signature": f"vault:v1:{TEXT}"}
         writes = ["encrypt/{}", "decrypt/{}", "rewrap/{}", "datakey/wrapped/{}", "sign/{}", "verify/{}", "hmac/{}"]
@@ -464,7 +464,7 @@ class LiveMove(VaultTest):
         self.assertFalse(vault.read("legacy/keys/orders")["exportable"])
         self.assertNotIn("legacy/", admin.read("sys/mounts"))
         moved = migrate(vault, "apply", "--namespace", "moved", "--yes")
-        cluster.cli("login-role", "create-secret-id", moved["auth/approle/orders"]["target"], "--import", secret_id)
+        cluster.cli("auth", "login-role", "create-secret-id", moved["auth/approle/orders"]["target"], "--import", secret_id)
         vault.write("legacy/keys/orders/rotate")
         self.wait_for_jobs(application, "Vault")
         self.assertRaisesRegex(CommandFailed, "exited with 7", migrate, vault, "verify", "legacy/orders")
@@ -522,7 +522,7 @@ class LiveMove(VaultTest):
         self.assertNotIn("jobs/", admin.read("sys/mounts"))
         role = migrate(vault, "apply", "--namespace", "jobs", "--yes")["auth/batch/rewrapper"]["target"]
         role_id = vault.read("auth/batch/role/rewrapper/role-id")["role_id"]
-        secret_id = cluster.cli("login-role", "create-secret-id", role).strip()
+        secret_id = cluster.cli("auth", "login-role", "create-secret-id", role).strip()
         job = nodes[0].using(admin.write("auth/batch/login", role_id=role_id, secret_id=secret_id)["client_token"])
         job.write("jobs/rewrap/Rows", ciphertext=old)
         job.write("jobs/rewrap/Later", ciphertext=nodes[0].write("jobs/encrypt/Later", plaintext=TEXT)["ciphertext"])

@@ -40,17 +40,17 @@ var chancerySetup = []string{
 	// A key named aes would take the name transit/aes.
 	"key create gcm",
 	"key create p256 --algorithm ecdsa-p256-sha-256",
-	"mount create transit",
+	"cluster mount create transit",
 	"key create transit-aes --algorithm vault-aes-256-gcm --vault-name transit/aes",
 	"pki issuer create bench --subject CN=bench --self-signed",
 	"pki profile create stored --issuer bench --dns-suffix " + dnsSuffix,
-	"operator enroll app --public-key-file app.pub --role key-user --namespace default",
+	"auth operator enroll app --public-key-file app.pub --role key-user --namespace default",
 	"role grant operators/app key-admin --namespace default",
 	"role grant operators/app entry-admin --namespace default",
 	"role grant operators/app certificate-requester --namespace default",
 	"namespace create other",
 	"key create aes --namespace other",
-	"operator enroll other --public-key-file other.pub --role key-user --namespace other",
+	"auth operator enroll other --public-key-file other.pub --role key-user --namespace other",
 }
 
 func startChancery(work *workspace, program, descriptorsPath string) (*chanceryServer, error) {
@@ -89,7 +89,7 @@ func (s *chanceryServer) configure(work *workspace, program string) error {
 		return work.run(program, append(strings.Fields(command), "--identity", identity)...)
 	}
 	for _, operator := range []string{"app", "other"} {
-		publicKey, err := cli(operator, "operator key create --dangerous-unencrypted-key")
+		publicKey, err := cli(operator, "auth operator key create --dangerous-unencrypted-key")
 		if err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func (s *chanceryServer) configure(work *workspace, program string) error {
 	if err != nil {
 		return err
 	}
-	for _, command := range []string{"ca root", "bundle show --format pem", "pki issuer chain bench"} {
+	for _, command := range []string{"ca root", "ca bundle show --format pem", "pki issuer chain bench"} {
 		roots, err := cli("admin", command)
 		if err != nil {
 			return err

@@ -12,11 +12,11 @@ pub fn check_alias_commands(dev: &DevCluster, dir: &Path) {
     for key in ["payments-2026", "payments-2027"] {
         dev.admin(&["key", "create", key]);
     }
-    let created = dev.admin(&["alias", "create", "payments", "--key", "payments-2026"]);
+    let created = dev.admin(&["key", "alias", "create", "payments", "--key", "payments-2026"]);
     assert_eq!(created.trim(), "created alias/payments → payments-2026");
-    assert_eq!(dev.admin_fails(&["alias", "create", "payments", "--key", "payments-2027"]), 5, "taken");
+    assert_eq!(dev.admin_fails(&["key", "alias", "create", "payments", "--key", "payments-2027"]), 5, "taken");
     dev.admin(&["encrypt", "alias/payments", "--in", &message, "--out", &old]);
-    let moved = dev.admin(&["alias", "update", "payments", "--key", "payments-2027"]);
+    let moved = dev.admin(&["key", "alias", "update", "payments", "--key", "payments-2027"]);
     assert_eq!(moved.trim(), "moved alias/payments → payments-2027");
     let described = dev.admin(&["key", "describe", "alias/payments", "-o", "json"]);
     assert!(described.contains("namespaces/default/keys/payments-2027"), "{described}");
@@ -26,21 +26,23 @@ pub fn check_alias_commands(dev: &DevCluster, dir: &Path) {
         let output = dev.admin(&[&decrypted[..], &[&out]].concat());
         assert!(output.contains(&format!("namespaces/default/keys/{key}")), "{output}");
     }
-    let rewrapped = dev.admin(&["rewrap", "--to", "alias/payments", "--in", &old, "--out", &new, "-o", "json"]);
+    let rewrapped =
+        dev.admin(&["crypto", "rewrap", "--to", "alias/payments", "--in", &old, "--out", &new, "-o", "json"]);
     assert!(rewrapped.contains("namespaces/default/keys/payments-2027"), "{rewrapped}");
-    dev.admin(&["data-key", "alias/payments"]);
+    dev.admin(&["crypto", "data-key", "alias/payments"]);
 
     dev.admin(&["key", "create", "releases-1", "--algorithm", "ed25519"]);
-    dev.admin(&["alias", "create", "releases", "--key", "releases-1"]);
-    let signed = dev.admin(&["sign", "alias/releases", "--in", &message, "--out", &path("sig"), "-o", "json"]);
+    dev.admin(&["key", "alias", "create", "releases", "--key", "releases-1"]);
+    let signed =
+        dev.admin(&["crypto", "sign", "alias/releases", "--in", &message, "--out", &path("sig"), "-o", "json"]);
     assert!(signed.contains("namespaces/default/keys/releases-1"), "output should name the key: {signed}");
-    dev.admin(&["verify", "alias/releases", "--version", "1", "--in", &message, "--signature", &path("sig")]);
+    dev.admin(&["crypto", "verify", "alias/releases", "--version", "1", "--in", &message, "--signature", &path("sig")]);
     dev.admin(&["key", "public-key", "alias/releases"]);
 
-    let listed = dev.admin(&["alias", "list"]);
+    let listed = dev.admin(&["key", "alias", "list"]);
     assert!(listed.contains("alias/payments") && listed.contains("payments-2027"), "{listed}");
-    assert!(dev.admin(&["alias", "describe", "payments", "-o", "yaml"]).contains("aliases/payments"));
-    dev.admin(&["alias", "delete", "payments"]);
+    assert!(dev.admin(&["key", "alias", "describe", "payments", "-o", "yaml"]).contains("aliases/payments"));
+    dev.admin(&["key", "alias", "delete", "payments"]);
     assert_eq!(dev.admin_fails(&["encrypt", "alias/payments", "--in", &message, "--out", &new]), 3);
     assert_eq!(dev.admin_fails(&["key", "rotate", "alias/releases"]), 6, "a key cannot be modified through an alias");
 }

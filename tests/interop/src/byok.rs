@@ -29,10 +29,10 @@ pub fn check_import_and_export(dev: &DevCluster, dir: &Path) {
     let message = message.display().to_string();
     let shell = |script: &str| dev.shell(script, dir).trim().to_owned();
     shell(&format!(
-        "chancery sign signer --in {message} --out signed && openssl pkey -in signer.key -pubout -out signer.pem && \
+        "chancery crypto sign signer --in {message} --out signed && openssl pkey -in signer.key -pubout -out signer.pem && \
          openssl dgst -sha256 -verify signer.pem -signature signed {message}"
     ));
-    let ours = shell(&format!("chancery mac generate brought-cookies --in {message}"));
+    let ours = shell(&format!("chancery crypto mac generate brought-cookies --in {message}"));
     let theirs = shell(&format!(
         "openssl dgst -sha256 -mac HMAC -macopt hexkey:\"$(od -An -v -tx1 cookies.key | tr -d ' \\n')\" -binary {message} | base64"
     ));

@@ -163,7 +163,7 @@ impl DevCluster {
 
     /// Writes `svid.pem`, `key.pem` and `bundle.pem` to `dir` using the CLI.
     pub fn fetch_files(&self, dir: &Path) {
-        self.admin(&["svid", "fetch", "--out", dir.to_str().expect("text")]);
+        self.admin(&["agent", "svid", "fetch", "--out", dir.to_str().expect("text")]);
     }
 }
 

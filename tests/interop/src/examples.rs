@@ -67,11 +67,11 @@ async fn check_workload_client(dev: &DevCluster, cluster_key: &str, id: &str, ke
     let warns = |role| dev.shell(&format!("chancery role grant {id} {role} 2>&1"), Path::new("/")).contains("warning");
     assert_eq!(["key-user --namespace default", "key-verifier --cluster-wide"].map(warns), [false, true]);
     assert_eq!(try_call().await, Some(()));
-    dev.admin(&["identity", "revoke", id, "--reason", "a test"]);
+    dev.admin(&["security", "identity", "revoke", id, "--reason", "a test"]);
     eventually("a call to succeed with the next SVID", try_call).await;
-    dev.admin(&["identity", "quarantine", id, "--reason", "a test"]);
+    dev.admin(&["security", "identity", "quarantine", id, "--reason", "a test"]);
     assert_eq!(refusal().await, Some(Reason::CredentialRejected));
-    dev.admin(&["identity", "release", id, "--reason", "a test"]);
+    dev.admin(&["security", "identity", "release", id, "--reason", "a test"]);
     eventually("a call to succeed after the quarantine is released", try_call).await;
 
     let (socket, other) = (dev.socket(), SpiffeId::parse(&format!("{id}/other")).expect("invalid SPIFFE ID"));

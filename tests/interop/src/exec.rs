@@ -1,4 +1,4 @@
-//! Tests `chancery svid exec`, which serves programs that can only read credentials from files.
+//! Tests `chancery agent svid exec`, which serves programs that can only read credentials from files.
 
 use std::io::{BufRead as _, BufReader, Lines, Read};
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use crate::openssl::KillOnDrop;
 pub fn check_renewal_retries(dev: &DevCluster) {
     create_entry(dev);
     // The entry reaches the agent with a short delay, and the command waits for it.
-    let mut command = dev.command(&["svid", "exec", "--hint", "exec", "--", "sh", "-c"]);
+    let mut command = dev.command(&["agent", "svid", "exec", "--hint", "exec", "--", "sh", "-c"]);
     command.arg("cat $SVID_CERT_FILE | wc -l; echo $SVID_CERT_FILE; exec sleep 60");
     let mut child = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs"));
     let (mut out, mut warnings) = (lines(child.0.stdout.take()), lines(child.0.stderr.take()));

@@ -13,7 +13,7 @@ use agent_tests::eventually;
 /// The foreign trust domain used in the documentation.
 const FOREIGN_DOMAIN: &str = "there.example";
 
-/// Checks that a foreign workload is trusted from the documented setup commands until `federation delete`, and that the
+/// Checks that a foreign workload is trusted from the documented setup commands until `ca federation delete`, and that the
 /// foreign bundle is fetched automatically.
 pub async fn check_trust_until_deleted(dev: &DevCluster) {
     let (foreign, dir) =
@@ -22,7 +22,7 @@ pub async fn check_trust_until_deleted(dev: &DevCluster) {
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     foreign.admin(&["entry", "create", "api", "--parent", "agents/-", "--selector", &uid]);
     dev.admin(&["entry", "create", "web", "--parent", "agents/-", "--selector", &uid]);
-    let mut fetch = foreign.command(&["svid", "fetch", "--out", files.to_str().expect("text")]);
+    let mut fetch = foreign.command(&["agent", "svid", "fetch", "--out", files.to_str().expect("text")]);
     let mut try_fetch = || fetch.output().expect("runs").status.success();
     eventually("the foreign workload to get an SVID", || ready(try_fetch().then_some(()))).await;
     // Wait for the bundle endpoint's certificate, because a failed fetch is not retried for minutes.
@@ -41,7 +41,7 @@ pub async fn check_trust_until_deleted(dev: &DevCluster) {
     eventually("the foreign bundle to be fetched", || ready(audit_records().contains("LearnBundle").then_some(())))
         .await;
 
-    dev.admin(&["federation", "delete", FOREIGN_DOMAIN]);
+    dev.admin(&["ca", "federation", "delete", FOREIGN_DOMAIN]);
     eventually("the foreign SVID to be rejected", || async { (!is_trusted(dev, files).await).then_some(()) }).await;
 }
 

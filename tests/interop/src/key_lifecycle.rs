@@ -46,7 +46,7 @@ pub fn check_key_lifecycle(dev: &DevCluster) {
 fn create_and_use_key(session: &ShellSession<'_>) {
     session.run(&shell_blocks("keys.md", "Create a key").concat());
     // The documentation shows a placeholder MAC, so substitute the real one.
-    let actual_mac = "\"$(chancery mac generate cookies --in session.json)\"";
+    let actual_mac = "\"$(chancery crypto mac generate cookies --in session.json)\"";
     let output = session.run(&shell_blocks("keys.md", "Use a key").concat().replace("'nP0m…'", actual_mac));
     assert!(output.lines().any(|line| line == "good"), "{output}");
     assert_eq!(std::fs::read(session.dir.join("backup.tar")).expect("decrypted file should exist"), b"backup.tar");
@@ -88,7 +88,7 @@ fn rotate_and_set_min_version(session: &ShellSession<'_>) {
     assert!(!rotates_within("82d") && rotates_within("91d"), "documentation says rotation occurs after 83 to 90 days");
 
     session.run(&version_docs_block("--pre-active"));
-    let output = session.run("chancery sign releases --in app.tar.gz --out app.sig");
+    let output = session.run("chancery crypto sign releases --in app.tar.gz --out app.sig");
     assert!(output.contains("releases v2"), "{output}");
 
     // The documentation assumes three versions, of which the first two are unused.

@@ -114,7 +114,7 @@ pub fn check_key_operations(dev: &DevCluster, dir: &Path) {
         ("rsa-pkcs1-3072-sha-256", "-sha256", &[]),
     ] {
         dev.admin(&["key", "create", algorithm, "--algorithm", algorithm]);
-        dev.admin(&["sign", algorithm, "--in", &message, "--out", &signature]);
+        dev.admin(&["crypto", "sign", algorithm, "--in", &message, "--out", &signature]);
         dev.admin(&["key", "public-key", algorithm, "--out", &pem]);
         let openssl_accepts = |file: &str| {
             let arguments = [&["dgst", hash][..], options, &["-verify", &pem, "-signature", &signature, file]].concat();
@@ -122,7 +122,7 @@ pub fn check_key_operations(dev: &DevCluster, dir: &Path) {
         };
         assert!(openssl_accepts(&message) && !openssl_accepts(&other), "{algorithm}");
         let verify = |file: &str| {
-            ["verify", algorithm, "--version", "1", "--signature", &signature, "--in", file].map(String::from)
+            ["crypto", "verify", algorithm, "--version", "1", "--signature", &signature, "--in", file].map(String::from)
         };
         dev.admin(&verify(&message).each_ref().map(String::as_str));
         assert_eq!(dev.admin_fails(&verify(&other).each_ref().map(String::as_str)), 7, "{algorithm}");
@@ -130,7 +130,7 @@ pub fn check_key_operations(dev: &DevCluster, dir: &Path) {
     let short = path("short");
     std::fs::write(&short, b"a message").expect("writes");
     dev.admin(&["key", "create", "ed25519", "--algorithm", "ed25519"]);
-    dev.admin(&["sign", "ed25519", "--in", &short, "--out", &signature]);
+    dev.admin(&["crypto", "sign", "ed25519", "--in", &short, "--out", &signature]);
     dev.admin(&["key", "public-key", "ed25519", "--out", &pem]);
     openssl(&["pkeyutl", "-verify", "-rawin", "-pubin", "-inkey", &pem, "-sigfile", &signature, "-in", &short], &[]);
 
@@ -143,23 +143,45 @@ pub fn check_key_operations(dev: &DevCluster, dir: &Path) {
     assert_eq!(dev.admin(&["decrypt", "--key", "letters", "--version", "1", "--in", &letter]), "a message");
 
     dev.admin(&["key", "create", "cookies", "--algorithm", "hmac-sha-256"]);
-    let mac = dev.admin(&["mac", "generate", "cookies", "--in", &short]);
-    dev.admin(&["mac", "verify", "cookies", "--version", "1", "--in", &short, "--mac-base64", mac.trim()]);
+    let mac = dev.admin(&["crypto", "mac", "generate", "cookies", "--in", &short]);
+    dev.admin(&["crypto", "mac", "verify", "cookies", "--version", "1", "--in", &short, "--mac-base64", mac.trim()]);
     assert_eq!(
-        dev.admin_fails(&["mac", "verify", "cookies", "--version", "1", "--in", &other, "--mac-base64", mac.trim()]),
+        dev.admin_fails(&[
+            "crypto",
+            "mac",
+            "verify",
+            "cookies",
+            "--version",
+            "1",
+            "--in",
+            &other,
+            "--mac-base64",
+            mac.trim()
+        ]),
         6
     );
     assert_eq!(
-        dev.admin_fails(&["mac", "verify", "cookies", "--version", "1", "--in", &pem, "--mac-base64", mac.trim()]),
+        dev.admin_fails(&[
+            "crypto",
+            "mac",
+            "verify",
+            "cookies",
+            "--version",
+            "1",
+            "--in",
+            &pem,
+            "--mac-base64",
+            mac.trim()
+        ]),
         7
     );
-    assert_eq!(dev.admin_fails(&["sign", "cookies", "--in", &short]), 5, "a MAC key cannot sign");
+    assert_eq!(dev.admin_fails(&["crypto", "sign", "cookies", "--in", &short]), 5, "a MAC key cannot sign");
     assert_eq!(
-        dev.admin_fails(&["sign", "cookies", "--in", &message]),
+        dev.admin_fails(&["crypto", "sign", "cookies", "--in", &message]),
         5,
         "a MAC key cannot sign a large message either"
     );
-    assert_eq!(dev.admin_fails(&["sign", "ed25519", "--digest", ""]), 6, "an empty digest is invalid");
+    assert_eq!(dev.admin_fails(&["crypto", "sign", "ed25519", "--digest", ""]), 6, "an empty digest is invalid");
 }
 
 /// A child process that is killed on drop.

@@ -9,7 +9,7 @@ use crate::dev::DevCluster;
 
 /// Checks that PyJWT validates a JWT-SVID using discovery alone.
 pub fn check_jwt_relying_party(dev: &DevCluster, files: &Path, id: &str) {
-    let token = dev.admin(&["svid", "token", "--audience", "billing"]);
+    let token = dev.admin(&["agent", "svid", "token", "--audience", "billing"]);
     let stdout = run_script("relying_party.py", &[&dev.issuer(), "billing", "bundle.pem"], &token, files);
     assert_eq!(stdout, id);
 }

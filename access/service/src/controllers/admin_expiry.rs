@@ -19,7 +19,7 @@ pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
         for (name, expires) in state.expiring_admins(state.time()) {
             delay = WARNING_INTERVAL;
             tracing::warn!(
-                "the credential of admin `{name}` expires at {expires}: run `chancery operator renew {name}`"
+                "the credential of admin `{name}` expires at {expires}: run `chancery auth operator renew {name}`"
             );
         }
     }

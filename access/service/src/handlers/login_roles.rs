@@ -192,7 +192,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         // The role, the issuer or the secret ID may have changed since the caller was authenticated.
         let VerifiedLogin { settings, principal, origin, .. } =
             verify(self, context.keyring, context.state, &context.caller.credentials()).map_err(rejected)?;
-        // A login that outlasted its secret ID would escape `operator revoke`, which finds it through that.
+        // A login that outlasted its secret ID would escape `auth operator revoke`, which finds it through that.
         let secret = match &origin {
             TokenOrigin::SecretIdLogin(id) => context.state.access_token(id),
             _ => None,
@@ -262,7 +262,8 @@ fn verify<'a>(
 fn rejected(reason: String) -> Refusal {
     // Debug level, because unauthenticated clients can trigger this at any rate.
     tracing::debug!(?reason, "rejected a login with a login role");
-    let text = "invalid role, secret ID or JWT: ask an admin to compare the request with `chancery login-role list`";
+    let text =
+        "invalid role, secret ID or JWT: ask an admin to compare the request with `chancery auth login-role list`";
     Refusal::new(Reason::TokenRejected, text)
 }
 

@@ -38,7 +38,8 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         if crypto::sign::point_from_spki(&self.spki).is_none() {
-            let text = "`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key: see `chancery operator key`";
+            let text =
+                "`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key: see `chancery auth operator key`";
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
         let ttl = principals::parse_enrollment_ttl(self.ttl.as_ref())?;

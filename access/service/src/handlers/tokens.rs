@@ -330,7 +330,7 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
             (name, "") if !name.is_empty() => {
                 let id = name.strip_prefix("accessTokens/").and_then(TokenId::from_hex);
                 id.map(|id| AccessTokenCommand::Revoke { id })
-                    .ok_or("`name` must be accessTokens/ID: `chancery token list` shows the IDs")
+                    .ok_or("`name` must be accessTokens/ID: `chancery auth token list` shows the IDs")
             }
             ("", principal) if !principal.is_empty() => Principal::parse(principal)
                 .map(|principal| AccessTokenCommand::RevokeAll {
@@ -490,7 +490,7 @@ fn aws_account(state: &State, caller: &Caller, requested: &str) -> Result<(Names
     let is_visible = name == NamespaceName::default_namespace() || own.as_ref() == Some(&name) || has_role();
     let row = state.namespace(&name).filter(|_| is_visible).ok_or_else(|| {
         let text =
-            "the namespace or account does not exist, or you have no role in it: `chancery whoami` lists your roles";
+            "the namespace or account does not exist, or you have no role in it: `chancery auth whoami` lists your roles";
         Refusal::new(Reason::PermissionDenied, text)
     })?;
     Ok((name, kms::aws::account_id(row.id)))

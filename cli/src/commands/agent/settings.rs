@@ -30,7 +30,7 @@ pub(super) struct Settings {
     /// File (mode 0600) with a join token from `chancery cluster token create`; needed only for the first start
     #[arg(long, value_name = "FILE")]
     pub(super) join: Option<PathBuf>,
-    /// Attest with this attestor whenever the agent is not enrolled; `attestor set` prints the flags to use
+    /// Attest with this attestor whenever the agent is not enrolled; `agent attestor set` prints the flags to use
     #[arg(long, value_name = "NAME")]
     attestor: Option<AttestorName>,
     /// With --attestor: the cluster ID, in hexadecimal

@@ -1,4 +1,4 @@
-//! `chancery aws`: gives AWS's SDKs and tools temporary credentials for the AWS KMS API.
+//! `chancery auth aws`: gives AWS's SDKs and tools temporary credentials for the AWS KMS API.
 
 mod endpoint;
 

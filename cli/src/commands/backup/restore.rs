@@ -113,11 +113,12 @@ impl ReviewView {
         let mut lines = vec!["all logins and access tokens have ended".to_owned()];
         if self.login_secrets_revoked {
             lines.push(
-                "any secret IDs and fixed tokens have ended: create new ones with `chancery login-role`".to_owned(),
+                "any secret IDs and fixed tokens have ended: create new ones with `chancery auth login-role`"
+                    .to_owned(),
             );
         }
         if self.scim_tokens_revoked {
-            lines.push("all SCIM tokens have ended: run `chancery issuer create-scim-token NAME`".to_owned());
+            lines.push("all SCIM tokens have ended: run `chancery auth issuer create-scim-token NAME`".to_owned());
         }
         if !self.outdated_policies.is_empty() {
             lines.push(format!(
@@ -128,7 +129,7 @@ impl ReviewView {
         }
         if !self.quarantined_issuers.is_empty() {
             lines.push(format!(
-                "quarantined issuers, whose users are rejected: {}; review each, then run `chancery issuer update NAME \
+                "quarantined issuers, whose users are rejected: {}; review each, then run `chancery auth issuer update NAME \
                  --url URL`",
                 self.quarantined_issuers.join(", ")
             ));
@@ -168,7 +169,7 @@ impl Show for RestoredView {
         }
         if !self.has_admin {
             lines.push(
-                "the restored cluster has no admin: start it, then run `chancery operator recover NAME --data-dir DATA_DIR`"
+                "the restored cluster has no admin: start it, then run `chancery auth operator recover NAME --data-dir DATA_DIR`"
                     .to_owned(),
             );
         }

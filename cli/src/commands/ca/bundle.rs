@@ -1,4 +1,4 @@
-//! `chancery bundle`: shows the trust bundle, and manages the external authorities in it.
+//! `chancery ca bundle`: shows the trust bundle, and manages the external authorities in it.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +33,7 @@ pub(crate) enum BundleCommand {
     External(ExternalCommand),
 }
 
-/// Subcommands of `bundle external`.
+/// Subcommands of `ca bundle external`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ExternalCommand {
     /// Replace the external authorities, or change whether their SVIDs can call the API

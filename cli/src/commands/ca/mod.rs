@@ -1,4 +1,4 @@
-//! `chancery ca` and `chancery bundle`.
+//! `chancery ca` and `chancery ca bundle`.
 
 mod bundle;
 mod issue;

@@ -118,13 +118,13 @@ impl SettingsView {
     }
 }
 
-/// Returns the warning for an admin that was created by `operator recover` and has not been reviewed.
+/// Returns the warning for an admin that was created by `auth operator recover` and has not been reviewed.
 fn recovered_admin_warning(operator: &Operator) -> Option<String> {
     let recovery = operator.recovery.as_ref()?;
     let name = &operator.name;
     Some(format!(
-        "{name} became admin through {}: if this is unexpected, run `chancery operator revoke`; otherwise an admin that \
-         was not itself recovered must re-enroll it with `chancery operator enroll`",
+        "{name} became admin through {}: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that \
+         was not itself recovered must re-enroll it with `chancery auth operator enroll`",
         recovery_summary(recovery)
     ))
 }
@@ -252,8 +252,8 @@ mod tests {
             node lease: 30s (an unreachable node may still hold a lease of 1d)
             clock jump pending: time jumped from 1970-01-01T00:00Z to 1970-01-03T00:00Z; scheduled rotation, destruction and cleanup are paused until a majority of clocks has agreed for 10m (1m so far)
             cluster time advanced from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: scheduled destructions are paused until `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong
-            operators/eve became admin through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery operator enroll`
-            operators/mal became admin through operators/eve, an admin recovered through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery operator enroll`"#]]
+            operators/eve became admin through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`
+            operators/mal became admin through operators/eve, an admin recovered through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`"#]]
         .assert_eq(&SettingsView::from_status(&degraded).warnings().join("\n"));
     }
 }

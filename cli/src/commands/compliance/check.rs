@@ -1,4 +1,4 @@
-//! `chancery compliance check`: prints the result of each check, and sets the exit code for CI.
+//! `chancery security compliance check`: prints the result of each check, and sets the exit code for CI.
 
 use chancery_client::proto::compliance::v1::{CheckResult, ComplianceStatus, GetComplianceStatusRequest};
 use clap::Args;
@@ -14,7 +14,7 @@ use crate::output::{Table, counted, printable};
 /// How many resources are printed for each failure, unless checks are selected with `--check`.
 const EVIDENCE_SHOWN: usize = 5;
 
-/// Arguments of `compliance check`.
+/// Arguments of `security compliance check`.
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
     /// Only show the checks that this framework cites: pci-dss, hipaa, gdpr or nist-800-53
@@ -28,7 +28,7 @@ pub(crate) struct CheckArgs {
     strict: bool,
 }
 
-/// Runs `compliance check`.
+/// Runs `security compliance check`.
 pub(super) async fn run(args: CheckArgs, context: &Context) -> Result<(), Failure> {
     let is_detailed = !args.checks.is_empty();
     let request = GetComplianceStatusRequest { framework: args.framework.unwrap_or_default(), checks: args.checks };
@@ -75,7 +75,7 @@ impl Outcome {
 fn verdict(results: &[CheckResult], strict: bool) -> Result<(), Failure> {
     let (failed, not_assessed) = (Outcome::Fail.count(results), Outcome::NotAssessed.count(results));
     if failed > 0 {
-        let hint = "apply the fixes, or accept a failure with `chancery compliance exception create`";
+        let hint = "apply the fixes, or accept a failure with `chancery security compliance exception create`";
         Err(Failure::new(Exit::Noncompliant, format!("{} failed", counted(failed, "check"))).hint(hint))
     } else if strict && not_assessed > 0 {
         let message = format!("{} could not be assessed, and --strict is set", counted(not_assessed, "check"));

@@ -1,4 +1,4 @@
-//! `chancery compliance exception`: manages accepted failures of compliance checks.
+//! `chancery security compliance exception`: manages accepted failures of compliance checks.
 
 use chancery_client::proto::compliance::v1::{
     CreateExceptionRequest, DeleteExceptionRequest, Exception, ListExceptionsRequest,
@@ -13,18 +13,18 @@ use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name
 use crate::output::fields::full_time;
 use crate::output::{Row, Table};
 
-/// Subcommands of `compliance exception`.
+/// Subcommands of `security compliance exception`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ExceptionCommand {
     /// List the exceptions, including those that expired in the last 30 days
     List(FilterArgs),
-    /// Accept the failure of a check for a limited time, so that it does not fail `compliance check`
+    /// Accept the failure of a check for a limited time, so that it does not fail `security compliance check`
     Create(CreateArgs),
     /// Delete an exception, which ends it at once
     Delete(DeleteArgs),
 }
 
-/// Arguments of `compliance exception create`.
+/// Arguments of `security compliance exception create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Name of the exception: lowercase letters, digits and hyphens
@@ -33,7 +33,7 @@ pub(crate) struct CreateArgs {
     /// The check whose failure is accepted
     #[arg(long, value_name = "ID")]
     check: String,
-    /// Only cover this resource, exactly as `compliance check` prints it [default: all resources]
+    /// Only cover this resource, exactly as `security compliance check` prints it [default: all resources]
     #[arg(long, value_name = "RESOURCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     resource: Option<String>,
     /// The person or team that is accountable for it
@@ -47,7 +47,7 @@ pub(crate) struct CreateArgs {
     duration: Millis,
 }
 
-/// Arguments of `compliance exception delete`.
+/// Arguments of `security compliance exception delete`.
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
     /// Name of the exception
@@ -55,14 +55,14 @@ pub(crate) struct DeleteArgs {
     name: String,
 }
 
-/// Runs a `compliance exception` subcommand.
+/// Runs a `security compliance exception` subcommand.
 pub(super) async fn run(command: ExceptionCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         ExceptionCommand::List(args) => list(&args.filter, context).await,
         ExceptionCommand::Create(args) => create(args, context).await,
         ExceptionCommand::Delete(args) => delete(args.name, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery compliance exception list"))
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery security compliance exception list"))
 }
 
 async fn list(filter: &str, context: &Context) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! `chancery compliance report`: downloads a signed report into a directory.
+//! `chancery security compliance report`: downloads a signed report into a directory.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -17,7 +17,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 
-/// Arguments of `compliance report`.
+/// Arguments of `security compliance report`.
 #[derive(Args, Debug)]
 pub(crate) struct ReportArgs {
     /// Report on only this framework: pci-dss, hipaa, gdpr or nist-800-53 [default: all]
@@ -28,7 +28,7 @@ pub(crate) struct ReportArgs {
     out: PathBuf,
 }
 
-/// Runs `compliance report`. The files are written to a temporary directory, verified, and then renamed to `--out`.
+/// Runs `security compliance report`. The files are written to a temporary directory, verified, and then renamed to `--out`.
 pub(super) async fn run(args: ReportArgs, context: &Context) -> Result<(), Failure> {
     let ReportArgs { framework, out } = args;
     let target = resolve_target(&out)?;

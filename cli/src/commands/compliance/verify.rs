@@ -1,4 +1,4 @@
-//! `chancery compliance verify`: checks a report's directory against its signed manifest, without the cluster.
+//! `chancery security compliance verify`: checks a report's directory against its signed manifest, without the cluster.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,10 +17,10 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Show, printable};
 
-/// Arguments of `compliance verify`.
+/// Arguments of `security compliance verify`.
 #[derive(Args, Debug)]
 pub(crate) struct VerifyArgs {
-    /// The directory that `compliance report` wrote
+    /// The directory that `security compliance report` wrote
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     /// The output of `audit public-key`, or a file that contains it
@@ -67,7 +67,7 @@ impl Show for ReportView {
     }
 }
 
-/// Runs `compliance verify`.
+/// Runs `security compliance verify`.
 pub(super) fn run(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
     let key = read_key(&args.key)?;
     let manifest = verify_dir(&args.dir, &key)?;

@@ -1,4 +1,4 @@
-//! `chancery data-key`: generates a data key for envelope encryption.
+//! `chancery crypto data-key`: generates a data key for envelope encryption.
 
 use std::path::PathBuf;
 
@@ -36,7 +36,7 @@ pub(crate) struct DataKeyArgs {
     /// Write the wrapped data key to this file instead of printing it in base64, or as vault:vN: text for a Vault key
     #[arg(long, value_name = "FILE")]
     wrapped_out: Option<PathBuf>,
-    /// Also return the data key encrypted to this X25519 public key, for `decrypt-response`
+    /// Also return the data key encrypted to this X25519 public key, for `crypto decrypt-response`
     #[arg(long, value_name = "FILE", conflicts_with = "plaintext_out")]
     recipient: Option<PathBuf>,
     /// Write the recipient's copy to this file instead of printing it in base64 on the last line

@@ -1,4 +1,4 @@
-//! `chancery mac`: generates and verifies message authentication codes.
+//! `chancery crypto mac`: generates and verifies message authentication codes.
 
 use std::path::PathBuf;
 
@@ -28,7 +28,7 @@ pub(crate) enum MacCommand {
     Verify(VerifyArgs),
 }
 
-/// Arguments of `mac generate`.
+/// Arguments of `crypto mac generate`.
 #[derive(Args, Debug)]
 pub(crate) struct GenerateArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
@@ -46,12 +46,12 @@ pub(crate) struct GenerateArgs {
     hash: HashArgs,
 }
 
-/// Arguments of `mac verify`.
+/// Arguments of `crypto mac verify`.
 #[derive(Args, Debug)]
 pub(crate) struct VerifyArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
-    /// Key version that generated the MAC, as reported by `mac generate`; required unless it is vault:vN: text
+    /// Key version that generated the MAC, as reported by `crypto mac generate`; required unless it is vault:vN: text
     #[arg(id = "only", long = "version", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     /// Read this file (at most 64 KiB) instead of stdin

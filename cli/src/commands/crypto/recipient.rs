@@ -1,4 +1,4 @@
-//! The `--recipient` options of `decrypt`, and `chancery decrypt-response`, which decrypts their output offline.
+//! The `--recipient` options of `decrypt`, and `chancery crypto decrypt-response`, which decrypts their output offline.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ const RESPONSE_BYTES_MAX: usize = UNARY_PLAINTEXT_BYTES_MAX + RECIPIENT_OVERHEAD
 /// Options that have the node encrypt its response.
 #[derive(Args, Debug)]
 pub(crate) struct RecipientArgs {
-    /// Write the plaintext encrypted to this X25519 public key, for `decrypt-response`; at most 64 KiB
+    /// Write the plaintext encrypted to this X25519 public key, for `crypto decrypt-response`; at most 64 KiB
     #[arg(long, value_name = "FILE", conflicts_with = "recipient_key")]
     recipient: Option<PathBuf>,
     /// Have the node encrypt its response to this X25519 private key, and decrypt the response here
@@ -71,7 +71,7 @@ impl Recipient {
     }
 }
 
-/// Arguments of `decrypt-response`.
+/// Arguments of `crypto decrypt-response`.
 #[derive(Args, Debug)]
 pub(crate) struct DecryptResponseArgs {
     /// The recipient's X25519 private key, as `openssl genpkey -algorithm X25519` writes it
@@ -81,7 +81,7 @@ pub(crate) struct DecryptResponseArgs {
     files: IoArgs,
 }
 
-/// Output of `decrypt-response`.
+/// Output of `crypto decrypt-response`.
 #[derive(Serialize)]
 struct ResponseView {
     plaintext_bytes: u64,

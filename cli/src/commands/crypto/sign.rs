@@ -1,4 +1,4 @@
-//! `chancery sign` and `chancery verify`.
+//! `chancery crypto sign` and `chancery crypto verify`.
 
 use std::path::{Path, PathBuf};
 
@@ -355,7 +355,7 @@ pub(crate) fn add_key_hints(failure: Failure, key: &str) -> Failure {
             "key version",
             "pass the version that was reported when the signature or MAC was created",
         )
-        .or_hint_for(Reason::NotFound, if is_alias(key) { "chancery alias list" } else { "chancery key list" })
+        .or_hint_for(Reason::NotFound, if is_alias(key) { "chancery key alias list" } else { "chancery key list" })
         .hint_for(Reason::WrongPurpose, format!("chancery key describe {key}"))
 }
 

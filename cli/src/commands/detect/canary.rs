@@ -1,4 +1,4 @@
-//! `chancery detect canary`: manages canary keys, which no legitimate caller uses.
+//! `chancery security canary`: manages canary keys, which no legitimate caller uses.
 
 use chancery_client::proto::kms::v1::CreateKeyRequest;
 use chancery_client::proto::security::v1::{Canary, CreateCanaryRequest, DeleteCanaryRequest, ListCanariesRequest};
@@ -13,7 +13,7 @@ use crate::input::values::short_name;
 use crate::output::fields::full_time;
 use crate::output::{Row, Table};
 
-/// Subcommands of `detect canary`.
+/// Subcommands of `security canary`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum CanaryCommand {
     /// List the canary keys; with --namespace, only those in it
@@ -33,14 +33,14 @@ pub(crate) struct KeyArgs {
     key: String,
 }
 
-/// Runs a `detect canary` subcommand.
+/// Runs a `security canary` subcommand.
 pub(super) async fn run(command: CanaryCommand, context: &Context) -> Result<(), Failure> {
     match command {
         CanaryCommand::List(args) => list(&args.filter, context).await,
         CanaryCommand::Create(args) => create(context.key_name(&args.key)?, context).await,
         CanaryCommand::Delete(args) => delete(context.key_name(&args.key)?, context)
             .await
-            .map_err(|failure| failure.hint_for(Reason::NotFound, "chancery detect canary list")),
+            .map_err(|failure| failure.hint_for(Reason::NotFound, "chancery security canary list")),
     }
 }
 

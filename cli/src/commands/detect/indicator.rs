@@ -1,4 +1,4 @@
-//! `chancery detect indicator`: manages lists of known-bad addresses and certificates.
+//! `chancery security indicator`: manages lists of known-bad addresses and certificates.
 
 use std::path::PathBuf;
 
@@ -17,9 +17,9 @@ use crate::input::values::{parse_cluster_scoped_name, short_name};
 use crate::output::fields::full_time;
 use crate::output::{Row, Table, counted};
 
-const LIST_HINT: &str = "chancery detect indicator list";
+const LIST_HINT: &str = "chancery security indicator list";
 
-/// Subcommands of `detect indicator`.
+/// Subcommands of `security indicator`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum IndicatorCommand {
     /// List the indicator lists
@@ -40,7 +40,7 @@ pub(crate) struct ListNameArgs {
     name: String,
 }
 
-/// Arguments of `detect indicator apply`.
+/// Arguments of `security indicator apply`.
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
     /// Name of the list: lowercase letters, digits and hyphens
@@ -50,7 +50,7 @@ pub(crate) struct ApplyArgs {
     file: PathBuf,
 }
 
-/// Runs a `detect indicator` subcommand.
+/// Runs a `security indicator` subcommand.
 pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         IndicatorCommand::List(args) => list(&args.filter, context).await.and_then(|all| context.print_messages(all)),

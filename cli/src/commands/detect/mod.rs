@@ -1,4 +1,4 @@
-//! `chancery detect`: configures what the detectors look for, and replays past events.
+//! `chancery security`: configures what the detectors look for, and replays past events.
 
 mod canary;
 mod indicator;
@@ -43,7 +43,7 @@ pub(crate) enum DetectCommand {
     Replay(replay::ReplayArgs),
 }
 
-/// Arguments of `detect settings`.
+/// Arguments of `security settings`.
 #[derive(Args, Debug)]
 pub(crate) struct SettingsArgs {
     /// How long to observe a new identity before reporting deviations from its baseline, from 1m to 30d

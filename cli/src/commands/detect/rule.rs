@@ -1,4 +1,4 @@
-//! `chancery detect rule`: manages Sigma rules, and turns rules on and off.
+//! `chancery security rule`: manages Sigma rules, and turns rules on and off.
 
 use std::path::{Path, PathBuf};
 
@@ -18,9 +18,9 @@ use crate::input::values::short_name;
 use crate::output::fields::{format_fields, or_dash};
 use crate::output::{Row, Show, Table, counted, note, printable};
 
-const LIST_HINT: &str = "chancery detect rule list";
+const LIST_HINT: &str = "chancery security rule list";
 
-/// Subcommands of `detect rule`.
+/// Subcommands of `security rule`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum RuleCommand {
     /// List the shipped and user-written rules
@@ -47,7 +47,7 @@ pub(crate) struct RuleNameArgs {
     name: String,
 }
 
-/// Arguments of `detect rule apply`.
+/// Arguments of `security rule apply`.
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
     /// Sigma files; a rule is named after its file, without the extension
@@ -55,7 +55,7 @@ pub(crate) struct ApplyArgs {
     files: Vec<PathBuf>,
 }
 
-/// Runs a `detect rule` subcommand.
+/// Runs a `security rule` subcommand.
 pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         RuleCommand::List(args) => list(&args.filter, context).await.and_then(|rules| context.print_messages(rules)),

@@ -1,4 +1,4 @@
-//! `chancery detect rule validate`, and reading the Sigma files that `detect replay` takes.
+//! `chancery security rule validate`, and reading the Sigma files that `security replay` takes.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -16,7 +16,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Table, note, printable};
 
-/// Arguments of `detect rule validate`.
+/// Arguments of `security rule validate`.
 #[derive(Args, Debug)]
 pub(crate) struct ValidateArgs {
     /// Sigma files (NAME.yml), or directories that contain them

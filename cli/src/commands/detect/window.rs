@@ -1,4 +1,4 @@
-//! `chancery detect window`: manages maintenance windows and drills.
+//! `chancery security window`: manages maintenance windows and drills.
 
 use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequest, ListWindowsRequest, Window};
 use clap::{Args, Subcommand};
@@ -15,7 +15,7 @@ use crate::input::values::{
 use crate::output::fields::{full_time, or_dash};
 use crate::output::{Row, Table};
 
-/// Subcommands of `detect window`.
+/// Subcommands of `security window`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum WindowCommand {
     /// List the maintenance windows and drills, including those that ended recently
@@ -26,7 +26,7 @@ pub(crate) enum WindowCommand {
     Delete(DeleteArgs),
 }
 
-/// Arguments of `detect window create`.
+/// Arguments of `security window create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Name of the window: lowercase letters, digits and hyphens
@@ -52,7 +52,7 @@ pub(crate) struct CreateArgs {
     reason: Option<String>,
 }
 
-/// Arguments of `detect window delete`.
+/// Arguments of `security window delete`.
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
     /// Name of the window
@@ -60,7 +60,7 @@ pub(crate) struct DeleteArgs {
     name: String,
 }
 
-/// Runs a `detect window` subcommand.
+/// Runs a `security window` subcommand.
 pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         WindowCommand::List(args) => list(&args.filter, context).await,
@@ -68,10 +68,10 @@ pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(),
         WindowCommand::Delete(args) => delete(args.name, context).await,
     };
     result.map_err(|failure| {
-        failure.hint_for(Reason::NotFound, "chancery detect window list").hint_if_mentions(
+        failure.hint_for(Reason::NotFound, "chancery security window list").hint_if_mentions(
             Reason::NotFound,
             "rule `",
-            "chancery detect rule list",
+            "chancery security rule list",
         )
     })
 }

@@ -98,7 +98,7 @@ pub(crate) struct EntryFieldArgs {
     /// Label that filters, role bindings and policies can match; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
-    /// Trust domain (from `chancery federation list`) whose bundle the workloads receive; may be repeated
+    /// Trust domain (from `chancery ca federation list`) whose bundle the workloads receive; may be repeated
     #[arg(long = "federates-with", value_name = "TRUST_DOMAIN", value_parser = TrustDomain::parse)]
     federates_with: Vec<TrustDomain>,
     /// Let the workloads, which are proxies, ask their agent about traffic to this SPIFFE ID

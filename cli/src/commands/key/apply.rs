@@ -133,7 +133,7 @@ async fn request_approvals(client: &Client, steps: &[Step], force: bool) -> Resu
         let approval = approvals.create(CreateApprovalRequest { action, request, ..Default::default() }).await?;
         let (approval_count, required) = (approval.signatures.len(), approval.required_approvals);
         if u32::try_from(approval_count).is_ok_and(|approval_count| approval_count < required) {
-            let approve_command = format!("`chancery approval approve {}`", approval.name);
+            let approve_command = format!("`chancery auth approval approve {}`", approval.name);
             pending.push(format!(
                 "{}: {approval_count} of {required} approvals; another admin must run {approve_command}",
                 short_name(&key.name)

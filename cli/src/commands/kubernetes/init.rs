@@ -1,7 +1,7 @@
 //! `chancery kubernetes init`: makes the pods of a Helm release into one cluster, and lets the agents enroll.
 //!
 //! Each step first reads what exists, so the command can be repeated after any interruption. Nodes join as they do on
-//! other hosts, with single-use tokens that an admin creates (docs/adr/0036-helm-chart.md).
+//! other hosts, with single-use tokens that an admin creates (ADR 0036).
 
 use std::time::Duration;
 
@@ -178,7 +178,7 @@ async fn check_pin(key: SpkiHash, pod: &str, kubectl: &Kubectl) -> Result<(), Fa
         return Ok(());
     }
     Err(Failure::new(Exit::Conflict, "your credentials pin a cluster key that was replaced after a compromise")
-        .hint("run `chancery pin set` first (docs/operate/compromised-node.md)"))
+        .hint("run `chancery context pin set` first (docs/operate/compromised-node.md)"))
 }
 
 async fn join_pod(join: &Join, client: &Client, args: &InitArgs, context: &Context) -> Result<(), Failure> {

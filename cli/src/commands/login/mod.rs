@@ -1,4 +1,4 @@
-//! `chancery login` and `chancery logout`: single sign-on with OpenID Connect.
+//! `chancery auth login` and `chancery auth logout`: single sign-on with OpenID Connect.
 
 mod callback;
 mod oidc;
@@ -65,7 +65,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
         provider.code_flow(config.cluster_key_hash, redirect, !args.no_browser, args.reauthenticate).await?
     };
     let login = anonymous.tokens().login(request).await;
-    let hint = "`chancery login --reauthenticate`, or ask an admin whether your account is deactivated";
+    let hint = "`chancery auth login --reauthenticate`, or ask an admin whether your account is deactivated";
     let login = login.map_err(|error| Failure::from(error).hint_for(Reason::TokenRejected, hint))?;
     let token = Zeroizing::new(login.token);
 
@@ -131,7 +131,7 @@ async fn revoke(config: Config, context: &Context) -> Result<(), Failure> {
 fn choose_issuer(mut issuers: Vec<LoginOption>, wanted: Option<&IssuerName>) -> Result<LoginOption, Failure> {
     if issuers.is_empty() {
         return Err(Failure::new(Exit::NotFound, "the cluster has no issuer that allows logins")
-            .hint("ask an admin to run `chancery issuer create` with `--client-id`"));
+            .hint("ask an admin to run `chancery auth issuer create` with `--client-id`"));
     }
     let names: Vec<&str> = issuers.iter().map(|issuer| short_name(&issuer.name)).collect();
     let hint = format!("--issuer {}", names.join("|"));

@@ -123,7 +123,7 @@ impl Provider {
         show_page(&url, use_browser);
         let code = tokio::time::timeout(BROWSER_TIMEOUT, callback.code()).await.map_err(|_| {
             Failure::new(Exit::Failed, "the browser did not complete the login in time")
-                .hint("`chancery login --device`, if the browser runs on another machine")
+                .hint("`chancery auth login --device`, if the browser runs on another machine")
         })??;
         let http = |request: HttpRequest| post(Arc::clone(&self.tls), request);
         let exchange = client.exchange_code(AuthorizationCode::new(code)).set_pkce_verifier(verifier);

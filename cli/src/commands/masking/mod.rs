@@ -1,4 +1,4 @@
-//! `chancery mask`, `unmask` and `remask`: convert columns of a data set (docs/operate/masking.md).
+//! `chancery privacy mask`, `unmask` and `remask`: convert columns of a data set (docs/operate/masking.md).
 //!
 //! `reader` finds the values that `rules` names in each row, `convert` replaces them, and `output` holds the result
 //! until all of it is written. All other bytes of the input are copied unchanged.

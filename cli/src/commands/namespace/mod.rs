@@ -106,7 +106,9 @@ fn parse_override(text: &str) -> Result<(Limit, Option<u64>), String> {
     }
     let number = Limit::parse_value(value).map_err(|refusal| refusal.message)?;
     if number == 0 && value != "unlimited" {
-        return Err("a limit cannot be 0: use `unlimited`, or `identity quarantine` to block a workload".to_owned());
+        return Err(
+            "a limit cannot be 0: use `unlimited`, or `security identity quarantine` to block a workload".to_owned()
+        );
     }
     if value.ends_with("iB") && !limit.as_str().contains("_bytes") {
         return Err(format!("`{limit}` is not a size: use a whole number"));

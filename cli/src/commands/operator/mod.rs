@@ -1,4 +1,4 @@
-//! `chancery operator`: manages operators and their keys.
+//! `chancery auth operator`: manages operators and their keys.
 
 pub(crate) mod recover;
 pub(crate) mod views;
@@ -84,7 +84,7 @@ pub(crate) enum OperatorCommand {
     },
 }
 
-/// Subcommands of `operator key`.
+/// Subcommands of `auth operator key`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
     /// Generate a key in the credentials directory and print its public key for enrollment
@@ -93,7 +93,7 @@ pub(crate) enum KeyCommand {
     Join(JoinArgs),
 }
 
-/// Arguments of `operator key join`; `operator enroll` prints them.
+/// Arguments of `auth operator key join`; `auth operator enroll` prints them.
 #[derive(Args, Debug)]
 pub(crate) struct JoinArgs {
     /// The name under which the key was enrolled
@@ -103,12 +103,12 @@ pub(crate) struct JoinArgs {
     cluster: ClusterId,
 }
 
-/// Arguments of `operator enroll`.
+/// Arguments of `auth operator enroll`.
 #[derive(Args, Debug)]
 pub(crate) struct EnrollArgs {
     /// Name of the operator: lowercase letters, digits and hyphens
     name: OperatorName,
-    /// File with the public key printed by `operator key create` [default: stdin]
+    /// File with the public key printed by `auth operator key create` [default: stdin]
     #[arg(long, value_name = "FILE")]
     public_key_file: Option<PathBuf>,
     /// Lifetime of the enrollment, at most 365d
@@ -149,7 +149,7 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
         OperatorCommand::Resume { operator } => resume(&operator, context).await,
         OperatorCommand::Renew { operator, ttl } => renew(operator.as_deref(), ttl, context).await,
     };
-    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery operator list"))
+    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery auth operator list"))
 }
 
 fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), Failure> {
@@ -159,7 +159,7 @@ fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), F
     let public_key = STANDARD.encode(&spki);
     if context.format() == Format::Table {
         note(&format!(
-            "key stored in {}; public key for `chancery operator enroll`:",
+            "key stored in {}; public key for `chancery auth operator enroll`:",
             credentials_dir.path().display()
         ));
     }
@@ -171,7 +171,7 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
     let credentials_dir = CredentialsDir::open(context.credentials_dir()?)?;
     if !credentials_dir.has_key() {
         let message = format!("there is no key in `{}`", credentials_dir.path().display());
-        return Err(Failure::new(Exit::Usage, message).hint("chancery operator key create"));
+        return Err(Failure::new(Exit::Usage, message).hint("chancery auth operator key create"));
     }
     if context.addresses().is_empty() {
         return Err(Failure::new(Exit::Usage, "no cluster address was given").hint("--addr HOST:PORT"));
@@ -251,7 +251,7 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
         &format!("enrolled {} until {}", operator.name, table_date(operator.expire_time.as_ref())),
     )?;
     note(&format!(
-        "on the operator's machine, run: chancery operator key join {} --cluster {} --cluster-key {} --addr {}",
+        "on the operator's machine, run: chancery auth operator key join {} --cluster {} --cluster-key {} --addr {}",
         operator.name,
         statement.cluster_id,
         cluster_key_hash(&trust),
@@ -299,7 +299,7 @@ async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Resu
         ..RevokeOperatorRequest::default()
     };
     let operator: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
-        let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
+        let hint = format!("chancery auth operator suspend {operator}, to block the operator in the meantime");
         Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
     })?;
     context.print_message_as(&operator, &views::revocation_text(&operator))?;
@@ -320,7 +320,8 @@ async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
     };
     let operator = context.client().await?.operators().suspend(request).await?;
     let end = full_time(operator.suspension_end_time.as_ref());
-    let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", operator.name);
+    let text =
+        format!("suspended {} until {end}; `chancery auth operator revoke` removes it permanently", operator.name);
     context.print_message_as(&operator, &text)
 }
 
@@ -340,8 +341,9 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         Some(operator) => operator_name(operator)?,
         None => client.cluster().who_am_i(WhoAmIRequest {}).await?.principal,
     };
-    let hint =
-        format!("only an admin can renew: check the name, or ask an admin to run `chancery operator renew {name}`");
+    let hint = format!(
+        "only an admin can renew: check the name, or ask an admin to run `chancery auth operator renew {name}`"
+    );
     let request = RenewOperatorRequest {
         name,
         ttl: ttl.map(to_wire_duration),
@@ -365,7 +367,8 @@ fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
     };
     let der = der.filter(|der| crypto::sign::point_from_spki(der).is_some());
     der.ok_or_else(|| {
-        Failure::new(Exit::Invalid, "the input is not a valid operator public key").hint("chancery operator key create")
+        Failure::new(Exit::Invalid, "the input is not a valid operator public key")
+            .hint("chancery auth operator key create")
     })
 }
 

@@ -1,4 +1,4 @@
-//! `chancery operator recover`: enrolls a new admin when none is left.
+//! `chancery auth operator recover`: enrolls a new admin when none is left.
 //!
 //! The caller connects to a node's admin socket and proves that it can unlock the node's seal.
 
@@ -21,7 +21,7 @@ use crate::input::values::{parse_duration, to_wire_duration};
 use crate::output::fields::table_date;
 use crate::output::note;
 
-/// Arguments of `operator recover`.
+/// Arguments of `auth operator recover`.
 #[derive(Args, Debug)]
 pub(crate) struct RecoverArgs {
     /// Operator name that has never been used: lowercase letters, digits and hyphens

@@ -48,7 +48,7 @@ impl Row for cluster::RemainingItem {
     }
 }
 
-/// Returns the result of `operator revoke`.
+/// Returns the result of `auth operator revoke`.
 pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
     let revoked = format!("revoked {}", operator.name);
     let Some(remaining) = &operator.remaining_access else { return revoked };
@@ -62,7 +62,7 @@ pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
     format!("{revoked}; it created or changed these, which still give access:\n{}", table_text(&remaining.items))
 }
 
-/// Returns what the admin should do after `operator revoke`, and what its list does not cover.
+/// Returns what the admin should do after `auth operator revoke`, and what its list does not cover.
 pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
     let name = &operator.name;
     let search = format!("`chancery audit search --principal {name}`");
@@ -89,7 +89,7 @@ pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
     }
     if remaining.items.iter().any(|item| item.known_secret) {
         notes.push(format!(
-            "note: to revoke the secrets that it knows, run `chancery operator revoke {name} --revoke-secrets`"
+            "note: to revoke the secrets that it knows, run `chancery auth operator revoke {name} --revoke-secrets`"
         ));
     }
     notes.push(format!("note: for its other calls, such as key exports, run {search}"));

@@ -1,4 +1,4 @@
-//! `chancery subject encrypt` and `decrypt`: encrypt or decrypt one value with a subject's key.
+//! `chancery privacy subject encrypt` and `decrypt`: encrypt or decrypt one value with a subject's key.
 
 use chancery_client::proto::kms::v1::{
     DecryptForSubjectRequest, EncryptForSubjectRequest, ItemError, SubjectCiphertext, SubjectPlaintext,
@@ -19,7 +19,7 @@ use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::format_size;
 use crate::output::Show;
 
-/// Arguments of `subject encrypt`, which `subject decrypt` also takes.
+/// Arguments of `privacy subject encrypt`, which `privacy subject decrypt` also takes.
 #[derive(Args, Debug)]
 pub(crate) struct DataArgs {
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(crate) struct DataArgs {
     files: IoArgs,
 }
 
-/// Arguments of `subject decrypt`.
+/// Arguments of `privacy subject decrypt`.
 #[derive(Args, Debug)]
 pub(crate) struct DecryptArgs {
     #[command(flatten)]
@@ -56,7 +56,7 @@ impl Show for DataView {
     }
 }
 
-/// Runs `subject encrypt`.
+/// Runs `privacy subject encrypt`.
 pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Failure> {
     let binding = args.binding.to_binding(context.namespace().clone())?;
     let (subject_id, plaintext) = args.read(UNARY_PLAINTEXT_BYTES_MAX).await?;
@@ -65,12 +65,15 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
     let request = EncryptForSubjectRequest { parent: context.parent(), items: vec![item] };
     let result = only(context.client().await?.subjects().encrypt(request).await?.results)?;
     check(result.error).map_err(|failure| {
-        failure.hint_for(Reason::SubjectErased, "if the person has returned, `chancery subject create ID --recreate`")
+        failure.hint_for(
+            Reason::SubjectErased,
+            "if the person has returned, `chancery privacy subject create ID --recreate`",
+        )
     })?;
     args.write(context, &result.ciphertext, InlineData::Ciphertext, (bytes, "encrypted"))
 }
 
-/// Runs `subject decrypt`.
+/// Runs `privacy subject decrypt`.
 pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
     let (recipient, args) = (args.recipient.load()?, args.data);
     let binding = args.binding.to_binding(context.namespace().clone())?;

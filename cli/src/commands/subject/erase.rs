@@ -1,4 +1,4 @@
-//! `chancery subject erase` and `receipt`: destroy the keys of subjects, and wait for the signed receipts.
+//! `chancery privacy subject erase` and `receipt`: destroy the keys of subjects, and wait for the signed receipts.
 
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -21,9 +21,9 @@ use crate::output::{counted, note};
 
 /// Delay between requests for a receipt that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const LATER_HINT: &str = "`chancery subject receipt ID` gets the receipt later";
+const LATER_HINT: &str = "`chancery privacy subject receipt ID` gets the receipt later";
 
-/// Arguments of `subject erase`.
+/// Arguments of `privacy subject erase`.
 #[derive(Args, Debug)]
 pub(crate) struct EraseArgs {
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub(crate) struct EraseArgs {
     yes: bool,
 }
 
-/// Arguments of `subject receipt`.
+/// Arguments of `privacy subject receipt`.
 #[derive(Args, Debug)]
 pub(crate) struct ReceiptArgs {
     #[command(flatten)]
@@ -61,7 +61,7 @@ struct IssuedReceipt {
     file: Option<PathBuf>,
 }
 
-/// Runs `subject erase`.
+/// Runs `privacy subject erase`.
 pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Failure> {
     let ids = args.receipts.read_ids()?;
     if ids.len() > BATCH_ITEMS_MAX {
@@ -99,7 +99,7 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
     delivered.map_err(|failure| failure.append("the erasure itself has taken effect").hint(LATER_HINT))
 }
 
-/// Runs `subject receipt`.
+/// Runs `privacy subject receipt`.
 pub(super) async fn receipt(args: ReceiptArgs, context: &Context) -> Result<(), Failure> {
     let (ids, subjects) = (args.read_ids()?, context.client().await?.subjects());
     let found = lookup(&subjects, context.parent(), &ids).await?;

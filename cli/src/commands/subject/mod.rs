@@ -1,4 +1,4 @@
-//! `chancery subject`: encrypts each person's data with a separate key, and erases the data by destroying that key.
+//! `chancery privacy subject`: encrypts each person's data with a separate key, and erases the data by destroying that key.
 
 mod data;
 mod erase;
@@ -23,7 +23,7 @@ use crate::output::{Row, Show, Table, counted};
 pub(crate) enum SubjectCommand {
     /// Encrypt up to 64 KiB with a subject's key, which is created on first use
     Encrypt(data::DataArgs),
-    /// Decrypt the output of `subject encrypt`
+    /// Decrypt the output of `privacy subject encrypt`
     Decrypt(data::DecryptArgs),
     /// Create the keys of subjects before their first use, or again after their erasure
     Create(CreateArgs),
@@ -46,7 +46,7 @@ pub(crate) enum SubjectCommand {
     Purge,
 }
 
-/// Arguments of `subject create`.
+/// Arguments of `privacy subject create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `chancery subject verify`: verifies an erasure receipt offline, and explains what it says.
+//! `chancery privacy subject verify`: verifies an erasure receipt offline, and explains what it says.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// Arguments of `subject verify`.
+/// Arguments of `privacy subject verify`.
 #[derive(Args, Debug)]
 pub(crate) struct VerifyArgs {
     /// File with one receipt
@@ -25,7 +25,7 @@ pub(crate) struct VerifyArgs {
     subject: Option<String>,
 }
 
-/// Runs `subject verify`.
+/// Runs `privacy subject verify`.
 pub(super) fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
     let key = read_key(&args.key)?;
     let note = read_note(&args.receipt).map_err(|error| Failure::from_file_error("read", &args.receipt, &error))?;

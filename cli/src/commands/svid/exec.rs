@@ -1,4 +1,4 @@
-//! `chancery svid exec`: runs a program with its SVID in files, renews the files while it runs, and exits with its
+//! `chancery agent svid exec`: runs a program with its SVID in files, renews the files while it runs, and exits with its
 //! status.
 
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ const SHM_DIR: &str = "/dev/shm";
 /// Delay before retrying a failed renewal. An identity that was removed may be granted again.
 const RENEW_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Arguments of `svid exec`.
+/// Arguments of `agent svid exec`.
 #[derive(Args, Debug)]
 pub(crate) struct ExecArgs {
     /// Use the identity with this hint instead of the default

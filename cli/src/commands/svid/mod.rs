@@ -1,4 +1,4 @@
-//! `chancery svid`: fetches this process's SVIDs from the Workload API, like any other workload.
+//! `chancery agent svid`: fetches this process's SVIDs from the Workload API, like any other workload.
 
 mod exec;
 
@@ -53,7 +53,7 @@ pub(crate) enum SvidCommand {
     Validate(ValidateArgs),
 }
 
-/// Arguments of `svid token`.
+/// Arguments of `agent svid token`.
 #[derive(Args, Debug)]
 pub(crate) struct TokenArgs {
     /// Audience of the token, for example the SPIFFE ID of a service; may be repeated
@@ -67,7 +67,7 @@ pub(crate) struct TokenArgs {
     socket: String,
 }
 
-/// Arguments of `svid validate`.
+/// Arguments of `agent svid validate`.
 #[derive(Args, Debug)]
 pub(crate) struct ValidateArgs {
     /// Audience that the token must have
@@ -78,7 +78,7 @@ pub(crate) struct ValidateArgs {
     socket: String,
 }
 
-/// Output of `svid token`.
+/// Output of `agent svid token`.
 #[derive(Serialize)]
 struct TokenView {
     spiffe_id: String,
@@ -91,7 +91,7 @@ impl Show for TokenView {
     }
 }
 
-/// Output of `svid validate`: the token's subject.
+/// Output of `agent svid validate`: the token's subject.
 #[derive(Serialize)]
 struct ValidatedView {
     spiffe_id: String,
@@ -103,7 +103,7 @@ impl Show for ValidatedView {
     }
 }
 
-/// Arguments of `svid fetch` and `svid watch`.
+/// Arguments of `agent svid fetch` and `agent svid watch`.
 #[derive(Args, Debug)]
 pub(crate) struct FetchArgs {
     /// Write svid.pem, key.pem and bundle.pem to this directory (mode 0600), replacing each atomically

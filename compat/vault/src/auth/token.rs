@@ -21,9 +21,10 @@ use crate::reply::{Error, Reply};
 
 /// What clients are told instead of a token's roles. Some require the list to have an item.
 const POLICIES: [&str; 1] = ["default"];
-const SAME_ACCESS: &str = "a child token has all the access of its parent. For less, create a `chancery login-role`";
+const SAME_ACCESS: &str =
+    "a child token has all the access of its parent. For less, create a `chancery auth login-role`";
 const ENDS_WITH_PARENT: &str =
-    "a child token ends with its parent. For a long-lived token, run `chancery login-role create-token`";
+    "a child token ends with its parent. For a long-lived token, run `chancery auth login-role create-token`";
 
 /// A token that a native call has just accepted or created. It may also be a bearer JWT.
 pub(super) struct Token {
@@ -49,7 +50,7 @@ pub(super) async fn handle(call: &mut Call<'_>, rest: &[&str]) -> Result<Reply, 
             Err(Error::unsupported_method())
         }
         _ => Err(Error::unsupported_path(
-            "use `chancery token list` and `chancery token revoke` instead of accessors, and `chancery login-role \
+            "use `chancery auth token list` and `chancery auth token revoke` instead of accessors, and `chancery auth login-role \
              create-token` instead of token roles and orphan tokens",
         )),
     }
@@ -153,7 +154,7 @@ async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error>
         Some(Reason::CredentialRejected) => Error::new(
             StatusCode::FORBIDDEN,
             "bad token: it is unknown, revoked or expired, or does not work now or from this address. An admin can run \
-             `chancery token revoke`",
+             `chancery auth token revoke`",
         ),
         _ => error,
     })

@@ -114,7 +114,7 @@ impl Plugin {
         let seconds = expiry.map_or(0, |time| i64::try_from(time.as_unix_seconds()).unwrap_or(i64::MAX));
         let is_new = self.metrics.credential_expiry.set(seconds) != seconds;
         if is_new && let Some(expiry) = expiry {
-            tracing::warn!(%expiry, "the plugin's credential expires soon: an admin must run `chancery operator renew`");
+            tracing::warn!(%expiry, "the plugin's credential expires soon: an admin must run `chancery auth operator renew`");
         }
     }
 

@@ -544,7 +544,7 @@ fn check_automatic_rotation(algorithm: Algorithm, is_requested: bool) -> Result<
     if is_requested && algorithm.purpose().is_masking() {
         return Err(refusals::invalid_argument(format!(
             "{algorithm} keys cannot rotate automatically, because values masked with different versions do not match: \
-             rotate the key manually, then run `chancery remask`"
+             rotate the key manually, then run `chancery privacy remask`"
         )));
     }
     Ok(())

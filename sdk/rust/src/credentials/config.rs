@@ -32,7 +32,7 @@ impl Config {
         let Some(profile) = dir.profile().map_err(|error| setup_error(error.into()))? else {
             let path = dir.path().display();
             return Err(Error::Setup(format!(
-                "the credentials in `{path}` have not joined a cluster: run `chancery operator key join`"
+                "the credentials in `{path}` have not joined a cluster: run `chancery auth operator key join`"
             )));
         };
         let signer = dir.read_key(passphrase).map_err(setup_error)?;
@@ -75,7 +75,7 @@ mod tests {
         let signer = dir.create_key(&Protection::DangerousUnencrypted).expect("creates");
         let no_passphrase = || Err("the key is not encrypted".to_owned());
         let error = Config::from_credentials_dir(&dir, &no_passphrase).expect_err("not enrolled").to_string();
-        assert!(error.ends_with("have not joined a cluster: run `chancery operator key join`"), "{error}");
+        assert!(error.ends_with("have not joined a cluster: run `chancery auth operator key join`"), "{error}");
         let profile = Profile {
             name: "operators/app".to_owned(),
             cluster_id: ClusterId([1; 16]),

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! operator.key    the private key, encrypted with a passphrase unless that was explicitly disabled
-//! login.token     instead of a key: the bearer token of `chancery login`
+//! login.token     instead of a key: the bearer token of `chancery auth login`
 //! identity.json   name, cluster ID, cluster key hash, endpoints
 //! trust.json      the newest trust document seen
 //! replaced.json   the cluster key hashes that were pinned earlier, and must not be pinned again

@@ -17,7 +17,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Sensitive changes need a second admin",
         description: "Fails unless approval rules are set. With them, no single admin can destroy, export or import a \
                       key, or change the seals, the admins or the cluster policies.",
-        remediation: "chancery approval set-rules --all 1",
+        remediation: "chancery auth approval set-rules --all 1",
         rule: dual_control,
     },
     Check {
@@ -34,7 +34,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Users lose access when they leave",
         description: "Fails for an issuer of logins that has provisioned no user with SCIM and whose security events \
                       are not accepted. Give the new token to the identity provider.",
-        remediation: "chancery issuer create-scim-token ISSUER",
+        remediation: "chancery auth issuer create-scim-token ISSUER",
         rule: user_deprovisioning,
     },
     Check {
@@ -42,7 +42,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Unused operators are revoked within 90 days",
         description: "Fails for an unexpired operator that enrolled more than 90 days ago and has no audit record in \
                       the last 90 days.",
-        remediation: "chancery operator revoke OPERATOR",
+        remediation: "chancery auth operator revoke OPERATOR",
         rule: inactive_operators,
     },
     Check {
@@ -50,7 +50,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Expired operators hold no roles",
         description: "Fails for an operator that expired more than 7 days ago and still has a role, which enrolling \
                       the name again would reactivate.",
-        remediation: "chancery operator revoke OPERATOR",
+        remediation: "chancery auth operator revoke OPERATOR",
         rule: expired_operators,
     },
     Check {
@@ -58,7 +58,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Emergency admins are reviewed within a day",
         description: "Fails for an unexpired operator that a break-glass recovery flagged more than a day ago. An \
                       unflagged admin clears the flag by revoking the operator or by enrolling its key again.",
-        remediation: "chancery operator revoke OPERATOR",
+        remediation: "chancery auth operator revoke OPERATOR",
         rule: break_glass_review,
     },
     Check {

@@ -25,7 +25,7 @@ pub(super) static CHECKS: &[Check] = &[
         description: "Fails for a log that lost committed records in the last 365 days, because its node was removed \
                       or a file was deleted before another node had copied them. The records cannot be recovered, so \
                       document the loss in an exception.",
-        remediation: "chancery compliance exception create NAME --check audit-completeness --owner OWNER --reason \
+        remediation: "chancery security compliance exception create NAME --check audit-completeness --owner OWNER --reason \
                       REASON --duration 365d",
         rule: audit_completeness,
     },

@@ -42,14 +42,14 @@ pub(super) static CHECKS: &[Check] = &[
         id: "detection-rules",
         title: "All detection rules are enabled",
         description: "Fails for each disabled detection rule.",
-        remediation: "chancery detect rule enable RULE",
+        remediation: "chancery security rule enable RULE",
         rule: detection_rules,
     },
     Check {
         id: "automated-response",
         title: "Automated responses contain attacks",
         description: "Fails unless the response mode is `enforce`.",
-        remediation: "chancery response mode enforce",
+        remediation: "chancery security response mode enforce",
         rule: automated_response,
     },
     Check {
@@ -57,7 +57,7 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Findings are resolved promptly",
         description: "Fails for a high or critical finding that has been open for more than 3 days, and for any other \
                       after 30 days. Drills and the findings that compliance checks raise are not examined.",
-        remediation: "chancery finding resolve FINDING --verdict VERDICT",
+        remediation: "chancery security finding resolve FINDING --verdict VERDICT",
         rule: open_findings,
     },
 ];

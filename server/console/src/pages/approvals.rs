@@ -58,7 +58,7 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     let text = "An admin other than the requester approves by signing with their own key, which the console does not \
                 have. The requester then repeats the change.";
-    let approve = vec![Part::Text(text.to_owned()), Part::Command(format!("chancery approval approve {id}"))];
+    let approve = vec![Part::Text(text.to_owned()), Part::Command(format!("chancery auth approval approve {id}"))];
     // Only an admin's enrolled key, or a token that was created with it, may delete a request.
     let may_delete = context.session.who.credential == "key" && context.access.allows(Action::DeleteApproval, "");
     let delete = Link::new("Delete request", format!("{}/{id}/delete", APPROVALS.path));
@@ -105,7 +105,7 @@ async fn rules(context: &Context) -> Option<Section> {
         }
         Ok(_) => {
             let text = "One admin alone can destroy or export a key. To require a second admin:";
-            vec![Part::empty("Approvals are off", text, "chancery approval set-rules --all 1")]
+            vec![Part::empty("Approvals are off", text, "chancery auth approval set-rules --all 1")]
         }
         Err(failure) => failure.parts(),
     };

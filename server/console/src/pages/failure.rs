@@ -60,7 +60,7 @@ impl Failure {
             Reason::NotFound => vec![notice(Tone::Warning, "Not found, or not visible to you", &permission)],
             Reason::ApprovalRequired => {
                 let advice = "Nothing has changed yet. Once the request is approved, submit this form again.";
-                let command = message.split('`').find(|quoted| quoted.starts_with("chancery approval approve "));
+                let command = message.split('`').find(|quoted| quoted.starts_with("chancery auth approval approve "));
                 let mut parts = vec![notice(Tone::Info, "This change needs approval", advice)];
                 parts.extend(command.map(|command| Part::Command(command.to_owned())));
                 parts

@@ -90,7 +90,7 @@ async fn revocations(context: &Context, namespace: &str) -> Option<Section> {
             let mut parts = vec![Part::table("Quarantines", headers, list.revocations.iter().map(revocation_row))];
             if !list.next_page_token.is_empty() {
                 parts.push(Part::Text("There are more. To list them all:".to_owned()));
-                parts.push(Part::Command(format!("chancery identity list --namespace {namespace}")));
+                parts.push(Part::Command(format!("chancery security identity list --namespace {namespace}")));
             }
             parts
         }

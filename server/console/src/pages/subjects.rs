@@ -48,7 +48,7 @@ fn metrics(counts: &ListSubjectsResponse) -> Part {
 }
 
 async fn erasures(context: &Context, namespace: &str, erased_count: u64) -> Vec<Part> {
-    let command = format!("chancery subject erase SUBJECT_ID --namespace {namespace}");
+    let command = format!("chancery privacy subject erase SUBJECT_ID --namespace {namespace}");
     let empty = Part::empty("No erasures", "Erasing a subject destroys its key and returns a receipt.", &command);
     // The filter would scan the active subjects in vain.
     if erased_count == 0 {
@@ -76,14 +76,14 @@ async fn holds(context: &Context, namespace: &str) -> Option<Section> {
     let request = ListHoldsRequest { parent: parent(namespace), page_size: PAGE_SIZE, ..Default::default() };
     let parts = match context.call::<ListHoldsResponse>(Action::ListHolds, request).await {
         Ok(list) if list.holds.is_empty() => {
-            let command = format!("chancery hold create NAME --reason REASON --namespace {namespace}");
+            let command = format!("chancery privacy hold create NAME --reason REASON --namespace {namespace}");
             vec![Part::empty("No legal holds", "A hold blocks erasure until it is released.", &command)]
         }
         Ok(list) if list.next_page_token.is_empty() => vec![hold_table(&list.holds)],
         Ok(list) => vec![
             hold_table(&list.holds),
             Part::Text("There are more holds. To list them all, run:".to_owned()),
-            Part::Command(format!("chancery hold list --namespace {namespace}")),
+            Part::Command(format!("chancery privacy hold list --namespace {namespace}")),
         ],
         Err(failure) => failure.parts(),
     };

@@ -361,9 +361,9 @@ async fn form_keeps_its_input_and_reports_the_result_once() {
     assert!(retry.html.contains("value=\"cards\"") && retry.html.contains("value=\"ed25519\" selected"));
     assert_eq!(id(&retry), id(&form));
 
-    tenant.refuse(Action::CreateKey, Reason::ApprovalRequired, "run `chancery approval approve approvals/4`");
+    tenant.refuse(Action::CreateKey, Reason::ApprovalRequired, "run `chancery auth approval approve approvals/4`");
     let pending = tenant.submit(path, &retry, fields).await;
-    assert!(pending.html.contains("<code>chancery approval approve approvals/4</code>"));
+    assert!(pending.html.contains("<code>chancery auth approval approve approvals/4</code>"));
     assert_ne!(id(&pending), id(&form));
 
     tenant.reply(Action::CreateKey, &key("cards"));

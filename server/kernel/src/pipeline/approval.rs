@@ -50,7 +50,7 @@ async fn create_approval(
             let approval = approval.message;
             let (given, required) = (approval.signatures.len(), approval.required_approvals);
             format!(
-                "{given} of {required} other admins have approved this request: have each run `chancery approval approve {}`, \
+                "{given} of {required} other admins have approved this request: have each run `chancery auth approval approve {}`, \
                  then send the request again",
                 approval.name
             )

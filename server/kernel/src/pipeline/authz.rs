@@ -331,6 +331,7 @@ fn check_not_suspended(state: &StateView, principal: &Principal, action: Action)
     {
         return Ok(());
     }
-    let text = format!("`{principal}` is suspended until {until}: another admin can run `chancery operator resume`");
+    let text =
+        format!("`{principal}` is suspended until {until}: another admin can run `chancery auth operator resume`");
     Err(Refusal::new(Reason::PermissionDenied, text))
 }

@@ -7,7 +7,7 @@ use types::{Action, Binding, FrontEnd, NamespaceName, Principal, Reason, Refusal
 
 use super::target::Target;
 
-const ADVICE: &str = "`chancery whoami` lists your roles, and an admin grants one with `chancery role grant`";
+const ADVICE: &str = "`chancery auth whoami` lists your roles, and an admin grants one with `chancery role grant`";
 
 /// Returns the denial of the compatible APIs. They choose the action and target by what exists, so it names neither.
 #[must_use]

@@ -1,4 +1,4 @@
-//! Checks that the [`ResponseSimulator`] of `chancery detect replay` decides as a cluster in enforce mode does.
+//! Checks that the [`ResponseSimulator`] of `chancery security replay` decides as a cluster in enforce mode does.
 
 use std::collections::BTreeSet;
 

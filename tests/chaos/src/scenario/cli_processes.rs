@@ -147,10 +147,11 @@ impl Agent {
         result.map_err(|error| format!("{error}: {last_error}").into())
     }
 
-    /// Runs `chancery svid fetch`. The inner result holds stdout on success and stderr on failure.
+    /// Runs `chancery agent svid fetch`. The inner result holds stdout on success and stderr on failure.
     pub(super) fn fetch(&self, shift: &str) -> Result<Result<String, String>, BoxError> {
         let mut command = chancery_command(shift)?;
-        let output = command.args(["--timeout", "3s", "svid", "fetch", "--socket"]).arg(self.socket()).output()?;
+        let output =
+            command.args(["--timeout", "3s", "agent", "svid", "fetch", "--socket"]).arg(self.socket()).output()?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         Ok(if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) })
     }

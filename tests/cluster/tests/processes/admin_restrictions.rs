@@ -47,7 +47,7 @@ impl Shell<'_> {
     fn with_approval(&self, approver: &Shell<'_>, line: &str) -> Value {
         let refusal = self.fails(line, "APPROVAL_REQUIRED");
         let pending: Vec<Value> =
-            serde_json::from_str(&approver.ok("approval list -o json")).expect("output should be a JSON array");
+            serde_json::from_str(&approver.ok("auth approval list -o json")).expect("output should be a JSON array");
         let is_named = |approval: &&Value| {
             refusal.contains(&format!("{}`", approval["name"].as_str().expect("approval should have a name")))
         };
@@ -60,15 +60,15 @@ impl Shell<'_> {
     /// Approves the only pending request.
     #[track_caller]
     fn approve_pending_request(&self) {
-        let [approval]: [Value; 1] =
-            serde_json::from_str(&self.ok("approval list -o json")).expect("exactly one request should be pending");
+        let [approval]: [Value; 1] = serde_json::from_str(&self.ok("auth approval list -o json"))
+            .expect("exactly one request should be pending");
         self.approve(&approval);
     }
 
     #[track_caller]
     fn approve(&self, approval: &Value) {
         let field = |name: &str| approval[name].as_str().expect("field should be a string");
-        self.ok(&format!("approval approve {} --change {}", field("name"), field("change_sha256")));
+        self.ok(&format!("auth approval approve {} --change {}", field("name"), field("change_sha256")));
     }
 }
 
@@ -106,8 +106,8 @@ async fn role_scope_defaults_to_namespace() {
     app.ok("decrypt --in @encrypted");
 
     write_public_key(&cluster, &Operator::new(&cluster.scratch_dir().join("ci"), "operators/ci"), "ci.pub");
-    root.fails("operator enroll ci --public-key-file @ci.pub --role admin", "--cluster-wide");
-    root.ok("operator enroll ci --public-key-file @ci.pub --role key-signer --namespace pay");
+    root.fails("auth operator enroll ci --public-key-file @ci.pub --role admin", "--cluster-wide");
+    root.ok("auth operator enroll ci --public-key-file @ci.pub --role key-signer --namespace pay");
     let roles = root.ok("role list");
     assert!(roles.lines().any(|row| row.contains("key-signer") && row.contains("pay")), "{roles}");
 }
@@ -117,10 +117,10 @@ async fn dry_run_changes_nothing() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let root = Shell(&cluster, &cluster.root);
     write_public_key(&cluster, &Operator::new(&cluster.scratch_dir().join("ci"), "operators/ci"), "ci.pub");
-    let reads = ["operator list", "role list", "cluster token list", "cluster lease show", "seal status"];
+    let reads = ["auth operator list", "role list", "cluster token list", "cluster lease show", "seal status"];
     let before = reads.map(|line| root.ok(line));
     for change in [
-        "operator enroll ci --public-key-file @ci.pub --role auditor",
+        "auth operator enroll ci --public-key-file @ci.pub --role auditor",
         "role grant operators/root auditor",
         "cluster token create --for node --out @unwritten",
         "cluster lease set 4h",
@@ -139,7 +139,7 @@ async fn inapplicable_flags_are_usage_errors() {
     let root = Shell(&cluster, &cluster.root);
     for (line, flag) in [
         ("cluster token create --for agent --agent web --namespace pay", "--namespace"),
-        ("--namespace pay operator list", "--namespace"),
+        ("--namespace pay auth operator list", "--namespace"),
         ("role grant operators/root auditor --cluster-wide --namespace pay", "--namespace"),
         ("key describe namespaces/default/keys/z --namespace pay", "--namespace"),
         ("key create z --stale", "--stale"),
@@ -168,12 +168,12 @@ async fn seal_changes_and_node_removal_need_approval() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(2)).await;
     let client = cluster.client().await;
     let learner = cluster.join(&create_join_token(&client, None).await, &["--learner"]);
-    let learner_command = format!("random --addr {}", cluster.nodes[learner].api_address());
+    let learner_command = format!("crypto random --addr {}", cluster.nodes[learner].api_address());
     wait_until("the learner to serve", async || Shell(&cluster, &cluster.root).run(&learner_command).0 == Some(0))
         .await;
     let mallory = enroll_admin(&cluster, "mallory").await;
     let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
-    root.ok("approval set-rules --all 1");
+    root.ok("auth approval set-rules --all 1");
     write_private_file(cluster.scratch_dir().join("passphrase"), PASSPHRASE);
 
     // A refused removal must not stop the node from serving.
@@ -210,42 +210,42 @@ async fn single_admin_can_suspend_but_not_remove_approver() {
     let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
     cluster.enroll("app", None).await;
     let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
-    root.ok("approval set-rules --all 1");
+    root.ok("auth approval set-rules --all 1");
     write_public_key(&cluster, &cluster.root, "root.pub");
     for line in [
-        "operator revoke root",
+        "auth operator revoke root",
         "role revoke operators/root admin --cluster-wide",
-        "operator enroll root --public-key-file @root.pub --ttl 1m",
+        "auth operator enroll root --public-key-file @root.pub --ttl 1m",
     ] {
         mallory.fails(line, "APPROVAL_REQUIRED");
     }
-    mallory.fails("operator renew root --ttl 1m", "already valid");
+    mallory.fails("auth operator renew root --ttl 1m", "already valid");
 
-    mallory.ok("operator suspend root");
-    mallory.ok("operator suspend alice");
+    mallory.ok("auth operator suspend root");
+    mallory.ok("auth operator suspend alice");
     root.fails("key create z", "suspended");
-    assert!(root.ok("operator list").contains("suspended until"));
+    assert!(root.ok("auth operator list").contains("suspended until"));
 
     // Suspended admins can still suspend and remove the attacker together, but a suspended admin can do nothing else
     // alone.
-    root.ok("operator suspend mallory");
+    root.ok("auth operator suspend mallory");
     mallory.fails("key create z", "suspended");
     let pending: Value =
-        serde_json::from_str(&mallory.ok("approval list -o json")).expect("output should be a JSON array");
+        serde_json::from_str(&mallory.ok("auth approval list -o json")).expect("output should be a JSON array");
     mallory.fails(
-        &format!("approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
+        &format!("auth approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
         "suspended",
     );
-    for line in ["operator resume mallory", "operator revoke app", "operator suspend app"] {
+    for line in ["auth operator resume mallory", "auth operator revoke app", "auth operator suspend app"] {
         mallory.fails(line, "APPROVAL_REQUIRED");
     }
-    root.with_approval(&alice, "operator revoke mallory");
-    mallory.fails("whoami", "CREDENTIAL_REJECTED");
-    root.with_approval(&alice, "operator resume root");
-    root.ok("operator resume alice");
+    root.with_approval(&alice, "auth operator revoke mallory");
+    mallory.fails("auth whoami", "CREDENTIAL_REJECTED");
+    root.with_approval(&alice, "auth operator resume root");
+    root.ok("auth operator resume alice");
     alice.ok("key create z");
-    alice.fails("operator suspend root", "APPROVAL_REQUIRED");
-    alice.ok("operator revoke app");
+    alice.fails("auth operator suspend root", "APPROVAL_REQUIRED");
+    alice.ok("auth operator revoke app");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -254,7 +254,7 @@ async fn used_approval_cannot_restore_dropped_seal() {
     let mallory = enroll_admin(&cluster, "mallory").await;
     let client = cluster.client_as(&mallory, &[0]).await;
     let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
-    root.ok("approval set-rules --all 1");
+    root.ok("auth approval set-rules --all 1");
     let seal = Seal::Passphrase(PassphraseSeal { passphrase: PASSPHRASE.into() });
     let request =
         AddSealRequest { seal: Some(seal), request_id: chancery_client::api::request_id(), validate_only: false };
@@ -275,23 +275,23 @@ async fn admin_cannot_self_renew_or_block_own_removal() {
     let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
     write_public_key(&cluster, &mallory, "mallory.pub");
     let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
-    root.ok("approval set-rules --all 1");
-    mallory.ok("operator enroll mallory --public-key-file @mallory.pub --ttl 1h");
+    root.ok("auth approval set-rules --all 1");
+    mallory.ok("auth operator enroll mallory --public-key-file @mallory.pub --ttl 1h");
 
-    root.fails("operator revoke mallory", "APPROVAL_REQUIRED");
+    root.fails("auth operator revoke mallory", "APPROVAL_REQUIRED");
     let pending: Value =
-        serde_json::from_str(&root.ok("approval list -o json")).expect("output should be a JSON array");
+        serde_json::from_str(&root.ok("auth approval list -o json")).expect("output should be a JSON array");
     mallory.fails(
-        &format!("approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
+        &format!("auth approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
         "only `operators/root`",
     );
     alice.approve_pending_request();
-    mallory.fails("operator renew", "APPROVAL_REQUIRED");
-    mallory.fails("operator enroll mallory --public-key-file @mallory.pub", "APPROVAL_REQUIRED");
+    mallory.fails("auth operator renew", "APPROVAL_REQUIRED");
+    mallory.fails("auth operator enroll mallory --public-key-file @mallory.pub", "APPROVAL_REQUIRED");
 
-    assert!(root.ok("operator revoke mallory").contains("audit search --principal operators/mallory"));
+    assert!(root.ok("auth operator revoke mallory").contains("audit search --principal operators/mallory"));
     assert_eq!(
-        root.ok("approval list -o json").trim(),
+        root.ok("auth approval list -o json").trim(),
         "[]",
         "revoking an operator should delete their pending requests"
     );
@@ -310,7 +310,7 @@ async fn imports_need_approval_and_importable_key() {
     root.fails(import_command, "accepts no imported versions");
     root.fails(&format!("{import_command} --pre-active"), "accepts no imported versions");
 
-    root.ok("approval set-rules --all 1");
+    root.ok("auth approval set-rules --all 1");
     root.fails(import_command, "accepts no imported versions");
     let request = root.with_approval(&alice, "key import own --wrapping-key wrapping --in @first");
     let stored = request["material"]["wrappedKey"].as_str().expect("field should be a string");
@@ -348,18 +348,18 @@ async fn only_admin_releases_admin_quarantine() {
     let registrar = cluster.enroll("registrar", None).await;
     cluster.grant(&registrar, "entry-admin", "namespaces/default").await;
     let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
-    root.ok("identity quarantine web");
-    registrar.fails("identity release web", "only an admin");
-    root.ok("identity release web");
+    root.ok("security identity quarantine web");
+    registrar.fails("security identity release web", "only an admin");
+    root.ok("security identity release web");
 
-    registrar.ok("identity quarantine web");
-    registrar.ok("identity release web");
+    registrar.ok("security identity quarantine web");
+    registrar.ok("security identity release web");
 
     // Once an admin has also quarantined the identity, the entry-admin cannot release it, even though the entry-admin
     // quarantined it first.
-    registrar.ok("identity quarantine web");
-    root.ok("identity quarantine web");
-    registrar.fails("identity release web", "only an admin");
+    registrar.ok("security identity quarantine web");
+    root.ok("security identity quarantine web");
+    registrar.fails("security identity release web", "only an admin");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -375,16 +375,17 @@ async fn expiring_credentials_are_reported_and_renewable() {
     };
     assert!(!root.ok("key list").contains("warning"));
     write_public_key(&cluster, &cluster.root, "root.pub");
-    root.ok("operator enroll root --public-key-file @root.pub --ttl 29d");
+    root.ok("auth operator enroll root --public-key-file @root.pub --ttl 29d");
 
     for line in ["key list", "key create z"] {
         let text = root.ok(line);
-        assert!(text.contains("your credential expires") && text.contains("operator renew"), "{line}: {text}");
+        assert!(text.contains("your credential expires") && text.contains("auth operator renew"), "{line}: {text}");
     }
     assert!(metrics().contains("chancery_admin_credentials_expiring 1\n"));
-    wait_until("a warning in the log", async || cluster.nodes[0].log().contains("chancery operator renew root")).await;
+    wait_until("a warning in the log", async || cluster.nodes[0].log().contains("chancery auth operator renew root"))
+        .await;
 
-    let renewed = root.ok("operator renew");
+    let renewed = root.ok("auth operator renew");
     assert!(renewed.contains("renewed operators/root") && !renewed.contains("warning"), "{renewed}");
     assert!(metrics().contains("chancery_admin_credentials_expiring 0\n"));
 }
@@ -394,7 +395,7 @@ async fn permission_error_reports_missing_role() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let app = cluster.enroll("app", None).await;
     let (root, app) = (Shell(&cluster, &cluster.root), Shell(&cluster, &app));
-    for line in ["key create z", "key list", "entry list", "alias create a --key z", "namespace create pay"] {
+    for line in ["key create z", "key list", "entry list", "key alias create a --key z", "namespace create pay"] {
         let text = app.fails(line, "you have no role");
         assert!(text.contains("PERMISSION_DENIED") && !text.contains("try:"), "{line}: {text}");
     }

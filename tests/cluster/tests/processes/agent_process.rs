@@ -74,7 +74,7 @@ async fn path_selector_survives_executable_replacement() {
     create_entry(&cluster, "first", &selector);
     let agent = start_agent(&cluster, "agent", &mut launch_command).await;
     let mut watch = Command::new(&path);
-    watch.args(["svid", "watch", "--socket", &socket_uri(&cluster, "agent")]);
+    watch.args(["agent", "svid", "watch", "--socket", &socket_uri(&cluster, "agent")]);
     let workload = Process::spawn(&mut watch, directory.join("svc.log"));
     workload.wait_for_log("/ns/default/first").await;
 
@@ -235,7 +235,7 @@ fn set_attestor(cluster: &Cluster) -> PathBuf {
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
     let jwks = write_private_file(cluster.scratch_dir().join("jwks.json"), &jwks.to_string());
-    let set = ["attestor", "set", "hosts", "--issuer", issuer, "--audience", "chancery"];
+    let set = ["agent", "attestor", "set", "hosts", "--issuer", issuer, "--audience", "chancery"];
     run_ok(
         cluster,
         &[&set[..], &["--jwks", path_str(&jwks), "--condition", "sub={host}", "--agent", "{host}"]].concat(),
@@ -254,7 +254,12 @@ fn create_entry(cluster: &Cluster, name: &str, selector: &str) {
 }
 
 fn can_fetch_svid(cluster: &Cluster, agent: &str) -> bool {
-    command().args(["svid", "fetch", "--socket", &socket_uri(cluster, agent)]).output().expect("runs").status.success()
+    command()
+        .args(["agent", "svid", "fetch", "--socket", &socket_uri(cluster, agent)])
+        .output()
+        .expect("runs")
+        .status
+        .success()
 }
 
 fn socket(cluster: &Cluster, agent: &str) -> PathBuf {

@@ -21,7 +21,7 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
     let expires = ca::keys::split_certificates(&der).expect("parses")[0].1;
     assert!(expires > now().after(Millis::from_days(3_600)));
     assert!(
-        !run_ok(&cluster, &["bundle", "show"])
+        !run_ok(&cluster, &["ca", "bundle", "show"])
             .contains(root.lines().nth(2).expect("PEM should have at least three lines"))
     );
 
@@ -31,7 +31,7 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
         wait_until("the new node to be ready", async || cluster.nodes[index].is_ready()).await;
     }
     for step in ["after joining", "after the taint"] {
-        let bundle = run_ok(&cluster, &["bundle", "show"]);
+        let bundle = run_ok(&cluster, &["ca", "bundle", "show"]);
         for node in &cluster.nodes {
             wait_until("the node to be ready", async || node.is_ready()).await;
             handshake(node, &root, "127.0.0.1").expect(step);
@@ -103,7 +103,7 @@ async fn supplied_certificate_does_not_break_pinned_clients() {
     cluster.nodes[0].start(&flags);
     wait_until("the node to be ready", async || cluster.nodes[0].is_ready()).await;
     handshake(&cluster.nodes[0], &company_root, "127.0.0.1").expect("supplied certificate should verify");
-    handshake(&cluster.nodes[0], &run_ok(&cluster, &["bundle", "show"]), SPIFFE_SERVER_NAME)
+    handshake(&cluster.nodes[0], &run_ok(&cluster, &["ca", "bundle", "show"]), SPIFFE_SERVER_NAME)
         .expect("SVID should verify");
 }
 

@@ -58,7 +58,7 @@ impl Baseline {
         std::fs::write(&config, "audit.max_age = '36500d'").expect("writes");
         self.node.start(&["--config", config.to_str().expect("is text")]);
         wait_until("the node to be ready", async || self.node.is_ready()).await;
-        self.run("operator recover rescue --data-dir node-1 --dangerous-unencrypted-key");
+        self.run("auth operator recover rescue --data-dir node-1 --dangerous-unencrypted-key");
     }
 
     /// Returns the path, key and version of every file `KEY.VERSION` in a directory.
@@ -77,22 +77,22 @@ impl Baseline {
             assert_eq!(self.run(&format!("decrypt --context purpose=baseline --in {file}")), self.read("message.txt"));
         }
         for (file, key, version) in self.outputs("signatures") {
-            self.run(&format!("verify {key} --version {version} --in message.txt --signature {file}"));
+            self.run(&format!("crypto verify {key} --version {version} --in message.txt --signature {file}"));
         }
         for (file, key, version) in self.outputs("macs") {
-            self.run(&format!("mac verify {key} --version {version} --in message.txt --mac {file}"));
+            self.run(&format!("crypto mac verify {key} --version {version} --in message.txt --mac {file}"));
         }
         // Names that end in `-a` are in the snapshot, and those that end in `-b` are in the log.
         let resources = [
             ("key", "disabled"),
-            ("alias", "current"),
+            ("key alias", "current"),
             ("namespace", "tenant"),
             ("entry", "web"),
-            ("operator", "former"),
-            ("issuer", "corp"),
-            ("user", "corp"),
-            ("risk", "corp"),
-            ("group", "team"),
+            ("auth operator", "former"),
+            ("auth issuer", "corp"),
+            ("auth user", "corp"),
+            ("security risk", "corp"),
+            ("auth group", "team"),
             ("policy", "rules"),
         ];
         for (kind, name) in resources {

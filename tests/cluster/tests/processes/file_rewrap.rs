@@ -1,4 +1,4 @@
-//! Tests `chancery rewrap` on envelope files and on directories.
+//! Tests `chancery crypto rewrap` on envelope files and on directories.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -109,7 +109,10 @@ async fn killed_and_concurrent_runs_lose_no_file() {
     }
     let spawn = || {
         let mut command = command();
-        command.args(["rewrap", "--context", "tenant=acme", "--timeout", "60s"]).arg(&tree.root).stdout(Stdio::null());
+        command
+            .args(["crypto", "rewrap", "--context", "tenant=acme", "--timeout", "60s"])
+            .arg(&tree.root)
+            .stdout(Stdio::null());
         command.env("CHANCERY_ADDR", tree.cluster.nodes[0].api_address().to_string());
         command.env("CHANCERY_IDENTITY", tree.cluster.root.credentials_dir()).spawn().expect("starts")
     };
@@ -141,7 +144,7 @@ async fn envelope_file_is_copied_or_moved_to_another_key() {
     tree.write_legacy("legacy", "acme").await;
     tree.rotate("orders");
     let [input, output] = ["big", "copy"].map(|name| tree.path(name).to_str().expect("text").to_owned());
-    let arguments = ["rewrap", "--context", "tenant=acme", "--in", &input, "--out", &output, "-o", "json"];
+    let arguments = ["crypto", "rewrap", "--context", "tenant=acme", "--in", &input, "--out", &output, "-o", "json"];
     let result: Value = serde_json::from_str(&run_ok(&tree.cluster, &arguments)).expect("JSON");
     assert_eq!((result["version"].as_u64(), result["plaintext_bytes"].as_u64()), (Some(2), Some(3_000_000)));
     tree.assert_decrypts("copy", "acme").await;
@@ -225,7 +228,7 @@ impl Tree {
     /// Rewraps the directory, and returns the exit code and the report.
     fn rewrap(&self, tenant: &str, options: &[&str]) -> (i32, Value) {
         let context = format!("tenant={tenant}");
-        let arguments = ["rewrap", self.root.to_str().expect("text"), "--context", &context, "-o", "json"];
+        let arguments = ["crypto", "rewrap", self.root.to_str().expect("text"), "--context", &context, "-o", "json"];
         let output = self.cluster.cli(&self.cluster.root, &[&arguments[..], options].concat());
         let report = serde_json::from_slice(&output.stdout);
         (output.status.code().expect("exits"), report.unwrap_or_else(|_| panic!("{output:?}")))

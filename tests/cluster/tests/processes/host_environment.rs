@@ -109,7 +109,7 @@ async fn node_survives_locked_memory_exhaustion() {
     for key in ["a", "b", "c", "d", "e"] {
         let mut output = cluster.cli(&cluster.root, &["key", "create", key, "--algorithm", "rsa-pss-2048-sha-256"]);
         if output.status.success() {
-            output = cluster.cli(&cluster.root, &["sign", key]);
+            output = cluster.cli(&cluster.root, &["crypto", "sign", key]);
         }
         // With CAP_IPC_LOCK, the node falls back to `mlock` and succeeds.
         assert!(output.status.success() || stderr(&output).contains("RLIMIT_MEMLOCK"), "{}", stderr(&output));
@@ -219,7 +219,7 @@ async fn os_errors_name_file_or_setting() {
     assert_success(&cluster.cli(&cluster.root, &["key", "create", "data"]));
     assert_success(&cluster.cli(&cluster.root, &["key", "create", "signing", "--algorithm", "ed25519"]));
     // `/proc/self/mem` can be opened, but reading from offset 0 fails.
-    for arguments in [&["encrypt", "data"][..], &["decrypt"], &["sign", "signing"]] {
+    for arguments in [&["encrypt", "data"][..], &["decrypt"], &["crypto", "sign", "signing"]] {
         let error = stderr(&cluster.cli(&cluster.root, &[arguments, &["--in", "/proc/self/mem"]].concat()));
         assert!(error.contains("`/proc/self/mem`") && error.contains("os error"), "{arguments:?}: {error}");
     }

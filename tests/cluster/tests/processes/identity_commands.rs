@@ -121,7 +121,7 @@ fn check_unmatched_quarantine_warning(cluster: &Cluster) {
     let template = ["entry", "create", "/ns/default/jobs/{job}", "--name", "jobs", "--parent", "agents/-"];
     run_ok(cluster, &[&template[..], &["--selector", "unix:path:/srv/{job}/run"]].concat());
     for (identity, matches_entry) in [("billing", true), ("/ns/default/jobs/monthly", true), ("biling", false)] {
-        let output = cluster.cli(&cluster.root, &["identity", "quarantine", identity]);
+        let output = cluster.cli(&cluster.root, &["security", "identity", "quarantine", identity]);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{identity}: {stderr}");
         assert_eq!(stderr.contains("no entry in namespace `default`"), !matches_entry, "{identity}: {stderr}");
@@ -146,9 +146,9 @@ fn check_scope_and_resource_hints(cluster: &Cluster) {
 
 fn check_attestor_commands(cluster: &Cluster) {
     let file =
-        write_private_file(cluster.scratch_dir().join("corporate-ca.pem"), &run_ok(cluster, &["bundle", "show"]));
+        write_private_file(cluster.scratch_dir().join("corporate-ca.pem"), &run_ok(cluster, &["ca", "bundle", "show"]));
     let condition = "dns={host}.dc1.example.org";
-    let set = ["attestor", "set", "fleet", "--roots", path_str(&file), "--condition", condition];
+    let set = ["agent", "attestor", "set", "fleet", "--roots", path_str(&file), "--condition", condition];
     // The address that the administrator uses for the node may not be reachable from the agents' machines, so the hint
     // must not contain it.
     let admin_address = cluster.nodes[0].api_address().to_string().replace("127.0.0.1", "localhost");
@@ -162,29 +162,29 @@ fn check_attestor_commands(cluster: &Cluster) {
         "expected {expected_values:?} in {message}"
     );
 
-    let list = || parse_json(&cluster.cli(&cluster.root, &["attestor", "list", "-o", "json"]));
+    let list = || parse_json(&cluster.cli(&cluster.root, &["agent", "attestor", "list", "-o", "json"]));
     let listing = list();
     let value = |name: &str| listing[0][name].to_string();
     assert!(value("agent_id").contains("{host}") && value("conditions").contains(condition), "{listing}");
-    run_ok(cluster, &["attestor", "delete", "fleet"]);
+    run_ok(cluster, &["agent", "attestor", "delete", "fleet"]);
     assert_eq!(list().as_array().map(Vec::len), Some(0));
 }
 
 async fn check_federation_commands(cluster: &Cluster) {
-    let bundle = run_ok(cluster, &["bundle", "show", "--format", "spiffe"]);
+    let bundle = run_ok(cluster, &["ca", "bundle", "show", "--format", "spiffe"]);
     let file = write_private_file(cluster.scratch_dir().join("there.json"), &bundle);
-    run_ok(cluster, &["federation", "set", "there.example", "--bundle", path_str(&file)]);
-    assert_eq!(run_ok(cluster, &["federation", "bundle", "there.example"]).trim(), bundle.trim());
+    run_ok(cluster, &["ca", "federation", "set", "there.example", "--bundle", path_str(&file)]);
+    assert_eq!(run_ok(cluster, &["ca", "federation", "bundle", "there.example"]).trim(), bundle.trim());
     let create_federated_entry = |entry: &str| {
         let arguments = ["entry", "create", entry, "--parent", "agents/-", "--selector", "unix:uid:8"];
         cluster.cli(&cluster.root, &[&arguments[..], &["--federates-with", "there.example"]].concat()).status.code()
     };
     assert_eq!(create_federated_entry("early"), Some(0));
 
-    // Nothing listens on this port. `federation list` suggests a command that shows why the bundle is missing; run that
+    // Nothing listens on this port. `ca federation list` suggests a command that shows why the bundle is missing; run that
     // command.
-    run_ok(cluster, &["federation", "set", "away.example", "--url", "https://127.0.0.1:1/bundle"]);
-    let listing = cluster.cli(&cluster.root, &["federation", "list"]);
+    run_ok(cluster, &["ca", "federation", "set", "away.example", "--url", "https://127.0.0.1:1/bundle"]);
+    let listing = cluster.cli(&cluster.root, &["ca", "federation", "list"]);
     let stderr = String::from_utf8_lossy(&listing.stderr);
     let search =
         stderr.split('`').find_map(|part| part.strip_prefix("chancery ")).expect("output should suggest a command");
@@ -192,9 +192,9 @@ async fn check_federation_commands(cluster: &Cluster) {
     wait_until("the reason for the failed fetch", async || run_ok(cluster, &search).contains("\"error\":")).await;
 
     for name in ["there.example", "away.example"] {
-        run_ok(cluster, &["federation", "delete", name]);
+        run_ok(cluster, &["ca", "federation", "delete", name]);
     }
-    assert_eq!(run_ok(cluster, &["federation", "list"]), "none\n");
+    assert_eq!(run_ok(cluster, &["ca", "federation", "list"]), "none\n");
     assert_eq!(create_federated_entry("late"), Some(5));
 }
 
@@ -239,6 +239,6 @@ async fn wait_for_active_authority(cluster: &Cluster) -> String {
 
 /// Returns the certificates in the trust bundle.
 fn bundle_roots(cluster: &Cluster) -> BTreeSet<String> {
-    let output = run_ok(cluster, &["bundle", "show"]);
+    let output = run_ok(cluster, &["ca", "bundle", "show"]);
     output.split("-----BEGIN CERTIFICATE-----").skip(1).map(|pem| pem.trim().to_owned()).collect()
 }

@@ -22,10 +22,10 @@ async fn results_and_errors_are_json() {
     let file = path.to_str().expect("UTF-8 path");
     std::fs::write(file, b"\xff order").expect("writes");
     std::fs::write(file, decode(&json(&["encrypt", "orders", "--in", file])["ciphertext"])).expect("writes");
-    std::fs::write(file, decode(&json(&["rewrap", "--in", file])["ciphertext"])).expect("writes");
+    std::fs::write(file, decode(&json(&["crypto", "rewrap", "--in", file])["ciphertext"])).expect("writes");
     assert_eq!(decode(&json(&["decrypt", "--in", file])["plaintext"]), b"\xff order");
-    assert_eq!(decode(&json(&["random"])["data"]).len(), 32);
-    assert!(json(&["bundle", "show"])["document"]["keys"].is_array());
+    assert_eq!(decode(&json(&["crypto", "random"])["data"]).len(), 32);
+    assert!(json(&["ca", "bundle", "show"])["document"]["keys"].is_array());
 
     for list in [["key", "list"], ["backup", "list"], ["ca", "status"], ["seal", "status"]] {
         assert!(json(&list).is_array(), "{list:?}");

@@ -101,9 +101,9 @@ async fn prune_waits_for_required_approvals() {
     let data = write_private_file(cluster.scratch_dir().join("data"), "secret data");
     let encrypt = ["encrypt", "used", "--in", data.to_str().expect("path should be UTF-8")];
     assert!(cluster.cli(&cluster.root, &encrypt).status.success());
-    assert!(cluster.cli(&cluster.root, &["approval", "set-rules", "--all", "1"]).status.success());
+    assert!(cluster.cli(&cluster.root, &["auth", "approval", "set-rules", "--all", "1"]).status.success());
     let pending_approvals = || {
-        let output = cluster.cli(&alice, &["approval", "list", "-o", "json"]);
+        let output = cluster.cli(&alice, &["auth", "approval", "list", "-o", "json"]);
         serde_json::from_slice::<Vec<serde_json::Value>>(&output.stdout).expect("output should be a JSON array")
     };
 
@@ -122,7 +122,8 @@ async fn prune_waits_for_required_approvals() {
     }
     let approvals = pending_approvals();
     let text = |field: &str| approvals[0][field].as_str().expect("field should be a string");
-    let approve_output = cluster.cli(&alice, &["approval", "approve", text("name"), "--change", text("change_sha256")]);
+    let approve_output =
+        cluster.cli(&alice, &["auth", "approval", "approve", text("name"), "--change", text("change_sha256")]);
     assert!(approve_output.status.success(), "{approve_output:?}");
     assert_eq!(apply_one_key(&["--prune"]), (true, "- cards\n1 changed, 1 unchanged\n".into()));
     assert_eq!((enabled_key_count(&cluster), pending_approvals().len()), (1, 0));

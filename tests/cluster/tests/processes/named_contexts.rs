@@ -24,7 +24,7 @@ async fn context_selects_credentials_and_namespace() {
     assert_fails(&run(&[], "context create ../prod"), 2, "lowercase letters");
     assert_fails(&run(&[], "context use typo"), 3, "does not exist");
     json(&[], "context use prod --dry-run");
-    assert_fails(&run(&[], "whoami"), 2, "no credentials found");
+    assert_fails(&run(&[], "auth whoami"), 2, "no credentials found");
 
     assert_eq!(json(&[], "context use prod")["principal"], cluster.root.name());
     json(&[], "namespace create pay");
@@ -34,13 +34,13 @@ async fn context_selects_credentials_and_namespace() {
     // A directory replaces the whole context, including its namespace.
     assert_eq!(json(&[("CHANCERY_IDENTITY", root_dir)], "key create d")["name"], "namespaces/default/keys/d");
 
-    assert_fails(&run(&[("CHANCERY_CONTEXT", "staging")], "whoami"), 2, "chancery/staging");
-    assert_fails(&run(&[("CHANCERY_CONTEXT", "")], "whoami"), 3, "does not exist");
-    assert_fails(&run(&[("CHANCERY_CONTEXT", "prod"), ("CHANCERY_IDENTITY", root_dir)], "whoami"), 2, "both set");
+    assert_fails(&run(&[("CHANCERY_CONTEXT", "staging")], "auth whoami"), 2, "chancery/staging");
+    assert_fails(&run(&[("CHANCERY_CONTEXT", "")], "auth whoami"), 3, "does not exist");
+    assert_fails(&run(&[("CHANCERY_CONTEXT", "prod"), ("CHANCERY_IDENTITY", root_dir)], "auth whoami"), 2, "both set");
 
     assert_fails(&run(&[], "context delete prod"), 5, "is the current context");
     json(&[], "context use default");
     json(&[], "context delete prod");
     assert_eq!(json(&[], "context list").as_array().map(Vec::len), Some(2));
-    assert!(cluster.cli(&cluster.root, &["whoami"]).status.success(), "the credentials must remain");
+    assert!(cluster.cli(&cluster.root, &["auth", "whoami"]).status.success(), "the credentials must remain");
 }

@@ -119,7 +119,7 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
     stdout(&cluster.cli(&eve, &["cluster", "token", "create", "--for", "agent", "--agent", "edge"]));
     node_token(&cluster, &cluster.root);
     assert_eq!(list_tokens(&cluster).len(), 3);
-    stdout(&cluster.cli(&cluster.root, &["operator", "revoke", "eve"]));
+    stdout(&cluster.cli(&cluster.root, &["auth", "operator", "revoke", "eve"]));
     assert!(expect_join_error(&mut node, &token, &["--learner"]).await.contains("TOKEN_REJECTED"));
     let creators: Vec<_> = list_tokens(&cluster).iter().map(|token| token["creator"].clone()).collect();
     assert_eq!(creators, ["operators/root"]);
@@ -191,7 +191,15 @@ async fn dropped_seal_type_cannot_recover_or_join() {
     let dir = cluster.nodes[0].dir().to_owned();
     let recover = |cluster: &Cluster, name: &str| {
         let mut recover = command();
-        recover.args(["operator", "recover", name, "--dangerous-unencrypted-key", "--data-dir", path_str(&dir)]);
+        recover.args([
+            "auth",
+            "operator",
+            "recover",
+            name,
+            "--dangerous-unencrypted-key",
+            "--data-dir",
+            path_str(&dir),
+        ]);
         recover.args(passphrase).arg("--identity").arg(cluster.scratch_dir().join(name)).output().expect("runs")
     };
     stdout(&cluster.cli(&cluster.root, &[&["seal", "add", "--type", "passphrase"][..], &passphrase].concat()));

@@ -135,13 +135,13 @@ async fn masking_job_keeps_nulls_and_can_redact_unmaskable_values() {
     let long = "7".repeat(20_000);
     std::fs::write(&clear, format!("card\n4111111111111111\n\\N\n12\n{long}\n")).expect("writes");
     let common = ["--rules", path_str(&rules), "--null", "\\N"];
-    let mask = [&["mask", "--in", path_str(&clear), "--out", path_str(&masked)][..], &common].concat();
+    let mask = [&["privacy", "mask", "--in", path_str(&clear), "--out", path_str(&masked)][..], &common].concat();
     let refused = cluster.cli(&cluster.root, &mask);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--redact-unmaskable"));
     let summary = run_ok(&cluster, &[&mask[..], &["--redact-unmaskable"]].concat());
     assert!(summary.contains("masked 1 value") && summary.contains("2 unmaskable values"), "{summary}");
     assert!(!std::fs::read_to_string(&masked).expect("reads").contains("4111111111111111"));
-    let unmask = [&["unmask", "--in", path_str(&masked), "--redact-unmaskable"][..], &common].concat();
+    let unmask = [&["privacy", "unmask", "--in", path_str(&masked), "--redact-unmaskable"][..], &common].concat();
     assert_eq!(run_ok(&cluster, &unmask).trim_end(), "card\n4111111111111111\n\\N\n****\n****");
 }
 

@@ -59,7 +59,7 @@ fn destroy_key_and_revoke_operator(fixture: &BackupFixture) {
         &["key", "update", "orders", "--waiting-period", "0s"],
         &["key", "disable", "orders"],
         &["key", "destroy", "orders", "--force"],
-        &["operator", "revoke", "carol"],
+        &["auth", "operator", "revoke", "carol"],
     ] {
         let output = fixture.cli(command);
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -70,10 +70,21 @@ fn destroy_key_and_revoke_operator(fixture: &BackupFixture) {
 /// Erases the subject `ann`, whose key is in the only backup, and verifies the receipt offline.
 fn erase_subject_and_verify_receipt(fixture: &BackupFixture, dir: &Path) {
     let receipt = dir.join("ann.receipt");
-    parse_json(&fixture.cli(&["subject", "erase", "ann", "--yes", "--out", path_str(&receipt), "-o", "json"]));
+    parse_json(&fixture.cli(&[
+        "privacy",
+        "subject",
+        "erase",
+        "ann",
+        "--yes",
+        "--out",
+        path_str(&receipt),
+        "-o",
+        "json",
+    ]));
     let key = String::from_utf8(fixture.cli(&["audit", "public-key"]).stdout).expect("is text");
-    let verify =
-        |id| fixture.cli(&["subject", "verify", path_str(&receipt), "--key", &key, "--subject", id, "-o", "json"]);
+    let verify = |id| {
+        fixture.cli(&["privacy", "subject", "verify", path_str(&receipt), "--key", &key, "--subject", id, "-o", "json"])
+    };
     let verified = parse_json(&verify("ann"));
     assert_eq!(verified["journaled"], json!(true), "{verified}");
     assert_eq!(verified["backups"].as_array().map(Vec::len), Some(1), "{verified}");
@@ -94,8 +105,18 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     let subject_ciphertext = dir.path().join("subject.enc");
     let subject_ciphertext = path_str(&subject_ciphertext);
     let plaintext = write_private_file(dir.path().join("plaintext"), "12 Main Street");
-    let arguments =
-        ["subject", "encrypt", "ann", "--in", path_str(&plaintext), "--out", subject_ciphertext, "-o", "json"];
+    let arguments = [
+        "privacy",
+        "subject",
+        "encrypt",
+        "ann",
+        "--in",
+        path_str(&plaintext),
+        "--out",
+        subject_ciphertext,
+        "-o",
+        "json",
+    ];
     parse_json(&fixture.cli(&arguments));
     wait_until("the revocation journal to be created", async || journal.exists()).await;
     let old_journal = dir.path().join("old.journal");
@@ -109,7 +130,7 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     let contents = std::fs::read_to_string(&journal).expect("reads");
     assert!(contents.contains("\"destroyed\"") && contents.contains("\"operator_revoked\""), "{contents}");
     let verify = |path: &Path, flags: &[&str]| {
-        fixture.cli(&[&["journal", "verify", path_str(path)], flags].concat()).status.code()
+        fixture.cli(&[&["backup", "journal", "verify", path_str(path)], flags].concat()).status.code()
     };
     assert_eq!(verify(&journal, &[]), Some(0));
     assert_eq!(verify(&journal, &["--cluster-key", &"07".repeat(32)]), Some(9));
@@ -151,7 +172,7 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     .await;
     let failure = decrypt(&destroyed_ciphertext).await.expect_err("key should stay destroyed");
     assert_eq!(failure.reason(), Some(types::Reason::KeyDestroyed), "{failure}");
-    let refused = fixture.cli(&["subject", "decrypt", "ann", "--in", subject_ciphertext, "-o", "json"]);
+    let refused = fixture.cli(&["privacy", "subject", "decrypt", "ann", "--in", subject_ciphertext, "-o", "json"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("SUBJECT_ERASED"), "{refused:?}");
     let operators = client.operators().list(wire::ListOperatorsRequest::default()).await.expect("lists").operators;
     let carol =
@@ -167,7 +188,7 @@ fn trust_issuer(fixture: &BackupFixture) -> [PathBuf; 2] {
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
     let jwks = write_private_file(dir.join("jwks.json"), &jwks.to_string());
-    let create = ["issuer", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
+    let create = ["auth", "issuer", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
     parse_json(&fixture.cli(&[&create[..], &["--accept-bearer-jwts", "--require-claim", "org=acme"]].concat()));
     let now = now().as_unix_seconds();
     let (audience, expires) = (fixture.cluster.id.audience(), now + 600);
@@ -183,7 +204,7 @@ fn trust_issuer(fixture: &BackupFixture) -> [PathBuf; 2] {
 
 /// Creates a SCIM token for the issuer `corp`, and connects with it.
 async fn scim_client(fixture: &BackupFixture) -> Client {
-    let created = parse_json(&fixture.cli(&["issuer", "create-scim-token", "corp", "-o", "json"]));
+    let created = parse_json(&fixture.cli(&["auth", "issuer", "create-scim-token", "corp", "-o", "json"]));
     let token = BearerToken::new(created["token"].as_str().expect("a token").as_bytes()).expect("valid token");
     let config = Config {
         endpoints: vec![fixture.cluster.nodes[0].api_address()],
@@ -201,8 +222,9 @@ async fn deactivated_user_stays_deactivated_after_restore() {
     let journal = dir.path().join("chancery.journal");
     let mut fixture = BackupFixture::with_settings(&format!("journal.file = \"{}\"\n", path_str(&journal))).await;
     let [alice, bob] = trust_issuer(&fixture);
-    let is_accepted =
-        |fixture: &BackupFixture, jwt: &Path| fixture.cli(&["whoami", "--token-file", path_str(jwt)]).status.success();
+    let is_accepted = |fixture: &BackupFixture, jwt: &Path| {
+        fixture.cli(&["auth", "whoami", "--token-file", path_str(jwt)]).status.success()
+    };
     let scim = scim_client(&fixture).await;
     let put = access::PutUserRequest { parent: "issuers/corp".into(), ..Default::default() };
     let create = access::PutUserRequest { user_name: Some("alice".into()), ..put.clone() };

@@ -241,7 +241,7 @@ async fn use_command_line(cluster: &Cluster, scanner: &mut SecretScanner) {
     run(&["decrypt", "--in", &path("sealed"), "--out", &path("opened")]);
     assert!(scanner.scan(&std::fs::read(path("sealed")).expect("reads")).is_empty());
     for (format, bytes) in [("hex", 2 * 48 + 1), ("base64", 64 + 1), ("raw", 48)] {
-        let generated = cluster.cli(&cluster.root, &["random", "--bytes", "48", "--format", format]);
+        let generated = cluster.cli(&cluster.root, &["crypto", "random", "--bytes", "48", "--format", format]);
         assert!(generated.status.success() && generated.stdout.len() == bytes, "{format}: {generated:?}");
     }
     assert_eq!(std::fs::read(path("opened")).expect("reads"), content.as_bytes());

@@ -20,7 +20,7 @@ async fn vault_text_is_decrypted_rewrapped_and_verified() {
     let write = |name: &str, content: &str| fs::write(directory.join(name), content).expect("writes");
     let read = |name: &str| fs::read_to_string(directory.join(name)).expect("reads");
 
-    ok("mount create transit");
+    ok("cluster mount create transit");
     ok("key create old --algorithm vault-aes-256-gcm --derivation derived --vault-name transit/Old_v1");
     ok("key create new");
     assert!(ok("key list").contains("old (transit/Old_v1)"));
@@ -34,7 +34,7 @@ async fn vault_text_is_decrypted_rewrapped_and_verified() {
 
     // The column takes two batches, and has empty lines in the middle and at the end.
     let column = format!("{}\n{}\n", read("one").repeat(150), read("one").repeat(100));
-    let rewrap = "rewrap --key old --to new --context context=YQ== --in @column --out @result";
+    let rewrap = "crypto rewrap --key old --to new --context context=YQ== --in @column --out @result";
     write("column", &format!("{column}vault:v1:AAAA\n"));
     fails(rewrap, "line 253");
     assert!(!directory.join("result").exists());
@@ -47,9 +47,9 @@ async fn vault_text_is_decrypted_rewrapped_and_verified() {
 
     // Vault signs with SHA-256 by default, even on P-384.
     ok("key create signer --algorithm vault-ecdsa-p384");
-    let signature = ok("sign signer --hash sha-256 --in @large");
-    ok(&format!("verify signer --in @large --signature-base64 vault:v1:{}", signature.trim()));
-    let mac = ok("mac generate signer --hash sha-512 --in @plain");
-    ok(&format!("mac verify signer --hash sha-512 --in @plain --mac-base64 vault:v1:{}", mac.trim()));
-    fails(&format!("mac verify signer --in @plain --mac-base64 vault:v1:{}", mac.trim()), "not valid");
+    let signature = ok("crypto sign signer --hash sha-256 --in @large");
+    ok(&format!("crypto verify signer --in @large --signature-base64 vault:v1:{}", signature.trim()));
+    let mac = ok("crypto mac generate signer --hash sha-512 --in @plain");
+    ok(&format!("crypto mac verify signer --hash sha-512 --in @plain --mac-base64 vault:v1:{}", mac.trim()));
+    fails(&format!("crypto mac verify signer --in @plain --mac-base64 vault:v1:{}", mac.trim()), "not valid");
 }

@@ -1,4 +1,4 @@
-//! Fuzz target for the CSV and JSON lines that `chancery mask` reads.
+//! Fuzz target for the CSV and JSON lines that `chancery privacy mask` reads.
 //!
 //! Replacing values must not change the structure: the output must parse, and have only the replacements in its masked
 //! columns.

@@ -20,7 +20,7 @@ const EVENTS: &[&str] = &[
 "src_endpoint":{"ip":"::1"}}"#,
 ];
 
-/// A line of `chancery detect replay`. Its alerts must stay within the limits of a finding.
+/// A line of `chancery security replay`. Its alerts must stay within the limits of a finding.
 pub(super) const EVENT: Target = Target::new("detect-event", check_event, || text_seeds(EVENTS))
     .tokens(&[b"\"would_deny\":1", b"\"calls\":", b"18446744073709551615", b"CREDENTIAL_REJECTED"])
     .spare_bytes(16 << 20);

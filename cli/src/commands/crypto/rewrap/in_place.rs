@@ -1,4 +1,4 @@
-//! `chancery rewrap PATH`: rewraps files and directories in place.
+//! `chancery crypto rewrap PATH`: rewraps files and directories in place.
 //!
 //! A run keeps no state. Each file's header says whether it is current, so a second run continues the first.
 

@@ -1,4 +1,4 @@
-//! `chancery rewrap`: moves one ciphertext, or files and directories in place, to the primary version of a key.
+//! `chancery crypto rewrap`: moves one ciphertext, or files and directories in place, to the primary version of a key.
 
 mod in_place;
 mod locked_file;
@@ -58,11 +58,11 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
     }
     if context.dry_run() {
         let failure = Failure::new(Exit::Usage, "`--dry-run` applies only to files that are rewrapped in place");
-        return Err(failure.hint("chancery rewrap --dry-run PATH"));
+        return Err(failure.hint("chancery crypto rewrap --dry-run PATH"));
     }
     if let Some(directory) = args.files.input.as_deref().filter(|path| path.is_dir()).map(|path| path.display()) {
         let failure = Failure::new(Exit::Usage, format!("`--in` takes a file, and `{directory}` is a directory"));
-        return Err(failure.hint(format!("chancery rewrap {directory}")));
+        return Err(failure.hint(format!("chancery crypto rewrap {directory}")));
     }
     if let Some(key) = &args.key {
         let name = context.key_or_alias_name(key)?;

@@ -1,4 +1,4 @@
-//! The output of `chancery rewrap PATH`.
+//! The output of `chancery crypto rewrap PATH`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -88,7 +88,7 @@ impl Show for Report {
         );
         if self.converted >= BULK_DECRYPTIONS_MIN && (self.dry_run || self.remaining > 0) {
             let advice = "converting this many files can get you throttled for `bulk-decryption`: announce it with \
-                          `chancery detect window create`";
+                          `chancery security window create`";
             lines.push(advice.to_owned());
         }
         lines.join("\n")

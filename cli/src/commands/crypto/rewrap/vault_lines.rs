@@ -1,4 +1,4 @@
-//! `chancery rewrap --key KEY`: rewraps one `vault:vN:` ciphertext per line, such as a column of a table.
+//! `chancery crypto rewrap --key KEY`: rewraps one `vault:vN:` ciphertext per line, such as a column of a table.
 //!
 //! Line N of the output belongs to line N of the input, and empty lines stay empty. Nothing is written unless every
 //! line succeeds.
@@ -27,7 +27,7 @@ use crate::output::{Format, Show, counted};
 /// The most bytes of items in one batch, which leaves room for the names, framing and checksums.
 const ITEM_BYTES_MAX: usize = BATCH_BYTES_MAX - 16 * 1_024;
 
-/// Output of `rewrap --key`.
+/// Output of `crypto rewrap --key`.
 #[derive(Serialize, Default)]
 struct LinesView {
     /// The key and version of the last new ciphertext.

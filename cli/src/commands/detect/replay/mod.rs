@@ -1,4 +1,4 @@
-//! `chancery detect replay`: runs the detectors over a cluster's audit logs or a file of OCSF events, and shows the
+//! `chancery security replay`: runs the detectors over a cluster's audit logs or a file of OCSF events, and shows the
 //! findings and responses of a cluster in `enforce` mode.
 
 mod cluster;
@@ -27,7 +27,7 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Number of malformed lines that are explained.
 const EXPLAINED_MAX: usize = 10;
 
-/// Arguments of `detect replay`.
+/// Arguments of `security replay`.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("input").required(true).args(["file", "since"])))]
 pub(crate) struct ReplayArgs {

@@ -33,7 +33,7 @@ pub(super) struct Collector {
     period: Option<(Time, Time)>,
 }
 
-/// The output of `detect replay`.
+/// The output of `security replay`.
 #[derive(Serialize)]
 pub(super) struct ReplayView {
     findings: Vec<FindingView>,

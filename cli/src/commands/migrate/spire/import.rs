@@ -203,7 +203,7 @@ impl<'a> Import<'a> {
             let action = if old.is_some() { Action::Unchanged } else { Action::Create };
             let url = old.map_or(&relationship.endpoint_url, |old| &old.endpoint_url);
             let mut item = Item::new("federation", &trust_domain, action, url);
-            let command = format!("`chancery federation set {trust_domain} --url URL`");
+            let command = format!("`chancery ca federation set {trust_domain} --url URL`");
             let is_stale = url.is_empty() && old.is_some_and(|old| old.bundle != relationship.bundle);
             if is_stale || !["", url].contains(&relationship.endpoint_url.as_str()) {
                 item.action = Action::Pending;
@@ -252,7 +252,7 @@ impl<'a> Import<'a> {
         if is_too_large && (old.is_none() || !members.is_empty()) {
             let message = format!(
                 "it has more than {GROUP_MEMBERS_MAX} hosts: enroll them with an attestor of their own, and after `apply` \
-                 run `chancery group update {id} --add attestors/NAME`"
+                 run `chancery auth group update {id} --add attestors/NAME`"
             );
             self.items.push(Item::failed("alias", parent_id, &Failure::new(Exit::Invalid, message)));
             members.clear();
@@ -271,7 +271,7 @@ impl<'a> Import<'a> {
         item.target.clone_from(&name);
         if !old.iter().flat_map(|old| &old.members).any(|member| member.starts_with("attestors/")) {
             item.warnings.push(format!(
-                "a host that SPIRE has never seen does not join by itself: `chancery group update {id} --add \
+                "a host that SPIRE has never seen does not join by itself: `chancery auth group update {id} --add \
                  attestors/NAME` adds all hosts of an attestor"
             ));
         }

@@ -79,7 +79,8 @@ pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
                 continue;
             }
             "token" => {
-                "Vault's tokens do not work here: replace a fixed one with `chancery login-role create-token`".into()
+                "Vault's tokens do not work here: replace a fixed one with `chancery auth login-role create-token`"
+                    .into()
             }
             "cert" => {
                 "a client certificate must be an SVID or an enrolled key here: grant roles to that identity".into()
@@ -159,7 +160,7 @@ fn plan_issuer(plan: &mut Plan<'_>, method: &Method, issuers: &[Issuer]) -> Opti
     let Some(issuer) = existing.cloned().or(wanted.clone()) else {
         item.action = Action::Skip;
         item.detail = format!(
-            "its roles move once you trust their issuer: `chancery issuer create {id} --url ISSUER --jwks FILE`"
+            "its roles move once you trust their issuer: `chancery auth issuer create {id} --url ISSUER --jwks FILE`"
         );
         plan.note(item);
         return None;
@@ -252,12 +253,12 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
         };
         item.warnings.push(format!(
             "Vault does not reveal secret IDs: import each with \
-             `chancery login-role create-secret-id {id} --import FILE --ttl {ttl}`{expiry}"
+             `chancery auth login-role create-secret-id {id} --import FILE --ttl {ttl}`{expiry}"
         ));
     }
     if current.is_none() && !role.service_accounts.is_empty() {
         item.warnings.push(format!(
-            "service account tokens from Secrets need `chancery login-role update {id} --allow-long-lived-tokens`"
+            "service account tokens from Secrets need `chancery auth login-role update {id} --allow-long-lived-tokens`"
         ));
     }
 
@@ -355,7 +356,9 @@ fn to_login_role(method: &Method, name: &str, source: &Data) -> Result<LoginRole
         return Ok(role);
     }
     if source.text("role_type") != "jwt" {
-        return Err("it is for logins in a browser: set up single sign-on with `chancery issuer create`".to_owned());
+        return Err(
+            "it is for logins in a browser: set up single sign-on with `chancery auth issuer create`".to_owned()
+        );
     }
     role.audiences = source.list("bound_audiences");
     let subject = Some(source.text("bound_subject")).filter(|subject| !subject.is_empty());

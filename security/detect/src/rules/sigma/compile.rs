@@ -40,7 +40,7 @@ impl SigmaFile {
             Ok(Parsed { body: parse(&outline)?, outline })
         };
         let parsed = sort(Outline::split(text)?.into_iter().map(parse_one).collect::<Result<_, RuleError>>()?)?;
-        // A rule for another product may use any field, because `detect replay` can run it on that product's events.
+        // A rule for another product may use any field, because `security replay` can run it on that product's events.
         let is_strict = parsed.iter().any(|document| {
             matches!(&document.body, Body::Detection(rule) if rule.logsource.product.as_deref() == Some("chancery"))
         });

@@ -331,9 +331,9 @@ fn rules_that_cannot_match_in_a_cluster_get_warnings() {
     };
     expect![[r#"
         cannot match
-          line 5: the rule is for `aws` logs, but a cluster has only its own audit records: rewrite it for `product: chancery`, or use it with `chancery detect replay`
+          line 5: the rule is for `aws` logs, but a cluster has only its own audit records: rewrite it for `product: chancery`, or use it with `chancery security replay`
         can match
-          line 5: the rule is for `process_creation` logs, but a cluster has only its own audit records: rewrite it for `product: chancery`, or use it with `chancery detect replay`
+          line 5: the rule is for `process_creation` logs, but a cluster has only its own audit records: rewrite it for `product: chancery`, or use it with `chancery security replay`
         cannot match
           line 3: Chancery's events have no field `eventName`: see docs/reference/detection-rules.md
           line 4: `T` cannot match in a cluster: no event meets the condition

@@ -69,7 +69,7 @@ pub(super) fn of_logsource(source: &LogSource) -> Option<String> {
     (name != "chancery").then(|| {
         format!(
             "the rule is for `{}` logs, but a cluster has only its own audit records: rewrite it for `product: \
-             chancery`, or use it with `chancery detect replay`",
+             chancery`, or use it with `chancery security replay`",
             shorten(name)
         )
     })

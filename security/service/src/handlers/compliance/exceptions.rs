@@ -37,7 +37,7 @@ impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
         }
         if !matches!(self.resource.as_str(), "" | "cluster") && !self.resource.contains('/') {
             return Err(invalid(
-                "`resource` must be a full name as `chancery compliance check` prints it, such as \
+                "`resource` must be a full name as `chancery security compliance check` prints it, such as \
                  `namespaces/default/keys/orders`",
             ));
         }

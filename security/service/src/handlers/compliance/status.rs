@@ -68,7 +68,7 @@ impl Query<SecurityFeature> for wire::GetComplianceStatusRequest {
 pub(super) fn find_check(id: &str) -> Result<&'static Check, Refusal> {
     Check::find(id).ok_or_else(|| {
         let id: String = id.chars().take(64).collect();
-        invalid(format!("unknown check `{id}`: `chancery compliance check` lists the checks"))
+        invalid(format!("unknown check `{id}`: `chancery security compliance check` lists the checks"))
     })
 }
 

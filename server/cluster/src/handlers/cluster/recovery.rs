@@ -162,7 +162,7 @@ fn key_action(state: &State, namespace: &NamespaceName, key: &kms::Key) -> Optio
     let is_in_service = key.check_usable().is_ok() && state.check_usable(namespace).is_ok();
     match state.manual_rotation_reason(key) {
         _ if key.next_version().is_err() => Some("it has no room for another version: move to a new key"),
-        Some(ManualRotation::Masking) => Some("rotate it, then run `chancery remask` on the masked data"),
+        Some(ManualRotation::Masking) => Some("rotate it, then run `chancery privacy remask` on the masked data"),
         Some(ManualRotation::Imported) => Some("rotate its wrapping key, then import new material"),
         Some(ManualRotation::PinnedPublicKey) => Some("rotate it, and distribute the new public key"),
         None if key.primary <= key.exposed_through && !is_in_service => {

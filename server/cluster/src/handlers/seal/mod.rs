@@ -144,7 +144,7 @@ impl CustomRequest<ClusterFeature> for wire::RecoverOperatorRequest {
         context: RequestContext,
     ) -> Result<Response<wire::RecoverOperatorResponse>, Refusal> {
         if !context.is_local() {
-            let text = "operator recovery is only available on a node's host: run `chancery operator recover --socket DATA_DIR/admin.sock`";
+            let text = "operator recovery is only available on a node's host: run `chancery auth operator recover --socket DATA_DIR/admin.sock`";
             return Err(Refusal::new(Reason::PermissionDenied, text));
         }
         let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_acquire_owned().map_err(|_| {

@@ -29,7 +29,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let selector = Field::select("framework", "Framework", framework, &choices);
     let selected = status.frameworks.iter().find(|known| known.id == framework);
     let flag = selected.map(|known| format!(" --framework {}", known.id)).unwrap_or_default();
-    let report = Part::Command(format!("chancery compliance report{flag} --out report"));
+    let report = Part::Command(format!("chancery security compliance report{flag} --out report"));
     let disclaimer = Part::notice(Tone::Info, "Not a certification", status.disclaimer.as_str());
     Page::main(COMPLIANCE, "The cluster's technical controls, checked when this page was loaded.")
         .filters(Form::filters(COMPLIANCE.path, "Apply").field(selector))

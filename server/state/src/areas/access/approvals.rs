@@ -195,7 +195,7 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
         || all_bytes > APPROVAL_BYTES_MAX
         || own_bytes > APPROVAL_BYTES_PER_OPERATOR_MAX
     {
-        let message = "too many pending approval requests: remove one with `chancery approval delete`";
+        let message = "too many pending approval requests: remove one with `chancery auth approval delete`";
         return refuse(Reason::LimitExceeded, message);
     }
     // Use only cluster time here, so that a leader with a fast clock cannot delete pending requests.

@@ -173,8 +173,9 @@ pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handle
     let row = find_unrevoked(ctx, name)?;
     let principal = Principal::Operator(name.clone());
     if principal == *ctx.actor {
-        let message =
-            format!("you cannot suspend yourself: if your key is compromised, run `chancery operator revoke {name}`");
+        let message = format!(
+            "you cannot suspend yourself: if your key is compromised, run `chancery auth operator revoke {name}`"
+        );
         return refuse(Reason::PreconditionFailed, message);
     }
     if ctx.state.suspension_end(&principal, ctx.leader_time).is_some() {
@@ -205,7 +206,7 @@ pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Ti
     checks::enrollment_expiry(expires, ctx.now)?;
     if row.expires <= ctx.leader_time {
         let message = format!(
-            "the credential of operator `{name}` expired at {}: enroll its key again with `chancery operator enroll`",
+            "the credential of operator `{name}` expired at {}: enroll its key again with `chancery auth operator enroll`",
             row.expires
         );
         return refuse(Reason::PreconditionFailed, message);
@@ -213,7 +214,7 @@ pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Ti
     if expires < row.expires {
         let message = format!(
             "the credential of operator `{name}` is already valid until {}: use a longer TTL, or shorten it with \
-             `chancery operator enroll {name} --public-key-file FILE --ttl DURATION`",
+             `chancery auth operator enroll {name} --public-key-file FILE --ttl DURATION`",
             row.expires
         );
         return refuse(Reason::PreconditionFailed, message);

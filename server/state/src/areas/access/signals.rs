@@ -125,7 +125,7 @@ pub(super) fn ensure_capacity(ctx: &mut ApplyContext<'_>, issuer: Option<&Issuer
     if oldest.is_empty() {
         let message = format!(
             "{ROWS_MAX} identifiers already have a risk level, a device status or a deactivation: lower the \
-             levels that `chancery risk list` shows, or delete deactivated users"
+             levels that `chancery security risk list` shows, or delete deactivated users"
         );
         return refuse(Reason::LimitExceeded, message);
     }
@@ -310,7 +310,7 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
         {
             let message = format!(
                 "the risk level of a break-glass admin cannot be raised while approval rules exist: run \
-                 `chancery operator suspend {name}` instead"
+                 `chancery auth operator suspend {name}` instead"
             );
             return refuse(Reason::PreconditionFailed, message);
         }

@@ -226,7 +226,7 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
     if erased.saturating_add(receipts.copied().unwrap_or(0)) >= u64::from(erased_max) {
         let message = format!(
             "namespace `{namespace}` has reached its limit of {erased_max} erased subjects and erasure receipts: \
-             remove old ones with `chancery subject purge`, or ask a cluster admin to raise `--max-subjects`"
+             remove old ones with `chancery privacy subject purge`, or ask a cluster admin to raise `--max-subjects`"
         );
         return refuse(Reason::LimitExceeded, message);
     }
@@ -234,7 +234,7 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
     if count > free {
         let message = format!(
             "the cluster has reached its limit of {rows_max} subjects, including erased subjects and erasure receipts: \
-             remove old ones with `chancery subject purge`"
+             remove old ones with `chancery privacy subject purge`"
         );
         return refuse(Reason::LimitExceeded, message);
     }
@@ -258,7 +258,7 @@ fn namespace_id(state: &State, namespace: &NamespaceName) -> Result<KeyId, Refus
 fn erased_error(subject: SubjectHash) -> Refusal {
     let message = format!(
         "subject `{subject}` was erased, and its data cannot be decrypted: to encrypt new data for it, run `chancery \
-         subject create --recreate` first"
+         privacy subject create --recreate` first"
     );
     Refusal::new(Reason::SubjectErased, message)
 }

@@ -75,7 +75,7 @@ async fn forbidden_and_missing_resources_are_indistinguishable() {
     expect![[r#"
         get: key `there` was not found, or you may not see it (NOT_FOUND)
         encrypt: key `there` was not found, or you may not see it (NOT_FOUND)
-        create: you have no role that allows CreateKey in namespace `default`: `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
+        create: you have no role that allows CreateKey in namespace `default`: `chancery auth whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
         rotate: key `there` was not found, or you may not see it (NOT_FOUND)
         versions: key `there` was not found, or you may not see it (NOT_FOUND)
     "#]]
@@ -149,10 +149,10 @@ async fn roles_do_not_cross_namespaces() {
         decrypt in missing namespace: namespace `c` was not found, or you may not see it (NOT_FOUND)
         decrypt ciphertext of b in a: ciphertext or context does not verify (INVALID_CIPHERTEXT)
         get in b: key `orders` was not found, or you may not see it (NOT_FOUND)
-        list in b: you have no role that allows ListKeys in namespace `b`: `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
+        list in b: you have no role that allows ListKeys in namespace `b`: `chancery auth whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
         re-encrypt to b: key `orders` was not found, or you may not see it (NOT_FOUND)
-        rotate in a: permission denied on key `orders`: no role or policy allows you to call RotateKey; `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
-        create node join token: permission denied: no role or policy allows you to call CreateJoinToken; `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
+        rotate in a: permission denied on key `orders`: no role or policy allows you to call RotateKey; `chancery auth whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
+        create node join token: permission denied: no role or policy allows you to call CreateJoinToken; `chancery auth whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
     "#]]
     .assert_eq(&errors.0);
 }

@@ -115,7 +115,7 @@ fn operator_key_rejects_wrong_passphrase() {
         ["right", "wrong"].map(|name| write_private_file(dir.path().join(name), &format!("{name} passphrase\n")));
     let key_new = |passphrase: &Path| {
         let mut command = command();
-        command.args(["operator", "key", "create", "--identity"]).arg(dir.path().join("identity"));
+        command.args(["auth", "operator", "key", "create", "--identity"]).arg(dir.path().join("identity"));
         command.arg("--passphrase-file").arg(passphrase).output().expect("runs")
     };
     assert!(key_new(&right).status.success());

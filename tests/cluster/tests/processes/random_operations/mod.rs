@@ -125,7 +125,7 @@ impl Scenario {
             Action::RevokeOperator => {
                 let operator = self.cluster.enroll(&format!("operator-{step}"), None).await;
                 self.cluster.grant(&operator, "key-user", "namespaces/default").await;
-                cli(&self.cluster, &["operator", "revoke", operator.name()]).expect("revokes");
+                cli(&self.cluster, &["auth", "operator", "revoke", operator.name()]).expect("revokes");
                 self.revoked_operator = Some(operator);
             }
             Action::TaintCa => {

@@ -20,7 +20,7 @@ pub struct Config {
     pub canary_since: BTreeMap<String, Time>,
     /// Known-bad IP addresses, CIDR ranges and SHA-256 hashes of certificates, by list.
     pub indicators: BTreeMap<IndicatorListName, Vec<String>>,
-    /// Maintenance windows. Windows of other kinds are ignored.
+    /// Maintenance windows and drills.
     pub windows: Vec<Window>,
     /// How long a new identity is observed before deviations from its baseline are reported.
     pub learning_period: Millis,

@@ -193,6 +193,7 @@ fn read_part<T: DeserializeOwned + Default>(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use types::detection::{Window, WindowKind};
 
     use super::*;
     use crate::testing::{WEB, at, record};
@@ -202,8 +203,12 @@ mod tests {
 
     /// Returns the rule, the steps and the usual rate of the last alert, after a routine of 600 calls a minute.
     fn last_alert(events: impl IntoIterator<Item = Event>) -> String {
+        last_alert_with(Vec::new(), events)
+    }
+
+    fn last_alert_with(windows: Vec<Window>, events: impl IntoIterator<Item = Event>) -> String {
         let (mut detector, mut alerts) = (Detector::default(), Vec::new());
-        detector.configure(Config { learning_period: types::Millis::from_secs(120), ..Config::default() });
+        detector.configure(Config { learning_period: types::Millis::from_secs(120), windows, ..Config::default() });
         let routine =
             (0..300).map(|second| record(second, WEB, "CryptoService.BatchEncrypt", KEY, "", json!({"items": 10})));
         routine.chain(events).for_each(|event| detector.observe(&event, &mut alerts));
@@ -214,13 +219,47 @@ mod tests {
             .unwrap_or_default()
     }
 
+    fn theft(second: u64) -> Event {
+        record(second, WEB, "CryptoService.BatchDecrypt", KEY, "", json!({"items": 90_000}))
+    }
+
+    /// Returns denied calls of `operations` on 60 keys.
+    fn denials(second: u64, operations: &'static [&'static str]) -> impl Iterator<Item = Event> {
+        (0..60).zip(operations.iter().cycle()).map(move |(n, operation)| {
+            record(second, WEB, operation, &format!("{KEY}{n}"), "PERMISSION_DENIED", json!({}))
+        })
+    }
+
+    #[test]
+    fn clients_that_choose_keys_and_volume_cannot_get_a_service_quarantined() {
+        let operations = &["CryptoService.BatchDecrypt", "CryptoService.BatchEncrypt", "CryptoService.Sign"];
+        let throttled = "raise-risk throttle Some(10)";
+        assert_eq!(last_alert(denials(300, operations).chain([theft(400)])), format!("bulk-decryption: {throttled}"));
+        assert_eq!(
+            last_alert([theft(300)].into_iter().chain(denials(400, operations))),
+            format!("probing: {throttled}")
+        );
+    }
+
+    #[test]
+    fn drill_is_no_second_signal_for_a_real_alert() {
+        let run = |end| {
+            let (kind, subject, reason) = (WindowKind::Drill, WEB.to_owned(), String::new());
+            let drill = Window { kind, subject, rules: [].into(), start: at(300), end: at(end), reason };
+            let details = json!({"weakened": "canary"});
+            let weakening = record(300, WEB, "DetectionService.DeleteCanary", "canaries", "", details);
+            last_alert_with(vec![drill], [weakening, theft(400)]).contains("quarantine")
+        };
+        assert_eq!([run(350), run(450)], [false, true]);
+    }
+
     #[test]
     fn quarantine_needs_a_second_signal() {
-        let theft = |second| record(second, WEB, "CryptoService.BatchDecrypt", KEY, "", json!({"items": 90_000}));
         let probes = |second| {
-            (0..60).map(move |n| {
-                record(second, WEB, "KeyService.GetKey", &format!("{KEY}{n}"), "PERMISSION_DENIED", json!({}))
-            })
+            denials(
+                second,
+                &["KeyService.GetKey", "KeyService.ExportKey", "KeyService.RotateKey", "CryptoService.Sign"],
+            )
         };
         let weakening = |second| {
             record(second, WEB, "DetectionService.DeleteCanary", "canaries", "", json!({"weakened": "canary"}))

@@ -7,12 +7,28 @@ use types::detection::ResponseStep::{EndLogins, Quarantine, Throttle};
 use types::detection::{Alert, EvidenceSource, Severity};
 use types::{Millis, RuleName, Time};
 
+use super::table::hash;
+use crate::{Event, Outcome};
+
 /// The longest time between the two alerts.
 const WINDOW: Millis = Millis::from_hours(1);
+/// Denials count as a signal only if they include this many operations that the identity has never been allowed.
+const NEW_OPERATIONS_MIN: u32 = 3;
 
 /// The recent signals about one identity, from the nodes' own evidence.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Corroboration(BTreeMap<Signal, (RuleName, Time)>);
+
+/// The operations that an identity calls, each as one bit of a hash. A collision can only hide a new operation.
+///
+/// A service's clients can choose its volume and the keys that it names, but not the operations that it calls.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Operations {
+    allowed: u128,
+    /// Those denied since the last pause of [`WINDOW`] between denials.
+    denied: u128,
+    last_denial: Time,
+}
 
 /// A kind of evidence. One innocent cause rarely explains two kinds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -21,7 +37,7 @@ enum Signal {
     Volume,
     /// Its credential is in two places.
     Location,
-    /// It is denied many different calls.
+    /// It is denied many different calls, of operations that it has never been allowed.
     Denials,
     /// It has weakened a security control.
     Tampering,
@@ -29,16 +45,20 @@ enum Signal {
 
 impl Corroboration {
     /// Adds the steps that contain the subject, if an earlier alert is a second signal.
-    pub(super) fn observe(&mut self, alert: &mut Alert) {
+    pub(super) fn observe(&mut self, alert: &mut Alert, operations: &Operations) {
         let Some(signal) = Signal::of(alert) else { return };
         let at = alert.last_event;
         let is_recent = |time: Time| time.0.abs_diff(at.0) <= WINDOW.0;
         self.0.insert(signal, (alert.rule.clone(), at));
+        let counts = |signal: Signal| signal != Signal::Denials || operations.are_new();
         // An admin whose job was throttled may well change a setting in reaction, so only an earlier change counts.
         let confirms = |(other, (_, time)): &(&Signal, &(RuleName, Time))| {
-            **other != signal && is_recent(*time) && (**other != Signal::Tampering || *time <= alert.first_event)
+            let is_earlier = **other != Signal::Tampering || *time <= alert.first_event;
+            **other != signal && counts(**other) && is_recent(*time) && is_earlier
         };
-        if let Some((_, (rule, _))) = self.0.iter().find(confirms).filter(|_| signal != Signal::Tampering) {
+        if let Some((_, (rule, _))) =
+            self.0.iter().find(confirms).filter(|_| signal != Signal::Tampering && counts(signal))
+        {
             alert.severity = Severity::Critical;
             alert.steps.extend([EndLogins, Quarantine]);
             alert.summary = format!("{} Within an hour, it also matched `{rule}`.", alert.summary);
@@ -48,6 +68,22 @@ impl Corroboration {
     /// Forgets the signal from a rule, because a person has called its finding benign.
     pub(super) fn forget(&mut self, rule: &str) {
         self.0.retain(|_, (name, _)| name.as_str() != rule);
+    }
+}
+
+impl Operations {
+    pub(super) fn observe(&mut self, event: &Event) {
+        let bit = 1 << (hash(&[&event.operation]) % u64::from(u128::BITS));
+        if event.outcome == Outcome::Allow {
+            self.allowed |= bit;
+        } else if event.outcome == Outcome::Deny {
+            self.denied = bit | if event.at.since(self.last_denial) <= WINDOW { self.denied } else { 0 };
+            self.last_denial = event.at;
+        }
+    }
+
+    const fn are_new(&self) -> bool {
+        (self.denied & !self.allowed).count_ones() >= NEW_OPERATIONS_MIN
     }
 }
 

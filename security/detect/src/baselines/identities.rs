@@ -1,11 +1,11 @@
 //! Keeps the baselines of each identity that calls the API, and passes its calls to their detectors.
 
 use serde::{Deserialize, Serialize};
-use types::detection::Alert;
+use types::detection::{Alert, WindowKind};
 use types::{Millis, Time};
 
 use super::bulk_decryption::{self, NEW_KEY_ITEMS, NEWCOMER_ITEMS, Scope};
-use super::corroboration::Corroboration;
+use super::corroboration::{Corroboration, Operations};
 use super::dormant_identity::LastUse;
 use super::keys::{Caller, Keys};
 use super::kind::Kind;
@@ -16,7 +16,7 @@ use super::stolen_credential::Places;
 use super::table::{Limits, Table, hash, tenant};
 use super::volume::Volume;
 use super::{Benign, Context, DAY, HOUR, MINUTE, slow_exfiltration};
-use crate::{Event, Outcome};
+use crate::{Config, Event, Outcome};
 
 const LIMITS: Limits = Limits { per_owner: 20_000, total: 60_000 };
 /// How long an idle identity is remembered, and so the longest dormancy that is reported.
@@ -42,6 +42,11 @@ struct Identity {
     new_keys: NewKeys,
     volumes: Vec<Volume>,
     signals: Corroboration,
+    /// The signals from drills, which must not confirm a real alert.
+    #[serde(default)]
+    drill_signals: Corroboration,
+    #[serde(default)]
+    operations: Operations,
 }
 
 impl Identities {
@@ -64,6 +69,8 @@ impl Identities {
             new_keys: NewKeys::default(),
             volumes: Vec::new(),
             signals: Corroboration::default(),
+            drill_signals: Corroboration::default(),
+            operations: Operations::default(),
         };
         self.keys.note_call(event, key, context.now);
         let Some(identity) = self.rows.get_or_add(key, owner, LIMITS, context.now, create) else {
@@ -77,6 +84,7 @@ impl Identities {
         }
         let first_seen = identity.first_seen;
         let is_learning = event.at.since(first_seen) < period;
+        identity.operations.observe(event);
         identity.last_use.observe(event, gap, is_learning, context);
         identity.places.observe(event, is_learning, is_away, context);
         if event.outcome == Outcome::Allow {
@@ -107,12 +115,15 @@ impl Identities {
 
     /// Adds the steps that a second signal justifies, and the rate of the subject's busiest usual minute. If the alert
     /// has steps, the subject's recent calls are not learned.
-    pub(super) fn complete(&mut self, alert: &mut Alert, period: Millis) {
+    pub(super) fn complete(&mut self, alert: &mut Alert, config: &Config) {
         let Some(identity) = self.rows.get_mut(&hash(&[&alert.subject])) else { return };
-        identity.signals.observe(alert);
+        let is_drill = config.windows.iter().any(|window| window.kind == WindowKind::Drill && window.covers(alert));
+        let signals = if is_drill { &mut identity.drill_signals } else { &mut identity.signals };
+        signals.observe(alert, &identity.operations);
         if !alert.steps.is_empty() {
             identity.calls.discard_recent();
-            let is_newcomer = alert.last_event.since(identity.first_seen) < period && !identity.volumes.is_empty();
+            let is_newcomer =
+                alert.last_event.since(identity.first_seen) < config.learning_period && !identity.volumes.is_empty();
             let per_minute = identity.calls.settled().max(if is_newcomer { NEWCOMER_ITEMS } else { 0 });
             alert.usual_rate = Some(per_minute.div_ceil(60));
         }

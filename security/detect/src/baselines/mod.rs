@@ -165,7 +165,7 @@ impl Baselines {
 
     /// Adds what the subject's history says about its response to an alert of any rule.
     pub(crate) fn complete(&mut self, alert: &mut Alert, config: &Config) {
-        self.identities.complete(alert, config.learning_period);
+        self.identities.complete(alert, config);
     }
 
     pub(crate) fn note_gap(&mut self, at: Time) {

@@ -40,6 +40,14 @@ impl Harness {
         self
     }
 
+    /// Resolves a finding about [`WEB`] a minute after its last event.
+    fn resolve(&mut self, resolver: &str, verdict: &str, rule: &str, events: std::ops::Range<u64>) {
+        let details = json!({"rule": rule, "subject": WEB, "verdict": verdict,
+            "first_event_ms": time(events.start).0, "last_event_ms": time(events.end).0});
+        let resolution = Event::call(time(events.end + M), resolver, Action::ResolveFinding.as_str(), "findings/1");
+        self.baselines.accept(&with(resolution, details));
+    }
+
     /// Takes the alerts, each as its rule and steps, and then continues from a checkpoint.
     fn take(&mut self) -> Vec<String> {
         self.baselines = rmp_serde::from_slice(&rmp_serde::to_vec(&self.baselines).unwrap()).unwrap();
@@ -219,16 +227,34 @@ fn benign_verdict_teaches_the_baseline_unless_it_is_the_subjects_own() {
         let mut harness = Harness::new(2 * D);
         harness.feed(every(H, 0..3 * D).map(|at| decrypt(at, 0..5)));
         assert_eq!(harness.feed([decrypt(3 * D, 0..3_000)]).take(), [THROTTLED]);
-        let (first_event_ms, last_event_ms) = (time(3 * D).0, time(3 * D).0);
-        let details = json!({"rule": "bulk-decryption", "subject": WEB, "verdict": verdict,
-            "first_event_ms": first_event_ms, "last_event_ms": last_event_ms});
-        let resolution = Event::call(time(3 * D + H), resolver, Action::ResolveFinding.as_str(), "findings/1");
-        harness.baselines.accept(&with(resolution, details));
+        harness.resolve(resolver, verdict, "bulk-decryption", 3 * D..3 * D);
         harness.feed(every(H, 3 * D + H..5 * D).map(|at| decrypt(at, 0..5)));
         harness.feed([decrypt(5 * D + 7 * H, 5_000..9_000)]).take()
     };
     assert_eq!(run(ANN, "benign"), NONE);
     assert_eq!([run(ANN, "malicious"), run(WEB, "benign")], [[THROTTLED]; 2]);
+}
+
+#[test]
+fn benign_verdict_teaches_networks_and_traffic() {
+    let places = |start| {
+        let uses = (0..).zip(["10.0.0.1", "10.9.0.1", "10.0.0.1"]);
+        uses.map(move |(step, address)| from(start + step * 20, WEB, "login:1", address)).collect::<Vec<_>>()
+    };
+    let spike = |start| {
+        let routine = every(10, start - 2 * M..start).map(|at| traffic(at, "a", "api", 20));
+        routine.chain([traffic(start, "a", "api", 50_000), traffic(start + 10, "a", "api", 50_000)]).collect()
+    };
+    let cases: [(&str, &dyn Fn(u64) -> Vec<Event>); 2] = [("stolen-credential", &places), ("traffic-spike", &spike)];
+    for (rule, events) in cases {
+        let is_reported_again = |verdict| {
+            let mut harness = Harness::new(M);
+            assert_ne!(harness.feed([from(0, WEB, "token:0", "10.0.0.1")]).feed(events(H)).take(), NONE, "{rule}");
+            harness.resolve(ANN, verdict, rule, H..H + 40);
+            !harness.feed(events(4 * H)).take().is_empty()
+        };
+        assert_eq!([is_reported_again("benign"), is_reported_again("malicious")], [false, true], "{rule}");
+    }
 }
 
 #[test]

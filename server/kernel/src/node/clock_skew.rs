@@ -19,8 +19,9 @@ use crate::common::clock::ClockReading;
 /// How old another node's reported time can normally be: one report interval, plus another for the report's log entry
 /// to be applied on this node.
 const REPORT_AGE_ALLOWANCE: Millis = Millis(2 * NODE_REPORT_INTERVAL.0);
-/// A node that has not reported for this long is considered offline, and its clock is ignored.
-const PEER_REPORT_AGE_MAX: Millis = Millis::from_secs(10);
+/// A node that has not reported for this long is considered offline, and its clock is ignored. A report's age counts as
+/// skew, so with a longer limit the first node to report after a restart of all nodes would raise the alarm.
+const PEER_REPORT_AGE_MAX: Millis = Millis(CLOCK_SKEW_WARNING.0 + NODE_REPORT_INTERVAL.0);
 /// Clocks are compared only if this node's own last report is at most this old. An older report means that nothing is
 /// being committed or that our clock just jumped. In both cases, the other nodes' reports would look old too.
 const OWN_REPORT_AGE_MAX: Millis = Millis(2 * REPORT_AGE_ALLOWANCE.0);
@@ -164,6 +165,13 @@ mod tests {
             0,
             "the median of three clocks overrides cluster time"
         );
+    }
+
+    #[test]
+    fn reports_from_before_a_restart_raise_no_alarm() {
+        let own = Time(1_000_000);
+        let others = vec![own.before(PEER_REPORT_AGE_MAX); 2];
+        assert_eq!(ClockMonitor::default().compare(Some(own), others, own, own.after(NODE_REPORT_INTERVAL)), None);
     }
 
     /// With a long lease, a node keeps signing without a quorum. Its clock advancing past the stale reports must not

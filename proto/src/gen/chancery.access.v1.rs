@@ -143,7 +143,7 @@ pub struct HypotheticalRequest {
     /// The time of the request. Defaults to now.
     #[prost(message, optional, tag = "5")]
     pub time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Context attributes to assume (docs/operate/policies.md). At most 256.
+    /// Context attributes to assume (docs/operate/roles.md). At most 256.
     #[prost(message, repeated, tag = "6")]
     pub context: ::prost::alloc::vec::Vec<ContextAttribute>,
     /// The algorithm to assume for a key, such as `aes-256-gcm`. A key that does not exist yet has none by default.

@@ -402,7 +402,7 @@ pub struct Agent {
     #[prost(bool, tag = "14")]
     pub lacks_external_authorities: bool,
 }
-/// The state of a host (docs/operate/posture.md). Each text has at most 64 ASCII characters, and is empty if unknown.
+/// The state of a host (docs/operate/mesh.md). Each text has at most 64 ASCII characters, and is empty if unknown.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]

@@ -1,4 +1,4 @@
-//! Keys for responses that only their recipient can read (`docs/operate/end-to-end.md`).
+//! Keys for responses that only their recipient can read (`docs/operate/keys.md`).
 //!
 //! Generate a [`RecipientKey`], set a request's `recipient_public_key` to `key.public_key().to_der()`, and pass the
 //! response's `ciphertext_for_recipient` to [`RecipientKey::decrypt`]. For envelope encryption, use

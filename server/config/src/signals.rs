@@ -1,4 +1,4 @@
-//! The `[[signals.poll]]` settings: where the leader fetches security events (docs/operate/security-events.md).
+//! The `[[signals.poll]]` settings: where the leader fetches security events (docs/operate/sso.md).
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 """ACME with certbot and lego, through HAProxy in front of a cluster, with challenges that are really validated.
 
-docs/operate/acme.md describes the same setup for users. The classes are also part of the `pki` suite.
+docs/operate/pki.md describes the same setup for users. The classes are also part of the `pki` suite.
 """
 
 import re

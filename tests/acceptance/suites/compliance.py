@@ -1,6 +1,6 @@
 """Masking, erasure, end-to-end encryption, compliance checks and reports, against independent implementations.
 
-docs/operate/masking.md, erasure.md, end-to-end.md and compliance.md describe the same steps for users.
+docs/operate/masking.md, keys.md and compliance.md describe the same steps for users.
 """
 
 import csv
@@ -101,9 +101,9 @@ def passes_luhn(number):
 
 
 def check_results(cli, *flags):
-    """The results of `compliance check` by ID. Also asserts that the exit code matches them."""
+    """The results of `security compliance check` by ID. Also asserts that the exit code matches them."""
     try:
-        status, output = 0, cli("compliance", "check", "-o", "json", *flags)
+        status, output = 0, cli("security", "compliance", "check", "-o", "json", *flags)
     except CommandFailed as failure:
         if failure.done.returncode != NONCOMPLIANT:
             raise
@@ -185,7 +185,7 @@ class Interoperability(SharedClusterTest):
         for algorithm in ("ml-dsa-44", "ml-dsa-65", "ml-dsa-87"):
             with self.subTest(algorithm):
                 cluster.cli("key", "create", algorithm, "--algorithm", algorithm)
-                cluster.cli("sign", algorithm, "--out", signature, input=message)
+                cluster.cli("crypto", "sign", algorithm, "--out", signature, input=message)
                 signed = [cluster.cli("key", "public-key", algorithm), encode(signature.read_bytes())]
                 self.assertTrue(pyca("verify", *signed, message))
                 self.assertFalse(pyca("verify", *signed, message + "."))
@@ -194,7 +194,7 @@ class Interoperability(SharedClusterTest):
                 name = f"imported-{algorithm}"
                 import_key(name, algorithm, private_key.encode())
                 self.assertEqual(cluster.cli("key", "public-key", name).split(), public_key.split())
-                verify = ["verify", name, "--version", 1, "--signature-base64", pyca("sign", private_key, message)]
+                verify = ["crypto", "verify", name, "--version", 1, "--signature-base64", pyca("sign", private_key, message)]
                 cluster.cli(*verify, input=message)
                 self.assert_exits(UNVERIFIED, cluster.cli, *verify, input=message + ".")
 
@@ -271,7 +271,7 @@ class DataSets(SharedClusterTest):
             text = io.StringIO()
             csv.writer(text, lineterminator="\n").writerows([["header"], *([*row, 'a "b",\nc'] for row in rows)])
             load(table, text.getvalue())
-            load(f"masked_{table}", cluster.cli("mask", "--rules", rules, input=export(table)))
+            load(f"masked_{table}", cluster.cli("privacy", "mask", "--rules", rules, input=export(table)))
         for column in ("card", "email", "device"):
             join = f"SELECT a.id, b.id FROM {{}} a JOIN {{}} b USING ({column}) ORDER BY 1, 2"
             pairs = database.execute(join.format("customers", "payments"))
@@ -288,19 +288,19 @@ class DataSets(SharedClusterTest):
         old, new = self.rules(1, **reversible), self.rules(2, **reversible)
         original, masked = export("payments"), export("masked_payments")
         # Tokens are one-way.
-        load("unmasked", cluster.cli("unmask", "--rules", rules, input=masked))
-        load("expected", cluster.cli("mask", "--rules", self.rules(device="devices"), input=original))
+        load("unmasked", cluster.cli("privacy", "unmask", "--rules", rules, input=masked))
+        load("expected", cluster.cli("privacy", "mask", "--rules", self.rules(device="devices"), input=original))
         self.assertEqual(export("unmasked"), export("expected"))
         for key in reversible.values():
             cluster.cli("key", "rotate", key)
         # The CLI keeps a field's quotes, and PostgreSQL removes those that it does not need.
-        load("rotated", cluster.cli("mask", "--rules", rules, input=original))
+        load("rotated", cluster.cli("privacy", "mask", "--rules", rules, input=original))
         self.assertEqual(export("rotated"), masked)
-        first = cluster.cli("mask", "--rules", old, input=original)
-        second = cluster.cli("remask", "--rules", old, "--to-rules", new, input=first)
+        first = cluster.cli("privacy", "mask", "--rules", old, input=original)
+        second = cluster.cli("privacy", "remask", "--rules", old, "--to-rules", new, input=first)
         self.assertNotEqual(second, first)
-        self.assertEqual(second, cluster.cli("mask", "--rules", new, input=original))
-        self.assertEqual(cluster.cli("unmask", "--rules", new, input=second), original)
+        self.assertEqual(second, cluster.cli("privacy", "mask", "--rules", new, input=original))
+        self.assertEqual(cluster.cli("privacy", "unmask", "--rules", new, input=second), original)
 
     def test_bad_value_leaves_no_output_and_is_not_printed(self):
         # The bad value follows several chunks of good ones.
@@ -311,7 +311,7 @@ class DataSets(SharedClusterTest):
         directory.mkdir()
         for name, text in (("bad.csv", csv_text), ("bad.jsonl", json_text)):
             for out in ([], ["--out", directory / name]):
-                command = ["mask", "--rules", rules, "--in", cluster.write(name, text), *out]
+                command = ["privacy", "mask", "--rules", rules, "--in", cluster.write(name, text), *out]
                 printed = self.assert_exits(INVALID, cluster.cli, *command)
                 self.assertRegex(printed, r"^error: row 250[12], column `card`")
                 self.assertNotRegex(printed, r"\d{6}")
@@ -320,7 +320,7 @@ class DataSets(SharedClusterTest):
     def test_sigterm_leaves_no_output(self):
         directory = cluster.directory / "terminated"
         directory.mkdir()
-        command = [tools.chancery(), "unmask", "--key", "cards", "--version", 1, "--out", directory / "cards.txt"]
+        command = [tools.chancery(), "privacy", "unmask", "--key", "cards", "--version", 1, "--out", directory / "cards.txt"]
         process = cluster.spawn("unmask", command, env=cluster.cli_environment(), stdin=subprocess.PIPE)
         wait_for("the temporary file", lambda: process.assert_running() or list(directory.iterdir()))
         process.stop()
@@ -333,12 +333,12 @@ class DataSets(SharedClusterTest):
         cluster.add_operator("intern", "partial-unmasker")
         policy = 'forbid (principal == Operator::"intern", action == Action::"UnmaskPartial", resource);'
         cluster.cli("policy", "apply", cluster.write("intern.cedar", f'@id("intern")\n{policy}\n'))
-        masked = cluster.cli("mask", *key, input=card, identity="loader")
+        masked = cluster.cli("privacy", "mask", *key, input=card, identity="loader")
         for name, view in (("fraud", card), ("support", "****-****-****-1111"), ("intern", "[redacted]")):
-            output = cluster.cli("unmask", *key, "--allow-redaction", input=masked, identity=name)
+            output = cluster.cli("privacy", "unmask", *key, "--allow-redaction", input=masked, identity=name)
             self.assertEqual(output.strip(), view)
-        self.assert_exits(DENIED, cluster.cli, "unmask", *key, input=masked, identity="support")
-        self.assert_exits(DENIED, cluster.cli, "unmask", *key, "--allow-redaction", input=masked, identity="loader")
+        self.assert_exits(DENIED, cluster.cli, "privacy", "unmask", *key, input=masked, identity="support")
+        self.assert_exits(DENIED, cluster.cli, "privacy", "unmask", *key, "--allow-redaction", input=masked, identity="loader")
 
     def test_memory_does_not_grow_with_the_file(self):
         def peak_bytes(rows):
@@ -346,7 +346,7 @@ class DataSets(SharedClusterTest):
             with open(source, "w") as file:
                 file.write("device,note\n")
                 file.writelines(f"device-{i},{'n' * 1000}\n" for i in range(rows))
-            command = [tools.chancery(), "mask", "--rules", self.rules(device="devices"), "--in", source]
+            command = [tools.chancery(), "privacy", "mask", "--rules", self.rules(device="devices"), "--in", source]
             process = cluster.spawn("mask", [*command, "--out", target], env=cluster.cli_environment())
             peak = process.wait_for_peak_bytes()
             self.assertEqual(process.child.returncode, 0, process.log.read_text())
@@ -371,18 +371,18 @@ class Erasure(AcceptanceTest):
         own.add_history()
 
         def decrypt(id, *flags):
-            return own.cli("subject", "decrypt", id, "--in", own.directory / f"{ids.index(id)}.chy", *flags)
+            return own.cli("privacy", "subject", "decrypt", id, "--in", own.directory / f"{ids.index(id)}.chy", *flags)
 
         def assert_refused(reason, function, *arguments):
             self.assertIn(f'"{reason}"', self.assert_exits(CONFLICT, function, *arguments, "-o", "json"))
 
         def assert_only_one_is_erased():
             assert_refused("SUBJECT_ERASED", decrypt, erased)
-            assert_refused("SUBJECT_ERASED", own.cli, "subject", "encrypt", erased)
+            assert_refused("SUBJECT_ERASED", own.cli, "privacy", "subject", "encrypt", erased)
             self.assertEqual(decrypt(kept), "address 1")
 
         step("encrypt for two subjects, and back up")
-        own.cli("subject", "encrypt", erased, "--out", own.directory / "0.chy", input="address 0")
+        own.cli("privacy", "subject", "encrypt", erased, "--out", own.directory / "0.chy", input="address 0")
         items = [{"subjectId": kept, "plaintext": encode(b"address 1")}]
         response = call(Curl(own, own.nodes[-1]), f"{NAMESPACE}/subjects:encrypt", {"items": items})
         (own.directory / "1.chy").write_bytes(b64decode(response["results"][0]["ciphertext"]))
@@ -390,19 +390,19 @@ class Erasure(AcceptanceTest):
 
         step("a hold blocks erasure")
         for scope in (["--subject", erased], []):
-            own.cli("hold", "create", "case-17", *scope, "--reason", "court order")
-            assert_refused("LEGAL_HOLD", own.cli, "subject", "erase", erased)
+            own.cli("privacy", "hold", "create", "case-17", *scope, "--reason", "court order")
+            assert_refused("LEGAL_HOLD", own.cli, "privacy", "subject", "erase", erased)
             self.assertEqual(decrypt(erased), "address 0")
-            own.cli("hold", "delete", "case-17")
+            own.cli("privacy", "hold", "delete", "case-17")
 
         step("erase, and verify the receipt offline")
-        self.assert_exits(NOT_FOUND, own.cli, "subject", "erase", kept, unknown)
-        own.cli("subject", "erase", erased, "--out", receipt)
+        self.assert_exits(NOT_FOUND, own.cli, "privacy", "subject", "erase", kept, unknown)
+        own.cli("privacy", "subject", "erase", erased, "--out", receipt)
         assert_only_one_is_erased()
         key = audit.public_key(own)
 
         def verify(path, *flags):
-            command = [tools.chancery(), "subject", "verify", path, "--key", key, "-o", "json", *flags]
+            command = [tools.chancery(), "privacy", "subject", "verify", path, "--key", key, "-o", "json", *flags]
             return json.loads(run(*command, env={"CHANCERY_IDENTITY": own.directory / "no-credentials"}))
 
         facts = verify(receipt, "--subject", erased)
@@ -417,7 +417,7 @@ class Erasure(AcceptanceTest):
         step("no subject ID is stored or logged")
         own.add_operator("outsider", "key-user")
         with self.assertRaises(CommandFailed):
-            own.cli("subject", "encrypt", unknown, identity="outsider")
+            own.cli("privacy", "subject", "encrypt", unknown, identity="outsider")
         own.cli("audit", "export", "--out", own.directory / "export")
         records = own.write("records.json", own.cli("audit", "search", "--limit", 100_000, "-o", "json"))
         for path in (records, journal):
@@ -452,13 +452,13 @@ class Reports(SharedClusterTest):
         # The inventory describes each of these differently.
         for algorithm in ("chacha20-poly1305", "hmac-sha-256", "ed25519", "rsa-oaep-2048-sha-256", "ml-dsa-65"):
             cluster.cli("key", "create", f"report-{algorithm}", "--algorithm", algorithm)
-        cluster.cli("subject", "create", "customer-2")
+        cluster.cli("privacy", "subject", "create", "customer-2")
         cluster.cli("pki", "issuer", "create", "corp", "--subject", "CN=Corp", "--self-signed")
         exception = ["--check", "key-strength", "--owner", "pay", "--reason", "<b>PAY-1</b>", "--duration", "30d"]
-        cluster.cli("compliance", "exception", "create", "old-rsa", *exception)
+        cluster.cli("security", "compliance", "exception", "create", "old-rsa", *exception)
         cls.reports = [cluster.directory / "report", cluster.directory / "report-hipaa"]
-        cluster.cli("compliance", "report", "--out", cls.reports[0])
-        cluster.cli("compliance", "report", "--framework", "hipaa", "--out", cls.reports[1])
+        cluster.cli("security", "compliance", "report", "--out", cls.reports[0])
+        cluster.cli("security", "compliance", "report", "--framework", "hipaa", "--out", cls.reports[1])
 
     def test_trestle_accepts_the_assessment_results(self):
         workspace = cluster.directory / "trestle"
@@ -488,7 +488,7 @@ class Reports(SharedClusterTest):
             run(*validate, cluster.write("corrupted-inventory.json", json.dumps(document)))
 
     def test_altered_report_fails_verification(self):
-        verify = [tools.chancery(), "compliance", "verify", "--key", audit.public_key(cluster)]
+        verify = [tools.chancery(), "security", "compliance", "verify", "--key", audit.public_key(cluster)]
         offline = {"CHANCERY_IDENTITY": cluster.directory / "no-credentials"}
         report, other = self.reports
         run(*verify, report, env=offline)
@@ -508,7 +508,7 @@ class Reports(SharedClusterTest):
 class Findings(SharedClusterTest):
     def test_check_that_starts_failing_raises_one_finding(self):
         def findings():
-            return cluster.json("finding", "list", "--all", "--subject", "checks/detection-rules")
+            return cluster.json("security", "finding", "list", "--all", "--subject", "checks/detection-rules")
 
         def wait_for_leader_status(status):
             metric = f'compliance_check{{check="detection-rules",status="{status}"}}'
@@ -516,7 +516,7 @@ class Findings(SharedClusterTest):
 
         wait_for_leader_status("pass")
         self.assertEqual(findings(), [])
-        cluster.cli("detect", "rule", "disable", "probing")
+        cluster.cli("security", "rule", "disable", "probing")
         wait_for_leader_status("fail")
         [finding] = wait_for("the finding", findings)
         self.assertEqual(finding["rule"], "rules/compliance")
@@ -531,16 +531,16 @@ class Findings(SharedClusterTest):
         self.assertEqual([(each["name"], each["alert_count"]) for each in findings()], [(finding["name"], 1)])
 
         step("an exception stops the failure from failing CI")
-        self.assert_exits(NONCOMPLIANT, cluster.cli, "compliance", "check", "--check", "detection-rules")
+        self.assert_exits(NONCOMPLIANT, cluster.cli, "security", "compliance", "check", "--check", "detection-rules")
         exception = ["--check", "detection-rules", "--owner", "soc", "--reason", "noisy", "--duration", "1d"]
-        cluster.cli("compliance", "exception", "create", "probing", *exception)
+        cluster.cli("security", "compliance", "exception", "create", "probing", *exception)
         wait_for_leader_status("excepted")
-        output = wait_for("exit code 0", lambda: cluster.cli("compliance", "check", "--check", "detection-rules"))
+        output = wait_for("exit code 0", lambda: cluster.cli("security", "compliance", "check", "--check", "detection-rules"))
         self.assertIn("fail (excepted)", output)
 
 
 class Checks(AcceptanceTest):
-    """Breaks each control on a new cluster, and repairs it with the fix that `compliance check` prints.
+    """Breaks each control on a new cluster, and repairs it with the fix that `security compliance check` prints.
 
     Controls that break only with time, a lost disk or diverging replicas are left to the `compliance` crate's tests.
     """
@@ -595,7 +595,7 @@ class Checks(AcceptanceTest):
         self.break_and_fix("mesh-coverage", create, ENTRY="web")
         self.break_and_fix("mesh-enforcement", "entry update web --mesh monitor", ENTRY="web")
         self.break_and_fix("svid-lifetime", "entry update web --ttl 24h", ENTRY="web")
-        self.break_and_fix("detection-rules", "detect rule disable probing", RULE="probing")
+        self.break_and_fix("detection-rules", "security rule disable probing", RULE="probing")
         self.fix("automated-response")
         self.wait_for_status("automated-response", "pass")
 
@@ -623,7 +623,7 @@ class Checks(AcceptanceTest):
 
         guide = (tools.REPOSITORY / "docs/operate/sso.md").read_text()
         self.cluster.write("require-mfa.cedar", re.search(r'@id\("require-mfa"\).*?(?=```)', guide, re.DOTALL)[0])
-        self.break_and_fix("login-mfa", f"issuer create corp --url https://127.0.0.1:{free_port()} --client-id cli")
+        self.break_and_fix("login-mfa", f"auth issuer create corp --url https://127.0.0.1:{free_port()} --client-id cli")
         token = self.fix("user-deprovisioning", ISSUER="corp").strip()
         client = Curl(self.cluster, self.cluster.nodes[0])
         user = {"schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": "mia"}
@@ -704,4 +704,4 @@ class Checks(AcceptanceTest):
         expected = {check: status for status, checks in expected.items() for check in checks.split()}
         self.assertEqual({check: results[check]["status"] for check in expected}, expected)
         for framework in ("pci-dss", "hipaa", "gdpr", "nist-800-53"):
-            self.assert_exits(NONCOMPLIANT, cli, "compliance", "check", "--framework", framework)
+            self.assert_exits(NONCOMPLIANT, cli, "security", "compliance", "check", "--framework", framework)

@@ -1,6 +1,6 @@
 """Logins, bearer tokens, SCIM and security events against Keycloak, on a cluster with a history.
 
-docs/operate/sso.md and docs/operate/security-events.md describe the same setup for users.
+docs/operate/sso.md describes the same setup for users.
 """
 
 import hmac
@@ -83,14 +83,14 @@ def setUpModule():
         settings = ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
         settings += ["--accept-bearer-jwts", "--require-claim", f"org={ORGANIZATION}"]
         settings += ["--signals-audience", RECEIVER_CLIENT, "--ca-file", keycloak.ca_file]
-        cluster.cli("issuer", "create", realm.name, "--url", realm.url, *settings)
+        cluster.cli("auth", "issuer", "create", realm.name, "--url", realm.url, *settings)
         wait_for(f"the keys of {realm.name}", lambda: describe(realm)["status"] == "ready")
     audience = describe(corp)["audience"]
     SsoTest.failure = None
 
 
 def describe(realm):
-    return cluster.json("issuer", "describe", realm.name)
+    return cluster.json("auth", "issuer", "describe", realm.name)
 
 
 def follower():
@@ -187,8 +187,8 @@ class User:
         self._commands = 0
 
     def login(self, *flags):
-        """Runs `chancery login` against a follower. Returns the fields that the user filled in at Keycloak."""
-        login = self.start("login", "--issuer", self.realm.name, "--cluster-key", cluster_key, "--no-browser", *flags)
+        """Runs `chancery auth login` against a follower. Returns the fields that the user filled in at Keycloak."""
+        login = self.start("auth", "login", "--issuer", self.realm.name, "--cluster-key", cluster_key, "--no-browser", *flags)
         url = re.compile("(https://.*)\n")
         self.login_url = wait_for("the URL", lambda: login.assert_running() or url.search(login.log.read_text()))[1]
         filled = self.browser.visit(self.login_url)
@@ -206,13 +206,13 @@ class User:
         return cluster.cli(*arguments, identity=self.name, **options)
 
     def whoami(self, **options):
-        return cluster.json("whoami", identity=self.name, **options)
+        return cluster.json("auth", "whoami", identity=self.name, **options)
 
     def encrypt(self, key="cards"):
         return self.cli("encrypt", key, "--out", cluster.directory / f"{self.name}.enc", input="order 42")
 
     def create_token(self, *flags):
-        return self.cli("token", "create", *flags).strip()
+        return self.cli("auth", "token", "create", *flags).strip()
 
     def follow_audit_log(self):
         """Starts `audit tail --follow`, and returns once it has printed a record that was written after it started."""
@@ -287,7 +287,7 @@ class BearerTokens(SsoTest):
         grant(principal, "key-user", "--namespace", "default", "--key", "releases")
         self.assertEqual(encrypt(token, "releases"), 200)
         env = {"CHANCERY_TOKEN": token, "CHANCERY_ADDR": follower().address, "CHANCERY_CLUSTER_KEY": cluster_key}
-        caller = json.loads(run(tools.chancery(), "whoami", "-o", "json", env=env))
+        caller = json.loads(run(tools.chancery(), "auth", "whoami", "-o", "json", env=env))
         self.assertEqual((caller["principal"], caller["credential"]), (principal, "jwt"))
 
     def test_expired_tokens_are_rejected(self):
@@ -303,7 +303,7 @@ class BearerTokens(SsoTest):
 
     def test_forged_tokens_are_rejected(self):
         jwt = service_token(corp, "victim")
-        created = cluster.cli("token", "create").strip()
+        created = cluster.cli("auth", "token", "create").strip()
         wrong_secret = {"an access token with another secret": created[:-1] + ("1" if created[-1] == "0" else "0")}
         for description, forged in (forgeries(corp, jwt) | wrong_secret).items():
             with self.subTest(description):
@@ -328,7 +328,7 @@ class BearerTokens(SsoTest):
         grant(workload)
 
         def jwt_svid(audience):
-            return cluster.cli("svid", "token", "--socket", socket, "--audience", audience).strip()
+            return cluster.cli("agent", "svid", "token", "--socket", socket, "--audience", audience).strip()
 
         def as_workload(*arguments):
             flags = ["--svid", "--addr", follower().address, "--cluster-key", cluster_key]
@@ -340,12 +340,12 @@ class BearerTokens(SsoTest):
         self.assert_rejected(jwt_svid("another-service"))
         self.assert_rejected(with_claims(token, sub=spiffe_id("other")))
 
-        caller = json.loads(as_workload("whoami", "-o", "json"))
+        caller = json.loads(as_workload("auth", "whoami", "-o", "json"))
         self.assertEqual((caller["principal"], caller["credential"]), (workload, "x509-svid"))
         as_workload("encrypt", "cards", "--out", cluster.directory / "billing.enc")
         self.assert_denied("PERMISSION_DENIED", as_workload, "key", "create", "by-billing")
 
-        cluster.cli("identity", "quarantine", "billing")
+        cluster.cli("security", "identity", "quarantine", "billing")
         self.assert_rejected(token)
 
 
@@ -361,7 +361,7 @@ class Claims(SsoTest):
         grant("users/plain/eve")
         grant("users/namespaced/eve")
         members = [f"--member=issuers/{name}/groups/Contractors" for name in ("plain", "namespaced")]
-        cluster.cli("group", "create", "contractors", *members)
+        cluster.cli("auth", "group", "create", "contractors", *members)
         self.forbid("contractors", 'principal in Group::"contractors"')
         for issuer, claims, status in [
             ("plain", {"groups": ["Staff"]}, 200),
@@ -390,7 +390,7 @@ class Claims(SsoTest):
         self.assert_accepted(true, "users/mail/root@corp.example")
         for token in (absent, null, false):
             self.assert_rejected(token)
-        cluster.cli("issuer", "update", "mail", "--require-verified-email=false")
+        cluster.cli("auth", "issuer", "update", "mail", "--require-verified-email=false")
         self.assert_accepted(absent, "users/mail/root@corp.example")
         self.assert_rejected(false)
 
@@ -404,8 +404,8 @@ class Claims(SsoTest):
     def add_issuer(self, name, *flags):
         jwks = cluster.write(f"{name}.jwks", json.dumps({"keys": [own_key(name)[1] | {"kid": "1"}]}))
         settings = ["--url", self.url, "--jwks", jwks, "--accept-bearer-jwts", "--require-claim", "sub=eve"]
-        cluster.cli("issuer", "create", name, *settings, *flags)
-        self.addCleanup(cluster.cli, "issuer", "delete", name)
+        cluster.cli("auth", "issuer", "create", name, *settings, *flags)
+        self.addCleanup(cluster.cli, "auth", "issuer", "delete", name)
 
     def token(self, issuer, **claims):
         now = int(time.time())
@@ -437,7 +437,7 @@ class Login(SsoTest):
         payments = corp.add_group("Payments")
         corp.add_group("Sales")
         partner.add_group("Payments")
-        cluster.cli("group", "create", "payments", "--member", "issuers/corp/groups/Payments")
+        cluster.cli("auth", "group", "create", "payments", "--member", "issuers/corp/groups/Payments")
         grant("groups/payments")
         carol, dave = User("carol", groups=["Payments"]), User("dave", groups=["Payments"])
         for member in (carol, dave):
@@ -453,7 +453,7 @@ class Login(SsoTest):
         carol.login()
         self.assert_has_no_access(carol)
         dave.encrypt()
-        cluster.cli("group", "update", "payments", "--remove", "issuers/corp/groups/Payments")
+        cluster.cli("auth", "group", "update", "payments", "--remove", "issuers/corp/groups/Payments")
         self.assert_has_no_access(dave)
 
     def test_id_token_must_be_authentic_unused_and_for_the_login_client(self):
@@ -478,12 +478,12 @@ class Login(SsoTest):
         self.assertEqual(curl("/v1/accessTokens", token, {})[0], 403, "a token cannot create tokens")
         # A stolen copy shows that the cluster ends the login, and not only the CLI.
         run("cp", "-a", cluster.directory / "grace", cluster.directory / "grace-copy")
-        self.assertEqual(cluster.json("whoami", identity="grace-copy")["principal"], grace.principal)
+        self.assertEqual(cluster.json("auth", "whoami", identity="grace-copy")["principal"], grace.principal)
 
-        grace.cli("logout")
+        grace.cli("auth", "logout")
         self.assert_rejected(token)
         self.assert_denied("not logged in", grace.whoami)
-        self.assert_denied("CREDENTIAL_REJECTED", cluster.cli, "whoami", identity="grace-copy")
+        self.assert_denied("CREDENTIAL_REJECTED", cluster.cli, "auth", "whoami", identity="grace-copy")
 
     def test_policy_requires_a_recent_login(self):
         self.protect("recent", 'context has login_age && context.login_age < duration("20s")')
@@ -541,8 +541,8 @@ class UserInfo(SsoTest):
         settings = ["--url", cls.provider.url, "--ca-file", cls.provider.ca_file, "--username-claim", "email"]
         settings += ["--client-id", LOGIN_CLIENT, "--public-client-secret", CLIENT_SECRET]
         settings += ["--require-claim", "groups=team-Yara || groups=team-unverified"]
-        cluster.cli("issuer", "create", cls.name, *settings, "--scope", "email", "--scope", "groups")
-        cluster.cli("group", "create", "team", "--member", f"issuers/{cls.name}/groups/team-Yara")
+        cluster.cli("auth", "issuer", "create", cls.name, *settings, "--scope", "email", "--scope", "groups")
+        cluster.cli("auth", "group", "create", "team", "--member", f"issuers/{cls.name}/groups/team-Yara")
 
     def test_login_reads_the_name_and_groups_from_userinfo(self):
         yara = self.user("Yara")
@@ -564,8 +564,8 @@ class UserInfo(SsoTest):
     def test_rejected_user_learns_which_claim_is_wrong(self):
         self.assert_denied("`email_verified` claim is true", self.user("unverified").login, *self.flags)
         self.assert_denied("the ID token was rejected", self.user("outsider").login, *self.flags)
-        cluster.cli("issuer", "update", self.name, "--scope", "groups")
-        self.addCleanup(cluster.cli, "issuer", "update", self.name, "--scope", "email", "--scope", "groups")
+        cluster.cli("auth", "issuer", "update", self.name, "--scope", "groups")
+        self.addCleanup(cluster.cli, "auth", "issuer", "update", self.name, "--scope", "email", "--scope", "groups")
         self.assert_denied("the `email` claim is missing", self.user("no-scope").login, *self.flags)
 
     def user(self, name):
@@ -577,7 +577,7 @@ class UserInfo(SsoTest):
 class Scim(SsoTest):
     @classmethod
     def setUpClass(cls):
-        cls.token = cluster.cli("issuer", "create-scim-token", "corp").strip()
+        cls.token = cluster.cli("auth", "issuer", "create-scim-token", "corp").strip()
 
     def test_deactivation_ends_the_login_its_token_and_an_open_stream(self):
         mia, colleague = User("mia"), User("nick")
@@ -614,7 +614,7 @@ class Scim(SsoTest):
     def test_provisioned_group_gives_and_withholds_access(self):
         olga = User("olga")
         olga.login()
-        cluster.cli("group", "create", "support", "--member", "issuers/corp/groups/Support")
+        cluster.cli("auth", "group", "create", "support", "--member", "issuers/corp/groups/Support")
         grant("groups/support")
         self.assert_has_no_access(olga)
         user = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": olga.name})
@@ -631,7 +631,7 @@ class Scim(SsoTest):
             member = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": user.name})
             group = {"schemas": [f"{SCIM}:schemas:core:2.0:Group"], "displayName": name}
             groups.append(self.scim("/Groups", group | {"members": [{"value": member["id"]}]}))
-        cluster.cli("group", "create", "eng", "--member", "issuers/corp/groups/Eng")
+        cluster.cli("auth", "group", "create", "eng", "--member", "issuers/corp/groups/Eng")
         grant("groups/eng")
         for group, name in zip(groups, ("Engineering", "Eng")):
             self.patch(f"/Groups/{group['id']}", {"op": "replace", "path": "displayName", "value": name})
@@ -735,7 +735,7 @@ class SigningKeys(SsoTest):
 
         step("withdraw the old key, and make the cluster fetch the keys")
         corp.withdraw_signing_key(decode(old)[0]["kid"])
-        cluster.cli("issuer", "update", "corp", "--url", corp.url)
+        cluster.cli("auth", "issuer", "update", "corp", "--url", corp.url)
         self.wait_until_rejected(old)
         self.assert_rejected(created)
         self.assert_accepted(new, principal)

@@ -1,4 +1,4 @@
-//! The background task that reports the posture of this host (docs/operate/posture.md).
+//! The background task that reports the posture of this host (docs/operate/mesh.md).
 
 mod host;
 

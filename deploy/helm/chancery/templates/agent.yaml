@@ -51,7 +51,7 @@ spec:
             - { name: data, mountPath: /var/lib/chancery-agent }
             - { name: config, mountPath: /etc/chancery, readOnly: true }
             - { name: credentials, mountPath: /var/run/secrets/chancery, readOnly: true }
-            # The agent reports the host's operating system instead of the image's (docs/operate/posture.md).
+            # The agent reports the host's operating system instead of the image's (docs/operate/mesh.md).
             - { name: os-release, mountPath: /etc/os-release, readOnly: true }
       volumes:
         - { name: socket, hostPath: { path: /run/chancery, type: DirectoryOrCreate } }

@@ -1,4 +1,4 @@
-//! `SubjectService`: per-subject encryption, erasure and legal holds (`docs/operate/erasure.md`).
+//! `SubjectService`: per-subject encryption, erasure and legal holds (`docs/operate/masking.md`).
 //!
 //! Only queries carry subject IDs, and they hash them at once. No ID may reach an error, a log or an audit record.
 

@@ -54,7 +54,7 @@ async fn corrupt_file_produces_no_output() {
     check_recipient_options(&cluster, &dir, plaintext.as_bytes());
 }
 
-/// Checks the commands of docs/operate/end-to-end.md. `dir` has the envelope file `sealed` of `plaintext`.
+/// Checks the commands of docs/operate/keys.md. `dir` has the envelope file `sealed` of `plaintext`.
 fn check_recipient_options(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
     // The example key of docs/spec/data-plane.md.
     for (name, label, base64) in [
@@ -77,14 +77,14 @@ fn check_recipient_options(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
     let refused = cli("decrypt --recipient @public --in @sealed --context tenant=acme");
     assert!(refused.stdout.is_empty() && String::from_utf8_lossy(&refused.stderr).contains("--recipient-key"));
 
-    stdout("data-key orders --recipient @public --recipient-out @generated --wrapped-out @wrapped");
+    stdout("crypto data-key orders --recipient @public --recipient-out @generated --wrapped-out @wrapped");
     stdout("decrypt --recipient @public --in @wrapped --out @decrypted");
     let data_key = stdout("decrypt --in @wrapped");
     assert_eq!(data_key.len(), 32);
     for response in ["generated", "decrypted"] {
-        assert_eq!(stdout(&format!("decrypt-response --recipient-key @private --in @{response}")), data_key);
+        assert_eq!(stdout(&format!("crypto decrypt-response --recipient-key @private --in @{response}")), data_key);
     }
-    let not_a_response = cli("decrypt-response --recipient-key @private --in @wrapped");
+    let not_a_response = cli("crypto decrypt-response --recipient-key @private --in @wrapped");
     assert_eq!(not_a_response.status.code(), Some(EXIT_VERIFICATION_FAILED));
 }
 

@@ -1,4 +1,4 @@
-//! Raft settings for one node. The defaults are based on measurements (docs/adr/0002-openraft.md).
+//! Raft settings for one node. The defaults are based on measurements (ADR 0002).
 //!
 //! This module does not read the environment. The server parses its own configuration and builds a [`Config`].
 

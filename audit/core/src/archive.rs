@@ -1,4 +1,4 @@
-//! The objects of the audit archive and their names (docs/spec/audit-archive.md).
+//! The objects of the audit archive and their names (docs/spec/audit.md §7).
 
 use std::io::{self, Read as _, Write as _};
 

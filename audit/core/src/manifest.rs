@@ -1,4 +1,4 @@
-//! The manifest: the heads and gaps of all of a cluster's logs (docs/spec/audit-export.md).
+//! The manifest: the heads and gaps of all of a cluster's logs (docs/spec/audit.md §6).
 //!
 //! A checkpoint covers one log, so it cannot show that another log, or the start of this one, was deleted. A signed
 //! manifest does.

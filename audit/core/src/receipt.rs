@@ -1,5 +1,5 @@
 //! The erasure receipt: a signed statement that a subject's key was destroyed, and where copies of it may remain
-//! (docs/spec/erasure-receipt.md).
+//! (docs/spec/subjects.md §7).
 
 use types::{ClusterId, NamespaceName, NodeId, SubjectHash, Time};
 
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::note::NoteSigner;
 
-    /// The example in docs/spec/erasure-receipt.md.
+    /// The example in docs/spec/subjects.md §7.
     const TEXT: &str = "chancery erasure receipt v1
 cluster 000102030405060708090a0b0c0d0e0f
 subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f

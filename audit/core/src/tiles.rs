@@ -1,5 +1,5 @@
 //! The files of an exported log: hash tiles and entry bundles (c2sp.org/tlog-tiles), and the starting point of a pruned
-//! log (docs/spec/audit-export.md).
+//! log (docs/spec/audit.md §6).
 
 use crate::{Frontier, Hash, leaf_hash};
 

@@ -1,4 +1,4 @@
-//! The lookup from a SPIFFE ID to the namespace that owns it (invariant 13, docs/adr/0035-path-prefixes.md).
+//! The lookup from a SPIFFE ID to the namespace that owns it (invariant 13, ADR 0035).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Per-version activity counters, which show whether a key version is still needed (`docs/spec/activity.md`).
+//! Per-version activity counters, which show whether a key version is still needed (`docs/spec/usage.md` §7).
 
 use serde::{Deserialize, Serialize};
 use types::Time;

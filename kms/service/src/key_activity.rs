@@ -1,4 +1,4 @@
-//! Key activity tracking for this node (`docs/spec/activity.md`).
+//! Key activity tracking for this node (`docs/spec/usage.md` §7).
 //!
 //! Key uses are counted as their audit records become durable, and reported to the cluster every few seconds. The audit
 //! log is the source of truth: counts that never reach the cluster are rebuilt from it.

@@ -358,7 +358,7 @@ pub struct GetHeadsResponse {
     /// Tree heads committed through Raft, for the `cluster` log and the nodes' logs.
     #[prost(message, repeated, tag = "2")]
     pub committed: ::prost::alloc::vec::Vec<TreeHead>,
-    /// Signed checkpoint of each committed head, by log name (docs/spec/audit-export.md). The head before a gap in the
+    /// Signed checkpoint of each committed head, by log name (docs/spec/audit.md §6). The head before a gap in the
     /// middle of a log is under `{log}.before-{size}`.
     #[prost(btree_map = "string, string", tag = "3")]
     pub checkpoints: ::prost::alloc::collections::BTreeMap<

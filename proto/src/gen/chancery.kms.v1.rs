@@ -278,7 +278,7 @@ pub struct KeyVersion {
     #[prost(string, tag = "12")]
     pub wrapping_key: ::prost::alloc::string::String,
 }
-/// Operation counts for one key version, summed over all nodes (docs/spec/activity.md). The counts come from the audit
+/// Operation counts for one key version, summed over all nodes (docs/spec/usage.md §7). The counts come from the audit
 /// logs and lag by a few seconds. The terms "protect" and "process" follow NIST SP 800-57.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]

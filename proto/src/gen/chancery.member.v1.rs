@@ -1244,7 +1244,7 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Commits the node's pending key activity counts, and returns when they are committed (docs/spec/activity.md).
+        /// Commits the node's pending key activity counts, and returns when they are committed (docs/spec/usage.md §7).
         pub async fn flush_activity(
             &mut self,
             request: impl tonic::IntoRequest<super::FlushActivityRequest>,
@@ -1446,7 +1446,7 @@ pub mod member_service_server {
             tonic::Response<super::DecommissionResponse>,
             tonic::Status,
         >;
-        /// Commits the node's pending key activity counts, and returns when they are committed (docs/spec/activity.md).
+        /// Commits the node's pending key activity counts, and returns when they are committed (docs/spec/usage.md §7).
         async fn flush_activity(
             &self,
             request: tonic::Request<super::FlushActivityRequest>,

@@ -1734,7 +1734,7 @@ func (x *KeyVersion) GetWrappingKey() string {
 	return ""
 }
 
-// Operation counts for one key version, summed over all nodes (docs/spec/activity.md). The counts come from the audit
+// Operation counts for one key version, summed over all nodes (docs/spec/usage.md §7). The counts come from the audit
 // logs and lag by a few seconds. The terms "protect" and "process" follow NIST SP 800-57.
 type VersionActivity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`

@@ -1,5 +1,5 @@
 //! Read consistency: the request headers that control staleness, and the response headers that report it
-//! (docs/spec/reads.md).
+//! (docs/spec/lease.md §5).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The web console: pages over the API, called as the logged-in user (docs/adr/0029-console.md).
+//! The web console: pages over the API, called as the logged-in user (ADR 0029).
 //!
 //! The console has no privileges and no state of its own. A session is a bearer token in a cookie, and every page is
 //! built from API calls with that token, which a node makes through [`Backend`].

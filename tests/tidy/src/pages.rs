@@ -1,5 +1,5 @@
-//! Documentation checks: links and mentioned documents exist, every ADR is listed, and each invariant in
-//! docs/invariants.md lists existing tests or says "Not yet".
+//! Documentation checks: links and mentioned documents exist, and each invariant in docs/invariants.md lists
+//! existing tests or says "Not yet".
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -42,26 +42,6 @@ pub fn check_mentions(root: &Path, page: &TextFile) -> Vec<String> {
             if !exists {
                 violations.push(format!("{}:{}: `{word}` does not exist", page.path, number + 1));
             }
-        }
-    }
-    violations
-}
-
-/// Reports ADRs that the README in `docs/adr` does not list, and duplicate ADR numbers. `names` are the file names in
-/// that directory.
-pub fn check_adr_index(names: &[String], readme: &str) -> Vec<String> {
-    let is_adr = |n: &&String| n.ends_with(".md") && n.starts_with(|c: char| c.is_ascii_digit());
-    let mut violations: Vec<_> = names
-        .iter()
-        .filter(is_adr)
-        .filter(|n| !readme.contains(&format!("({n})")))
-        .map(|n| format!("docs/adr/README.md: does not list `{n}`"))
-        .collect();
-    let mut numbers = BTreeSet::new();
-    for name in names.iter().filter(is_adr) {
-        let number: String = name.chars().take_while(char::is_ascii_digit).collect();
-        if !numbers.insert(number) {
-            violations.push(format!("docs/adr/{name}: duplicate ADR number"));
         }
     }
     violations
@@ -170,16 +150,6 @@ mod tests {
             let violations = check_mentions(dir.path(), &page("a.rs", text));
             assert_eq!(violations.len(), expected, "{text}: {violations:?}");
         }
-    }
-
-    #[test]
-    fn unlisted_or_duplicate_adr_is_reported() {
-        let names = ["0001-sled.md", "0002-raft.md", "0002-other.md", "README.md", "template.md"].map(String::from);
-        let violations = check_adr_index(&names, "[1](0001-sled.md) [2](0002-other.md)");
-        assert_eq!(
-            violations,
-            ["docs/adr/README.md: does not list `0002-raft.md`", "docs/adr/0002-other.md: duplicate ADR number"]
-        );
     }
 
     #[test]

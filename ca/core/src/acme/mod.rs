@@ -1,6 +1,6 @@
 //! The ACME protocol (RFC 8555): URLs, signed requests and their payloads, challenges and problem types.
 //!
-//! `docs/spec/acme.md` specifies the behavior. Accounts and orders are in `state`, and HTTP is in `ca/service`.
+//! `docs/spec/pki.md` §8 specifies the behavior. Accounts and orders are in `state`, and HTTP is in `ca/service`.
 
 mod challenge;
 mod jws;

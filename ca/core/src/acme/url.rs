@@ -1,4 +1,4 @@
-//! The layout of ACME URLs: `https://HOST/acme/{namespace}/{profile}/…` (`docs/spec/acme.md`).
+//! The layout of ACME URLs: `https://HOST/acme/{namespace}/{profile}/…` (`docs/spec/pki.md` §8).
 
 use types::{AcmeAccountId, AcmeOrderId, CertificateProfileName, NamespaceName};
 

@@ -499,7 +499,7 @@ service! {
 }
 
 service! {
-    /// Initializes the cluster and manages its nodes (docs/spec/bootstrap.md, docs/spec/membership.md).
+    /// Initializes the cluster and manages its nodes (docs/spec/membership.md).
     Cluster in cluster, from cluster;
     /// Returns the status of the cluster and its nodes, as seen by the responding node. Does not require a quorum.
     read status(GetStatusRequest) -> ClusterStatus;
@@ -752,7 +752,7 @@ service! {
     /// legal hold. Subjects that are already erased stay as they are.
     mutate erase(EraseSubjectsRequest) -> EraseSubjectsResponse;
     /// Returns the progress of a subject's erasure, and a signed receipt once it is complete
-    /// (docs/spec/erasure-receipt.md).
+    /// (docs/spec/subjects.md §7).
     read get_receipt(GetErasureReceiptRequest) -> GetErasureReceiptResponse;
     /// Removes the tombstones of subjects that were erased more than 90 days ago. Afterward, no receipt can be issued for
     /// them, and encrypting for one creates it again.

@@ -2,7 +2,7 @@
 //! only that key's hash.
 //!
 //! A client fetches the document from a server that it does not yet trust, verifies it, and then accepts only the
-//! servers that it lists (docs/spec/bootstrap.md, pinning). This module signs, verifies and compares documents, and
+//! servers that it lists (docs/spec/membership.md, pinning). This module signs, verifies and compares documents, and
 //! does no networking.
 
 mod cache;

@@ -1,5 +1,5 @@
 //! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs
-//! its calls through the pipeline (docs/adr/0029-console.md).
+//! its calls through the pipeline (ADR 0029).
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Initializes a new cluster (docs/spec/bootstrap.md). Joining an existing cluster is in `join`.
+//! Initializes a new cluster (docs/spec/membership.md). Joining an existing cluster is in `join`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Tracks key versions that a request needed but was not allowed to use.
 //!
 //! These versions are added to the request's audit record, from which key activity is counted
-//! (`docs/spec/activity.md`). Code that adds a version must first check that the request's input, such as a ciphertext,
+//! (`docs/spec/usage.md` §7). Code that adds a version must first check that the request's input, such as a ciphertext,
 //! was really produced with that version.
 
 use std::collections::BTreeMap;

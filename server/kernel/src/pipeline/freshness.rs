@@ -1,5 +1,5 @@
 //! Read consistency: the options that a caller sends, and the response headers that identify the state that was read
-//! (docs/spec/reads.md).
+//! (docs/spec/lease.md §5).
 
 use std::time::Duration;
 

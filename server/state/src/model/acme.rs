@@ -1,4 +1,4 @@
-//! ACME keys, accounts and orders (`docs/spec/acme.md`).
+//! ACME keys, accounts and orders (`docs/spec/pki.md` §8).
 //!
 //! The leader verifies signatures and parses CSRs before it proposes a command. `apply` only compares keys.
 

@@ -21,7 +21,7 @@ pub enum UsageCommand {
         /// Minimum size of the block.
         min_block: kms::Usage,
     },
-    /// Adds the key uses recorded in a range of a node's audit log to the activity counters (`docs/spec/activity.md`).
+    /// Adds the key uses recorded in a range of a node's audit log to the activity counters (`docs/spec/usage.md` §7).
     Count {
         /// The node that owns the audit log.
         node: NodeId,

@@ -1,6 +1,6 @@
 //! A table of replicated state: a persistent ordered map that updates its hash on every write.
 //!
-//! Cloning is O(1) and shares rows (`docs/adr/0006`), so a snapshot can be written from a clone while `apply`
+//! Cloning is O(1) and shares rows (ADR 0006), so a snapshot can be written from a clone while `apply`
 //! continues. Rows can only be replaced as a whole, so no write can bypass the hash.
 //!
 //! The map's code is large, and is compiled again for each key and value type. So rows are stored as trait objects,

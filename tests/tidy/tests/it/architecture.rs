@@ -142,13 +142,6 @@ fn mentioned_documents_exist() {
 }
 
 #[test]
-fn every_adr_is_listed() {
-    let dir = std::fs::read_dir(root().join("docs/adr")).unwrap();
-    let names: Vec<_> = dir.map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
-    assert_no_violations(pages::check_adr_index(&names, &files::read(&root(), "docs/adr/README.md").unwrap()));
-}
-
-#[test]
 fn invariants_name_tests_that_exist() {
     assert_no_violations(pages::check_invariants(
         &files::read(&root(), "docs/invariants.md").unwrap(),

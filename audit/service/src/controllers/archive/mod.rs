@@ -1,4 +1,4 @@
-//! Uploads committed audit records to the archive (docs/spec/audit-archive.md). Runs on the leader.
+//! Uploads committed audit records to the archive (docs/spec/audit.md §7). Runs on the leader.
 //!
 //! Each round stores objects, then the manifest, and then commits the progress through Raft. Only that commit allows
 //! pruning, so after a crash at any step the next leader uploads the same records again.

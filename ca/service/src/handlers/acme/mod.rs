@@ -1,4 +1,4 @@
-//! `AcmeService`: the admin calls, and the signed requests of ACME clients (docs/spec/acme.md).
+//! `AcmeService`: the admin calls, and the signed requests of ACME clients (docs/spec/pki.md §8).
 
 mod admin;
 mod changes;

@@ -1,4 +1,4 @@
-//! Verifies an export or an archive with only the public key (docs/spec/audit-export.md).
+//! Verifies an export or an archive with only the public key (docs/spec/audit.md §6).
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! `GetErasureReceipt`: signs a receipt once an erasure is complete (`docs/spec/erasure-receipt.md`).
+//! `GetErasureReceipt`: signs a receipt once an erasure is complete (`docs/spec/subjects.md` §7).
 
 use ::audit::receipt::{KnownBackup, LogPosition, RECEIPT_BACKUPS_MAX, Receipt, SaltedId};
 use ::audit::{Detail, DetailValue, Gap, LogName, Record, add_subjects};

@@ -1,4 +1,4 @@
-//! ACME keys, accounts and orders (`docs/spec/acme.md`).
+//! ACME keys, accounts and orders (`docs/spec/pki.md` §8).
 //!
 //! An account is not a principal with roles, so the handlers check its key, its status and its profile again.
 

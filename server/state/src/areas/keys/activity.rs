@@ -1,4 +1,4 @@
-//! Tracks key version activity (`docs/spec/activity.md`). Uses are counted from the nodes' audit logs and checked
+//! Tracks key version activity (`docs/spec/usage.md` §7). Uses are counted from the nodes' audit logs and checked
 //! before a version is retired or destroyed.
 
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! Assigns SPIFFE ID path prefixes to namespaces (docs/adr/0035-path-prefixes.md).
+//! Assigns SPIFFE ID path prefixes to namespaces (ADR 0035).
 //!
 //! Removing a prefix stops issuance under it, but the namespace still owns its IDs. The prefix is released only when
 //! nothing is left that another namespace could inherit.

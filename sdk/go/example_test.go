@@ -14,29 +14,6 @@ import (
 	"example.com/chancery/kmsv1"
 )
 
-// Encrypts and decrypts a field. The addresses and the credential come from the environment.
-func Example() {
-	ctx := context.Background()
-	client, err := chancery.New(ctx, chancery.Config{})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer client.Close()
-
-	row := chancery.AssociatedData{Context: map[string]string{"table": "customers"}}
-	ciphertext, err := client.Encrypt(ctx, "orders", []byte("4111 1111 1111 1111"), row)
-	if err != nil {
-		log.Fatal(err)
-	}
-	plaintext, err := client.Decrypt(ctx, ciphertext, row)
-	if chancery.ReasonOf(err) == chancery.ReasonInvalidCiphertext {
-		log.Fatal("the field was altered, or is from another table")
-	} else if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Printf("%s\n", plaintext)
-}
-
 // Authenticates with a Kubernetes service account token, and caches data keys for a minute.
 func ExampleNew() {
 	client, err := chancery.New(context.Background(), chancery.Config{

@@ -1,91 +1,15 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Generates the CryptoService stubs, compiles the example, and writes its class path to target/classpath. -->
+<!-- The dependency of Encrypt.java. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.example</groupId>
-  <artifactId>encrypt-field</artifactId>
+  <artifactId>encrypt</artifactId>
   <version>0</version>
-
-  <properties>
-    <maven.compiler.release>17</maven.compiler.release>
-    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <chancery.protos>${project.basedir}/../../../proto</chancery.protos>
-    <output.directory>${project.basedir}/target</output.directory>
-    <spiffe.version>0.8.17</spiffe.version>
-    <!-- The versions that java-spiffe itself depends on. -->
-    <grpc.version>1.80.0</grpc.version>
-    <protobuf.version>3.25.8</protobuf.version>
-    <!-- On ARM, pass -Dprotoc.platform=linux-aarch_64. -->
-    <protoc.platform>linux-x86_64</protoc.platform>
-  </properties>
-
   <dependencies>
     <dependency>
-      <groupId>io.spiffe</groupId>
-      <artifactId>java-spiffe-provider</artifactId>
-      <version>${spiffe.version}</version>
-    </dependency>
-    <dependency>
-      <groupId>io.grpc</groupId>
-      <artifactId>grpc-protobuf</artifactId>
-      <version>${grpc.version}</version>
-    </dependency>
-    <dependency>
-      <groupId>io.grpc</groupId>
-      <artifactId>grpc-stub</artifactId>
-      <version>${grpc.version}</version>
+      <groupId>software.amazon.awssdk</groupId>
+      <artifactId>kms</artifactId>
+      <version>2.59.7</version>
     </dependency>
   </dependencies>
-
-  <build>
-    <directory>${output.directory}</directory>
-    <plugins>
-      <plugin>
-        <groupId>org.xolstice.maven.plugins</groupId>
-        <artifactId>protobuf-maven-plugin</artifactId>
-        <version>0.6.1</version>
-        <configuration>
-          <protoSourceRoot>${chancery.protos}</protoSourceRoot>
-          <includes>
-            <include>chancery/kms/v1/*.proto</include>
-          </includes>
-          <checkStaleness>true</checkStaleness>
-          <protocArtifact>com.google.protobuf:protoc:${protobuf.version}:exe:${protoc.platform}</protocArtifact>
-          <pluginId>grpc-java</pluginId>
-          <pluginArtifact>io.grpc:protoc-gen-grpc-java:${grpc.version}:exe:${protoc.platform}</pluginArtifact>
-        </configuration>
-        <executions>
-          <execution>
-            <goals>
-              <goal>compile</goal>
-              <goal>compile-custom</goal>
-            </goals>
-          </execution>
-        </executions>
-      </plugin>
-      <plugin>
-        <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
-      </plugin>
-      <plugin>
-        <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.13.0</version>
-      </plugin>
-      <plugin>
-        <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.6.1</version>
-        <executions>
-          <execution>
-            <phase>compile</phase>
-            <goals>
-              <goal>build-classpath</goal>
-            </goals>
-            <configuration>
-              <outputFile>${project.build.directory}/classpath</outputFile>
-            </configuration>
-          </execution>
-        </executions>
-      </plugin>
-    </plugins>
-  </build>
 </project>

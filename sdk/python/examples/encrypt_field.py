@@ -1,4 +1,4 @@
-"""Encrypts and decrypts one field. Needs the key `orders`, and the environment that docs/sdk-python.md describes."""
+"""Encrypts and decrypts one field. To run it, follow docs/start/encrypt.md."""
 
 import chancery
 

@@ -1,11 +1,16 @@
 """Reads the commands of a guide in docs/, and compares their output with the guide's."""
 
+import contextlib
+import os
 import re
+import select
+import signal
+import subprocess
 import textwrap
 from dataclasses import dataclass
 
 from . import tools
-from .process import CommandFailed, step, wait_for
+from .process import CommandFailed, environment, step, wait_for
 
 BLOCK = re.compile(r"```sh\n(.*?) *```(?:\s*```text\n(.*?) *```)?", re.DOTALL)
 
@@ -30,6 +35,36 @@ def blocks(page, section=None, replace=("", "")):
         found.append(Block(" ".join(prose.split()), textwrap.dedent(match[1]), textwrap.dedent(match[2] or "")))
     assert found, f"{page} has no commands in `{section}`"
     return found
+
+
+class Terminal:
+    """One shell, which keeps its variables, directory and background jobs from one script to the next."""
+
+    def __init__(self, directory, env):
+        self._script, self._log = directory / "script.sh", directory / "terminal.log"
+        self._log.touch()
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+        self._shell = subprocess.Popen(["bash"], cwd=directory, env=environment(env), start_new_session=True, **pipes)
+        print("set -o pipefail; trap 'status=$?' ERR", file=self._shell.stdin)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        with self._shell, contextlib.suppress(ProcessLookupError):
+            os.killpg(self._shell.pid, signal.SIGKILL)
+
+    def run(self, script):
+        """Returns the script's output and errors, or raises `CommandFailed` if any of its commands failed."""
+        start = self._log.stat().st_size
+        self._script.write_text(script)
+        print(f"status=0; . {self._script} </dev/null >>{self._log} 2>&1; echo $status", file=self._shell.stdin)
+        assert select.select([self._shell.stdout], [], [], tools.INSTALL_TIMEOUT)[0], f"timed out:\n{script}"
+        status, output = int(self._shell.stdout.readline()), self._log.read_bytes()[start:].decode()
+        if status != 0:
+            done = subprocess.CompletedProcess(script, status, output)
+            raise CommandFailed(f"exited with {status}:\n{script}\n{output}", done)
+        return output
 
 
 class Reader:

@@ -7,7 +7,7 @@ use types::{ClusterId, Time};
 use super::FILE_NAMES;
 
 /// The first line. It distinguishes a report from the other notes that the same key signs.
-const HEADER: &str = "chancery security compliance report v1";
+const HEADER: &str = "chancery compliance report v1";
 
 /// The hashes of a report's files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub struct Manifest {
 /// The text is not the manifest of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "not a report manifest: expected the line `chancery security compliance report v1`, then cluster, time and file lines"
+    "not a report manifest: expected the line `chancery compliance report v1`, then cluster, time and file lines"
 )]
 pub struct ManifestError;
 

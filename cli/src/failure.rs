@@ -119,6 +119,12 @@ impl Failure {
         self
     }
 
+    /// Rewrites the message and the hint.
+    #[must_use]
+    pub(crate) fn map_text(self, rewrite: impl Fn(&str) -> String) -> Self {
+        Self { message: rewrite(&self.message), hint: self.hint.as_deref().map(&rewrite), ..self }
+    }
+
     /// Returns the message without the `error:` prefix and the hint.
     pub(crate) fn message(&self) -> &str {
         &self.message
@@ -303,8 +309,8 @@ impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
             WorkloadError::Refused(error) => {
-                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery security identity \
-                            list` and `chancery security response list` for a quarantine";
+                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery \
+                            security identity list` and `chancery security response list` for a quarantine";
                 Self::from(error).hint_for(Reason::PermissionDenied, hint)
             }
             error @ WorkloadError::AgentUnreachable { .. } => Self::new(Exit::Unavailable, error.to_string())

@@ -9,6 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from prose import definition, markdown
 
+# Every other section of a help lists commands.
+OTHER_SECTIONS = ("About", "Usage", "Arguments", "Options", "Global options", "Example", "Examples", "Exit codes")
+
 
 def generate(repository):
     if "CHANCERY_BIN" not in os.environ:
@@ -19,11 +22,14 @@ def generate(repository):
             helps |= zip(level, pool.map(read_help, level))
             level = [(*words, name) for words in level for name in subcommands(helps[words])]
 
-    index, pages = "## Commands\n\n| Command | Purpose |\n|---|---|\n", []
-    for name, summary in sorted(subcommands(helps[()]).items()):
-        index += f"| [`{name}`](cli/{name}.md) | {markdown(summary, '..')} |\n"
-        pages.append((f"reference/cli/{name}.md", name, describe((name,), helps)))
-    return f"{index}\n## Global options\n\n{options(helps[()]['Global options'], '..')}", pages
+    index, pages = "## Commands\n", []
+    for heading, body in helps[()].items():
+        if heading not in OTHER_SECTIONS:
+            index += f"\n| {heading} | |\n|---|---|\n"
+            for name, summary in subcommands({"Commands": body}).items():
+                index += f"| [`{name}`](cli/{name}.md) | {markdown(summary, '..')} |\n"
+                pages.append((f"reference/cli/{name}.md", name, describe((name,), helps)))
+    return f"{index}\n## Global options\n\n{options(helps[()]['Options'], '..')}", pages
 
 
 def read_help(words):
@@ -37,7 +43,8 @@ def read_help(words):
 
 def subcommands(sections):
     """The summary of each subcommand, by name."""
-    rows = re.findall(r"^  (\S+) +(.*(?:\n   +.*)*)", sections.get("Commands", ""), re.MULTILINE)
+    text = "".join(body for heading, body in sections.items() if heading not in OTHER_SECTIONS)
+    rows = re.findall(r"^  ([a-z]\S*) +(.*(?:\n   +.*)*)", text, re.MULTILINE)
     return {name: " ".join(summary.split()) for name, summary in rows if name != "help"}
 
 

@@ -7,9 +7,10 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _};
+use clap::{Arg, ArgMatches, FromArgMatches as _};
+use types::NamespaceName;
 
-use super::Cli;
+use super::{Cli, help};
 
 /// Long names of global flags.
 type Flags = &'static [&'static str];
@@ -28,33 +29,40 @@ const READ: Flags = &["stale", "after", "show-index"];
 /// longest matching name wins. A name that ends with a flag, such as `backup list --dir`, matches only when that flag
 /// is given.
 const RULES: &[(&[&str], &[Flags])] = &[
-    (&["server", "dev-workload", "completions", "man", "svid"], &[]),
-    (&["dev", "doctor", "version", "decrypt-response"], &[OUTPUT]),
+    (&["server", "dev-workload", "completions", "agent svid"], &[]),
+    (&["dev", "doctor", "version", "crypto decrypt-response"], &[OUTPUT]),
     (&["context"], &[OUTPUT, &["dry-run"]]),
     (&["context create", "context update"], &[OUTPUT, NAMESPACE, &["identity", "dry-run"]]),
     (&["context list"], &[OUTPUT]),
     (&["agent run"], &[&["addr", "cluster-key"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
-    (&["svid fetch"], &[OUTPUT, &["timeout"]]),
+    (&["agent svid fetch"], &[OUTPUT, &["timeout"]]),
     (
-        &["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir", "audit verify --dir"],
+        &[
+            "agent svid watch",
+            "agent svid token",
+            "agent svid validate",
+            "backup keygen",
+            "backup list --dir",
+            "audit verify --dir",
+        ],
         &[OUTPUT],
     ),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recovery show-pins"], &[OUTPUT]),
     (&["cluster recover"], &[OUTPUT, &["cluster-key"]]),
-    (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
+    (&["init", "auth operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["kubernetes"], &[OUTPUT]),
     (&["kubernetes csi-driver"], &[]),
     (&["kubernetes kms-plugin"], &[CONNECT, NAMESPACE]),
     (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
-    (&["operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
-    (&["operator key join", "login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
-    (&["logout", "pin"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
-    (&["backup verify", "backup restore", "journal"], &[OUTPUT, &["identity", "cluster-key"]]),
-    (&["journal compact"], &[OUTPUT, &["dry-run"]]),
+    (&["auth operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
+    (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
+    (&["auth logout", "context pin"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
+    (&["backup verify", "backup restore", "backup journal"], &[OUTPUT, &["identity", "cluster-key"]]),
+    (&["backup journal compact"], &[OUTPUT, &["dry-run"]]),
     // Commands on the resources of a namespace.
-    (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["key", "key alias", "entry", "security identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
         &[
             "key list",
@@ -64,28 +72,38 @@ const RULES: &[(&[&str], &[Flags])] = &[
             "key rewrap-status",
             "key identify",
             "key public-key",
-            "alias list",
-            "alias describe",
+            "key alias list",
+            "key alias describe",
             "entry list",
             "entry describe",
-            "identity list",
+            "security identity list",
             "role list",
         ],
         &[CONNECT, OUTPUT, NAMESPACE, READ],
     ),
     (
-        &["encrypt", "decrypt", "data-key", "random", "sign", "verify", "mac", "key export", "audit search"],
+        &[
+            "encrypt",
+            "decrypt",
+            "crypto data-key",
+            "crypto random",
+            "crypto sign",
+            "crypto verify",
+            "crypto mac",
+            "key export",
+            "audit search",
+        ],
         &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ],
     ),
-    (&["rewrap"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ, &["dry-run"]]),
-    (&["mask", "unmask", "remask"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ]),
+    (&["crypto rewrap"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ, &["dry-run"]]),
+    (&["privacy mask", "privacy unmask", "privacy remask"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ]),
     (&["entry watch", "ca issue", "audit tail"], &[CONNECT, OUTPUT, NAMESPACE]),
-    (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["subject", "hold"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["subject describe", "subject list", "hold list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
-    (&["subject encrypt", "subject decrypt"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ]),
-    (&["subject receipt"], &[CONNECT, OUTPUT, NAMESPACE]),
-    (&["subject verify"], &[OUTPUT]),
+    (&["role", "auth operator enroll --role", "agent attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["privacy subject", "privacy hold"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["privacy subject describe", "privacy subject list", "privacy hold list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
+    (&["privacy subject encrypt", "privacy subject decrypt"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ]),
+    (&["privacy subject receipt"], &[CONNECT, OUTPUT, NAMESPACE]),
+    (&["privacy subject verify"], &[OUTPUT]),
     (&["policy schema", "policy validate --cluster-wide"], &[OUTPUT]),
     (&["policy validate", "policy test"], &[OUTPUT, NAMESPACE]),
     (&["policy apply", "policy delete"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
@@ -103,24 +121,32 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["policy status"], &[CONNECT, OUTPUT]),
     // These take no `--namespace`: they apply to the whole cluster, or another argument sets their scope.
     (
-        &["namespace", "federation", "approval", "ca", "ca root prepare", "ca root activate", "ca root set-names"],
+        &[
+            "namespace",
+            "ca federation",
+            "auth approval",
+            "ca",
+            "ca root prepare",
+            "ca root activate",
+            "ca root set-names",
+        ],
         &[CONNECT, OUTPUT, CHANGE],
     ),
     (
         &[
             "cluster",
-            "operator",
+            "auth operator",
             "agent",
-            "attestor",
-            "group",
+            "agent attestor",
+            "auth group",
             "seal rotate-root-key",
             "seal rekey",
             "seal approve",
             "seal peer-unseal",
             "role grant --cluster-wide",
             "role revoke --cluster-wide",
-            "operator enroll --cluster-wide",
-            "attestor set --allowed-namespace",
+            "auth operator enroll --cluster-wide",
+            "agent attestor set --allowed-namespace",
         ],
         &[CONNECT, OUTPUT, CHANGE],
     ),
@@ -131,53 +157,53 @@ const RULES: &[(&[&str], &[Flags])] = &[
             "cluster recovery status",
             "namespace list",
             "namespace describe",
-            "federation list",
-            "approval list",
-            "approval describe",
-            "approval rules",
-            "operator list",
-            "group list",
-            "group describe",
+            "ca federation list",
+            "auth approval list",
+            "auth approval describe",
+            "auth approval rules",
+            "auth operator list",
+            "auth group list",
+            "auth group describe",
             "agent list",
-            "attestor list",
+            "agent attestor list",
         ],
         &[CONNECT, OUTPUT, READ],
     ),
-    (&["mount"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["mount create"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["mount list"], &[CONNECT, OUTPUT, READ]),
-    (&["aws"], &[CONNECT, NAMESPACE]),
-    (&["aws credentials"], &[CONNECT, OUTPUT, NAMESPACE]),
-    (&["risk"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["risk list", "user"], &[CONNECT, OUTPUT, READ]),
-    (&["response"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["response list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
-    (&["detect", "detect settings --learning-period", "finding"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["detect canary"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["detect canary list", "finding list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
+    (&["cluster mount"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["cluster mount create"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["cluster mount list"], &[CONNECT, OUTPUT, READ]),
+    (&["auth aws"], &[CONNECT, NAMESPACE]),
+    (&["auth aws credentials"], &[CONNECT, OUTPUT, NAMESPACE]),
+    (&["security risk"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["security risk list", "auth user"], &[CONNECT, OUTPUT, READ]),
+    (&["security response"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["security response list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
+    (&["security", "security settings --learning-period"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["security canary"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["security canary list", "security finding list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
     (
         &[
-            "detect rule list",
-            "detect rule describe",
-            "detect indicator list",
-            "detect indicator describe",
-            "detect window list",
-            "detect settings",
-            "finding describe",
+            "security rule list",
+            "security rule describe",
+            "security indicator list",
+            "security indicator describe",
+            "security window list",
+            "security settings",
+            "security finding describe",
         ],
         &[CONNECT, OUTPUT, READ],
     ),
-    (&["compliance check", "compliance exception list"], &[CONNECT, OUTPUT, READ]),
-    (&["compliance report"], &[CONNECT, OUTPUT]),
-    (&["compliance verify"], &[OUTPUT]),
-    (&["compliance"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["detect replay", "detect rule validate"], &[OUTPUT]),
-    (&["detect replay --canary"], &[OUTPUT, NAMESPACE]),
-    (&["detect replay --since"], &[CONNECT, OUTPUT]),
-    (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
+    (&["security compliance check", "security compliance exception list"], &[CONNECT, OUTPUT, READ]),
+    (&["security compliance report"], &[CONNECT, OUTPUT]),
+    (&["security compliance verify"], &[OUTPUT]),
+    (&["security compliance"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["security replay", "security rule validate"], &[OUTPUT]),
+    (&["security replay --canary"], &[OUTPUT, NAMESPACE]),
+    (&["security replay --since"], &[CONNECT, OUTPUT]),
+    (&["ca federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[
-            "whoami",
+            "auth whoami",
             "status",
             "cluster status",
             "cluster lease show",
@@ -189,14 +215,14 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
-    (&["issuer", "token", "console", "audit accept-gap"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["issuer list", "issuer describe", "token list"], &[CONNECT, OUTPUT, READ]),
-    (&["login-role"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["login-role create"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["login-role list", "login-role describe"], &[CONNECT, OUTPUT, READ]),
-    (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
-    (&["bundle external"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["bundle external describe"], &[CONNECT, OUTPUT, READ]),
+    (&["auth issuer", "auth token", "console", "audit accept-gap"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["auth issuer list", "auth issuer describe", "auth token list"], &[CONNECT, OUTPUT, READ]),
+    (&["auth login-role"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["auth login-role create"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["auth login-role list", "auth login-role describe"], &[CONNECT, OUTPUT, READ]),
+    (&["ca bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
+    (&["ca bundle external"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["ca bundle external describe"], &[CONNECT, OUTPUT, READ]),
     (&["pki"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
         &[
@@ -220,16 +246,18 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["migrate vault plan", "migrate spire plan"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["migrate vault apply", "migrate spire apply"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (&["migrate vault finish", "migrate spire finish"], &[CONNECT, OUTPUT, CHANGE]),
-    (&["security"], &[CONNECT, OUTPUT]),
+    (&["security status"], &[CONNECT, OUTPUT]),
     (&["security graph"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["seal", "backup"], &[CONNECT, OUTPUT]),
     (&["seal add", "seal delete", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT, &["dry-run"]]),
 ];
 
 /// Parses the command line and rejects global flags that the command does not use.
-pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
-    let mut root = Cli::command();
-    let matches = root.try_get_matches_from_mut(arguments)?;
+pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Cli, clap::Error> {
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    let mut root = help::command();
+    let matches = root.try_get_matches_from_mut(&arguments);
+    let matches = matches.map_err(|error| help::suggest_group(&error, &arguments).unwrap_or(error))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
     let (path, explicit) = explicit_flags(&root, &matches);
     let names: Vec<&str> = explicit.iter().filter_map(|arg| arg.get_long()).collect();
@@ -240,15 +268,33 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Cl
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    if cli.globals.cluster_key.len() > 1 && !matches!(rule, "backup verify" | "backup restore" | "journal") {
+    if cli.globals.cluster_key.len() > 1 && !matches!(rule, "backup verify" | "backup restore" | "backup journal") {
         let message = format!("`chancery {path}` takes only one `--cluster-key`\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
+    let edits_contexts = path.starts_with("context ") && rule != "context pin";
     cli.globals.uses_context =
-        !path.starts_with("context ") && allowed.concat().iter().any(|flag| matches!(*flag, "identity" | "namespace"));
+        !edits_contexts && allowed.concat().iter().any(|flag| matches!(*flag, "identity" | "namespace"));
     cli.globals.has_default_namespace = matches.value_source("namespace") == Some(ValueSource::DefaultValue);
     cli.globals.explicit = names.into_iter().map(str::to_owned).collect();
     Ok(cli)
+}
+
+/// Adds `--namespace` to each command in a message or hint that takes it and names no namespace. A command starts with
+/// `chancery` at the start of the text or after a backtick.
+pub(crate) fn add_namespace(text: &str, namespace: &NamespaceName) -> String {
+    let add = |part: &str| {
+        let (command, rest) = part.split_at(part.find([';', ',', '(']).unwrap_or(part.len()));
+        let path = command.strip_prefix("chancery ")?.trim_end();
+        let flags: Vec<&str> = path.split(' ').filter_map(|word| word.strip_prefix("--")).collect();
+        let has_scope = flags.iter().any(|flag| matches!(*flag, "namespace" | "cluster-wide" | "help"));
+        let is_needed = !has_scope && !path.contains("namespaces/") && !path.starts_with("context ");
+        let takes_it = find_rule(path, &[])?.1.concat().contains(&"namespace");
+        let space = if command.ends_with(' ') { " " } else { "" };
+        (is_needed && takes_it).then(|| format!("chancery {path} --namespace {namespace}{space}{rest}"))
+    };
+    let text = text.replace("--namespace NAMESPACE", &format!("--namespace {namespace}"));
+    text.split('`').map(|part| add(part).unwrap_or_else(|| part.to_owned())).collect::<Vec<_>>().join("`")
 }
 
 /// Returns the subcommand's path, such as `key list`, and the arguments that were given on the command line.
@@ -276,13 +322,45 @@ fn find_rule(path: &str, explicit: &[&str]) -> Option<(&'static str, &'static [F
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+
+    #[test]
+    fn suggested_commands_keep_the_namespace() {
+        let pay = NamespaceName::parse("pay").expect("is valid");
+        for expected in [
+            "chancery key list@",
+            "chancery key describe a@; the change is committed",
+            "run `chancery key enable a --version 2@` or `chancery auth whoami`, then `chancery entry list@`",
+            "chancery namespace update pay --dns-suffix SUFFIX (needs the admin role)",
+            "chancery key list --namespace web",
+            "chancery key versions namespaces/web/keys/a",
+            "chancery policy list --cluster-wide",
+            "chancery context update prod",
+        ] {
+            assert_eq!(add_namespace(&expected.replace('@', ""), &pay), expected.replace('@', " --namespace pay"));
+        }
+    }
+
+    #[test]
+    fn context_applies_to_pin_but_not_to_its_own_commands() {
+        let uses_context = |line: &str| parse(line.split(' ')).expect("parses").globals.uses_context;
+        assert!(uses_context("chancery context pin set") && !uses_context("chancery context update prod"));
+    }
 
     #[test]
     fn rules_and_commands_match() {
         let root = Cli::command();
-        for command in root.get_subcommands() {
-            assert!(find_rule(command.get_name(), &[]).is_some(), "`{}` has no rule", command.get_name());
+        for group in root.get_subcommands() {
+            for name in
+                group.get_subcommands().map(clap::Command::get_name).chain((!group.has_subcommands()).then_some(""))
+            {
+                assert!(
+                    find_rule(&format!("{} {name}", group.get_name()), &[]).is_some(),
+                    "`{group} {name}` has no rule"
+                );
+            }
         }
         for name in RULES.iter().flat_map(|(names, _)| *names) {
             let resolved = name.split(' ').try_fold(&root, |command, word| match word.strip_prefix("--") {
@@ -301,11 +379,11 @@ mod tests {
             "kubernetes csi-driver",
             "kubernetes kms-plugin",
             "dev-workload",
-            "svid exec",
-            "aws exec",
-            "aws serve",
+            "agent svid exec",
+            "auth aws exec",
+            "auth aws serve",
             "completions",
-            "man",
+            "completions man",
         ];
         fn check(command: &clap::Command, path: &str) {
             if !command.is_subcommand_required_set() && !EXEMPT.contains(&path) {

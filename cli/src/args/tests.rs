@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser as _};
 
-use super::*;
+use super::{Cli, global_flags};
 use crate::context::Context;
 use crate::input::algorithms::{is_rsa, parse_algorithm};
 
@@ -11,7 +11,8 @@ fn clap_definition_is_consistent() {
     Cli::command().debug_assert();
 }
 
-/// Regression test: `security identity quarantine ID` panicked because its argument had the same name as a global option.
+/// Regression test: `security identity quarantine ID` panicked because its argument had the same name as a global
+/// option.
 #[test]
 fn no_argument_shadows_global_option() {
     fn check(command: &clap::Command, globals: &[clap::Id], path: &str) {
@@ -159,7 +160,9 @@ fn invalid_command_lines_are_rejected() {
         "chancery encrypt a --context tenant",
         "chancery audit search --context tenant",
         "chancery --addr nonsense:x auth whoami",
-        "chancery init --trust-domain example.org",
+        "chancery init --join -",
+        "chancery init --data-dir /tmp/x --backup-dir /tmp/y",
+        "chancery init --data-dir /tmp/x --join - --trust-domain example.org",
         "chancery init --data-dir /tmp/x --trust-domain Ex/ample",
     ] {
         assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");

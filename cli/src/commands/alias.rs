@@ -22,7 +22,7 @@ pub(crate) enum AliasCommand {
     ///
     /// When the command returns, no node resolves the alias to the previous key. Existing ciphertexts still decrypt,
     /// because a ciphertext identifies its key. Signatures and MACs do not: verify them with the key and version that
-    /// `sign` reported, not with the alias.
+    /// `crypto sign` reported, not with the alias.
     Update(UpdateArgs),
     /// List the aliases in the namespace
     List(FilterArgs),

@@ -19,7 +19,7 @@ pub(crate) enum ContextCommand {
     /// Create a context, with `--namespace` as its default namespace
     ///
     /// Pass `--identity` to use existing credentials. Otherwise the context gets its own credentials directory: select
-    /// it with `context use`, and then run `login`, `init` or `auth operator key create`.
+    /// it with `context use`, and then run `auth login`, `init` or `auth operator key create`.
     Create {
         /// Name of the context
         #[arg(value_parser = parse_name)]

@@ -6,12 +6,13 @@ use chancery_client::proto::access::v1::{
 use clap::{ArgGroup, Args, Subcommand};
 use types::{GroupName, Member, Reason};
 
+use super::entry::unregistered;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, short_name};
 use crate::output::fields::{format_fields, or_dash, table_time};
-use crate::output::{Row, Show, Table, counted};
+use crate::output::{Row, Show, Table, counted, note};
 
 /// Subcommands of `group`.
 #[derive(Subcommand, Debug)]
@@ -126,7 +127,10 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..CreateGroupRequest::default()
     };
-    let created = context.client().await?.groups().create(request).await?;
+    let client = context.client().await?;
+    let warnings = unregistered::warnings(&client, &request.members).await;
+    let created = client.groups().create(request).await?;
+    warnings.iter().for_each(|warning| note(warning));
     print_result(context, "created", created)
 }
 
@@ -139,7 +143,10 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..UpdateGroupRequest::default()
     };
-    let updated = context.client().await?.groups().update(request).await?;
+    let client = context.client().await?;
+    let warnings = unregistered::warnings(&client, &request.add_members).await;
+    let updated = client.groups().update(request).await?;
+    warnings.iter().for_each(|warning| note(warning));
     print_result(context, "updated", updated)
 }
 

@@ -7,7 +7,7 @@ use chancery_client::proto::ca::v1::{
 use clap::{Args, Subcommand};
 use types::Reason;
 
-use super::entry::fetch_entries;
+use super::entry::unregistered;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -120,46 +120,15 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
     let revocation = response.map_err(Failure::from).map_err(add_hint)?;
     let spiffe_id = revocation.spiffe_id.clone();
     context.print_message_as(&revocation, &format!("{action} {}", subject(&revocation)))?;
-    if action != "released" && !spiffe_id.is_empty() {
-        warn_if_unregistered(&spiffe_id, context).await;
+    // If the ID is mistyped, the identity that the user meant is still trusted.
+    if action != "released"
+        && !spiffe_id.is_empty()
+        && let Ok(client) = context.client().await
+        && let Some(warning) = unregistered::warning(&client, context.namespace(), &spiffe_id).await
+    {
+        note(&warning);
     }
     Ok(())
-}
-
-/// Prints a note if no registration entry can produce this SPIFFE ID. The ID may be mistyped, in which case the
-/// identity that the user meant is still trusted.
-async fn warn_if_unregistered(spiffe_id: &str, context: &Context) {
-    // The workload of a login role has no entry, and only admins can list those roles.
-    if spiffe_id.contains(&format!("/ns/{}/login/", context.namespace())) {
-        return;
-    }
-    // List the entries whose SPIFFE ID matches this one, treating its variables as wildcards. Also list every entry
-    // whose own SPIFFE ID has variables.
-    let literals = spiffe_id.split('{').map(|segment| segment.split_once('}').map_or(segment, |(_, rest)| rest));
-    let filter = format!("spiffe_id = \"{}\" OR spiffe_id:\"{{\"", literals.collect::<Vec<_>>().join("*"));
-    // The command has already succeeded, so skip the note if the entries cannot be listed.
-    let Ok(entries) = fetch_entries(&FilterArgs { filter }, context).await else { return };
-    if !entries.iter().any(|entry| may_overlap(&entry.spiffe_id, spiffe_id)) {
-        let namespace = context.namespace();
-        note(&format!("note: no entry in namespace `{namespace}` matches this identity; check `chancery entry list`"));
-    }
-}
-
-/// Returns true if two SPIFFE IDs, which may contain variables, could be equal. Errs on the side of true.
-fn may_overlap(left: &str, right: &str) -> bool {
-    let segments_overlap = |(left, right): (&str, &str)| match (prefix_and_suffix(left), prefix_and_suffix(right)) {
-        (None, None) => left == right,
-        (Some((head, tail)), None) => right.starts_with(head) && right.ends_with(tail),
-        (None, Some((head, tail))) => left.starts_with(head) && left.ends_with(tail),
-        (Some(_), Some(_)) => true,
-    };
-    left.split('/').count() == right.split('/').count() && left.split('/').zip(right.split('/')).all(segments_overlap)
-}
-
-/// Returns the text before and after the variables in a path segment, or `None` if it has no variables.
-fn prefix_and_suffix(segment: &str) -> Option<(&str, &str)> {
-    let ((head, _), (_, tail)) = segment.split_once('{').zip(segment.rsplit_once('}'))?;
-    Some((head, tail))
 }
 
 /// Returns the full SPIFFE ID for the identity argument, or the SPIFFE ID of `entry` if one is given.
@@ -175,30 +144,4 @@ async fn spiffe_id(identity: Option<String>, entry: Option<String>, context: &Co
     let path = if input.starts_with('/') { input } else { format!("/ns/{}/{input}", context.namespace()) };
     let bundle = context.client().await?.bundles().get(GetBundleRequest {}).await?;
     Ok(format!("spiffe://{}{path}", bundle.trust_domain))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_overlap_between_ids_with_variables() {
-        for (entry, input, expected) in [
-            ("billing", "billing", true),
-            ("billing", "biling", false),
-            ("billing", "bill", false),
-            ("{service}", "billing", true),
-            ("{service}", "jobs/nightly", false),
-            ("jobs/{job}", "jobs/nightly", true),
-            ("jobs/{job}", "job/nightly", false),
-            ("{team}-{service}", "pay-billing", true),
-            ("web-{n}", "billing", false),
-            ("billing", "{service}", true),
-            ("jobs/nightly", "{service}", false),
-            ("{team}-web", "{service}", true),
-        ] {
-            let [entry, input] = [entry, input].map(|path| format!("spiffe://example.org/ns/pay/{path}"));
-            assert_eq!(may_overlap(&entry, &input), expected, "{entry} {input}");
-        }
-    }
 }

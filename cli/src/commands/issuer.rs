@@ -1,4 +1,5 @@
-//! `chancery auth issuer`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose JWTs are trusted.
+//! `chancery auth issuer`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose JWTs are
+//! trusted.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! `chancery backup journal`: verifies or compacts a revocation journal offline. The journal lists the revocations that a
-//! restore must replay.
+//! `chancery backup journal`: verifies or compacts a revocation journal offline. The journal lists the revocations that
+//! a restore must replay.
 
 use std::path::{Path, PathBuf};
 

@@ -35,7 +35,6 @@ pub(crate) mod key;
 pub(crate) mod kubernetes;
 pub(crate) mod login;
 pub(crate) mod login_role;
-pub(crate) mod man;
 pub(crate) mod masking;
 pub(crate) mod migrate;
 pub(crate) mod mount;

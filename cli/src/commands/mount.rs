@@ -155,7 +155,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let create_on_encrypt = create_on_encrypt.unwrap_or_default();
     let request = UpdateMountRequest {
         mount: Some(Mount { create_on_encrypt, ..settings.into_mount(target.path()) }),
-        update_mask: Some(Failure::require_update_mask(paths, "mount update")?),
+        update_mask: Some(Failure::require_update_mask(paths, "cluster mount update")?),
         validate_only: context.dry_run(),
         ..Default::default()
     };

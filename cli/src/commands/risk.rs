@@ -3,11 +3,12 @@
 use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, SignalRecord};
 use clap::{Args, Subcommand};
 
+use super::entry::unregistered;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::output::fields::{table_time, yes_no};
-use crate::output::{Row, Show, Table};
+use crate::output::{Row, Show, Table, note};
 
 /// Subcommands of `risk`.
 #[derive(Subcommand, Debug)]
@@ -55,12 +56,16 @@ impl Show for SignalRecord {
 
 /// Runs a `risk` subcommand.
 pub(crate) async fn run(command: RiskCommand, context: &Context) -> Result<(), Failure> {
-    let signals = context.client().await?.signals();
+    let client = context.client().await?;
+    let signals = client.signals();
     match command {
         RiskCommand::Set(SetArgs { principal, level }) => {
+            let warnings = unregistered::warnings(&client, std::slice::from_ref(&principal)).await;
             let validate_only = context.dry_run();
             let request = SetRiskRequest { principal, risk: level, validate_only, ..Default::default() };
-            context.print_message(&signals.set_risk(request).await?)
+            let record = signals.set_risk(request).await?;
+            warnings.iter().for_each(|warning| note(warning));
+            context.print_message(&record)
         }
         RiskCommand::List(args) => {
             let fetch = async |page_token| {

@@ -1,12 +1,10 @@
 //! `chancery role`: grants, revokes and lists roles.
 
-use chancery_client::proto::cluster::v1::{
-    Binding, GrantRoleRequest, ListBindingsRequest, ListNamespacesRequest, RevokeRoleRequest,
-};
+use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest, RevokeRoleRequest};
 use clap::{Args, Subcommand};
-use types::path_prefixes::is_under;
-use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope, SpiffeId};
+use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope};
 
+use super::entry::unregistered;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -145,32 +143,20 @@ async fn grant(GrantArgs { binding: args, ttl, budget }: GrantArgs, context: &Co
         validate_only: context.dry_run(),
         ..GrantRoleRequest::default()
     };
-    let granted = context.client().await?.operators().grant_role(request).await?;
-    budget::check_stored(budget, granted.budget)?;
+    let client = context.client().await?;
+    let mut warnings = unregistered::warnings(&client, &[args.principal.to_string()]).await;
     if let Principal::Workload(id) = &args.principal
-        && let Some(workload_namespace) =
-            owner(id, context).await.filter(|workload_namespace| Some(workload_namespace) != scope.namespace())
+        && let Ok(Some(owner)) = unregistered::owner(&client, id).await
+        && Some(&owner) != scope.namespace()
     {
-        note(&format!(
-            "warning: any principal that can write entries in `{workload_namespace}` can impersonate this workload and gain access outside `{workload_namespace}`"
+        warnings.push(format!(
+            "warning: any principal that can write entries in `{owner}` can impersonate this workload and gain access outside `{owner}`"
         ));
     }
+    let granted = client.operators().grant_role(request).await?;
+    budget::check_stored(budget, granted.budget)?;
+    warnings.iter().for_each(|warning| note(warning));
     print_binding(context, "granted", "to", granted)
-}
-
-/// Returns the namespace that owns an ID, if the caller may see it.
-async fn owner(id: &SpiffeId, context: &Context) -> Option<NamespaceName> {
-    if let Some(namespace) = id.namespace_in_path() {
-        return Some(namespace);
-    }
-    let namespaces = context.client().await.ok()?.namespaces();
-    let fetch = async |page_token| {
-        let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
-        namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
-    };
-    let mut all = fetch_all_pages(fetch).await.ok()?.into_iter();
-    let found = all.find(|namespace| namespace.path_prefixes.iter().any(|prefix| is_under(id.path(), prefix)))?;
-    NamespaceName::parse(found.name.strip_prefix("namespaces/")?).ok()
 }
 
 async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {

@@ -100,7 +100,8 @@ impl Context {
                 let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
                 let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
                 return Err(Failure::new(Exit::Untrusted, message).hint(
-                    "use one `--identity` directory per cluster; if its key was replaced, run `chancery context pin set`",
+                    "use one `--identity` directory per cluster; if its key was replaced, run `chancery context pin \
+                     set`",
                 ));
             }
             (Some((dir, profile)), _) => {
@@ -120,7 +121,8 @@ impl Context {
 
     /// Returns the token or SVID that the options select, and rejects conflicting options.
     fn external_credential(&self) -> Result<Option<External<'_>>, Failure> {
-        // An empty variable counts as set. A failed `$(chancery auth token create)` must not fall back to a stronger key.
+        // An empty variable counts as set. A failed `$(chancery auth token create)` must not fall back to a stronger
+        // key.
         let token = std::env::var_os(TOKEN_VARIABLE).map(|token| SecretBytes::from_vec(token.into_vec()));
         let choices = [
             token.map(External::Token),
@@ -150,7 +152,8 @@ impl Context {
                 Failure::new(Exit::Usage, message).hint("chancery auth operator key join")
             } else {
                 Failure::new(Exit::Usage, format!("no credentials found in `{shown}`")).hint(
-                    "`chancery auth login`, set CHANCERY_IDENTITY, or create a key with `chancery auth operator key create`",
+                    "`chancery auth login`, set CHANCERY_IDENTITY, or create a key with `chancery auth operator key \
+                     create`",
                 )
             });
         };

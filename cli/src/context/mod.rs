@@ -64,6 +64,12 @@ impl Context {
         self.is_explicit("namespace").then_some(&self.globals.namespace)
     }
 
+    /// Returns ` --namespace NAME` if that was given on the command line, for a command that the output suggests. Those
+    /// in failures get it from `dispatch`.
+    pub(crate) fn namespace_flag(&self) -> String {
+        self.explicit_namespace().map(|name| format!(" --namespace {name}")).unwrap_or_default()
+    }
+
     /// Returns the namespace's resource name, `namespaces/{ns}`.
     pub(crate) fn parent(&self) -> String {
         format!("namespaces/{}", self.globals.namespace)
@@ -257,14 +263,14 @@ impl Context {
         }
         if let Some(expiry) = client.credential_expiry() {
             output::note(&format!(
-                "warning: your credential expires at {expiry}: extend it with `chancery operator renew`, which needs the \
-                 admin role"
+                "warning: your credential expires at {expiry}: extend it with `chancery auth operator renew`, which \
+                 needs the admin role"
             ));
         }
         if client.has_unjournaled_revocation() && !self.globals.dry_run {
             output::note(
                 "note: this change is not in a revocation journal, so restoring an older backup would undo it: set \
-                 `journal.file` (docs/operate/revocation-journal.md)",
+                 `journal.file` (docs/operate/backup.md)",
             );
         }
         if let Some(index) = client.last_index().filter(|_| self.globals.show_index) {

@@ -1,6 +1,7 @@
 //! Parses what the user supplies: flag values, files, manifests and passphrases.
 
 pub(crate) mod algorithms;
+pub(crate) mod armor;
 pub(crate) mod budget;
 pub(crate) mod encryption_context;
 pub(crate) mod jwks_file;

@@ -164,7 +164,8 @@ fn token_error(refusal: Refusal) -> Error {
         return refusal.into();
     }
     let message = "the token is invalid, expired or revoked, or the role does not accept it: `role/self` needs the \
-                   audience that `chancery auth whoami` shows, and any other role must be in `chancery auth login-role list`";
+                   audience that `chancery auth whoami` shows, and any other role must be in `chancery auth login-role \
+                   list`";
     Error::new("InvalidIdentityToken", message)
 }
 

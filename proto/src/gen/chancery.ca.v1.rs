@@ -1271,6 +1271,10 @@ pub enum EntryState {
     Orphaned = 2,
     /// The entry's `expire_time` has passed.
     Expired = 3,
+    /// A person or an automated response has quarantined the entry's SPIFFE ID, so its workloads get no SVIDs.
+    Quarantined = 4,
+    /// The workloads get SVIDs, but an automated response restricts what the entry's SPIFFE ID may do.
+    Contained = 5,
 }
 impl EntryState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1283,6 +1287,8 @@ impl EntryState {
             Self::Active => "ENTRY_STATE_ACTIVE",
             Self::Orphaned => "ENTRY_STATE_ORPHANED",
             Self::Expired => "ENTRY_STATE_EXPIRED",
+            Self::Quarantined => "ENTRY_STATE_QUARANTINED",
+            Self::Contained => "ENTRY_STATE_CONTAINED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1292,6 +1298,8 @@ impl EntryState {
             "ENTRY_STATE_ACTIVE" => Some(Self::Active),
             "ENTRY_STATE_ORPHANED" => Some(Self::Orphaned),
             "ENTRY_STATE_EXPIRED" => Some(Self::Expired),
+            "ENTRY_STATE_QUARANTINED" => Some(Self::Quarantined),
+            "ENTRY_STATE_CONTAINED" => Some(Self::Contained),
             _ => None,
         }
     }

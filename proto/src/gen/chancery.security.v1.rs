@@ -923,7 +923,8 @@ pub struct ServiceEdge {
     /// A principal, or an address if the peer presented no identity.
     #[prost(string, tag = "1")]
     pub caller: ::prost::alloc::string::String,
-    /// A service's SPIFFE ID, or `namespaces/{namespace}/keys/{key}`.
+    /// A service's SPIFFE ID, or `namespaces/{namespace}/keys/{key}`. A caller's calls to all keys that do not exist are
+    /// one edge, whose target is `unknown keys`.
     #[prost(string, tag = "2")]
     pub target: ::prost::alloc::string::String,
     /// `service` or `key`.

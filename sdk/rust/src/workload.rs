@@ -57,7 +57,8 @@ pub enum WorkloadError {
     Refused(#[from] Error),
     /// The agent returned no SVID for the requested SPIFFE ID.
     #[error(
-        "the agent returned no SVID for {0} to this process: check `chancery agent svid fetch` and `chancery entry list`"
+        "the agent returned no SVID for {0} to this process: check `chancery agent svid fetch` and `chancery entry \
+         list`"
     )]
     SvidNotFound(String),
     /// The agent returned a malformed SVID.

@@ -22,7 +22,8 @@ use crate::{BenchConfig, BoxError, unseal};
 const MASKING_RATE_MIN: f64 = 50_000.0;
 /// Performance target for a node with a million subjects.
 const MEMORY_MIB_MAX: f64 = 1_024.0;
-/// An erasure has no performance target. This is how long `chancery privacy subject erase` waits for a receipt by default.
+/// An erasure has no performance target. This is how long `chancery privacy subject erase` waits for a receipt by
+/// default.
 const RECEIPT_WAIT_S: f64 = 120.0;
 /// Performance target for a report over 100,000 keys.
 const REPORT_S_MAX: f64 = 5.0;

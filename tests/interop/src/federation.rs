@@ -13,8 +13,8 @@ use agent_tests::eventually;
 /// The foreign trust domain used in the documentation.
 const FOREIGN_DOMAIN: &str = "there.example";
 
-/// Checks that a foreign workload is trusted from the documented setup commands until `ca federation delete`, and that the
-/// foreign bundle is fetched automatically.
+/// Checks that a foreign workload is trusted from the documented setup commands until `ca federation delete`, and that
+/// the foreign bundle is fetched automatically.
 pub async fn check_trust_until_deleted(dev: &DevCluster) {
     let (foreign, dir) =
         (dev.start_second_cluster(FOREIGN_DOMAIN).await, tempfile::tempdir().expect("failed to create temp dir"));

@@ -159,8 +159,8 @@ fn warnings(state: &State, name: &IssuerName, issuer: &TrustedIssuer) -> Vec<Str
     let may_vary = issuer.username_claim != "sub" || state.scim_users(name).next().is_some();
     if issuer.ignores_username_case.is_none() && may_vary {
         warnings.push(format!(
-            "a user of issuer `{name}` can avoid a policy by changing the case of their name: run `chancery auth issuer \
-             update {name} --ignore-username-case`, or add `=false` if such names are different users"
+            "a user of issuer `{name}` can avoid a policy by changing the case of their name: run `chancery auth \
+             issuer update {name} --ignore-username-case`, or add `=false` if such names are different users"
         ));
     }
     if issuer.requires_verified_email.is_none() && issuer.email_claims().next().is_some() {

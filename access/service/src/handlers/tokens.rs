@@ -490,7 +490,8 @@ fn aws_account(state: &State, caller: &Caller, requested: &str) -> Result<(Names
     let is_visible = name == NamespaceName::default_namespace() || own.as_ref() == Some(&name) || has_role();
     let row = state.namespace(&name).filter(|_| is_visible).ok_or_else(|| {
         let text =
-            "the namespace or account does not exist, or you have no role in it: `chancery auth whoami` lists your roles";
+            "the namespace or account does not exist, or you have no role in it: `chancery auth whoami` lists your \
+             roles";
         Refusal::new(Reason::PermissionDenied, text)
     })?;
     Ok((name, kms::aws::account_id(row.id)))

@@ -6,7 +6,8 @@ use kernel::wire::time::{duration, parse_duration, time, timestamp};
 use proto::ca::v1 as wire;
 use state::{EntryBody, State, rows};
 use types::{
-    AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Reason, Refusal, Time, TrustDomain, limits,
+    AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Principal, Reason, Refusal, SpiffeId, Time,
+    TrustDomain, limits,
 };
 
 /// Maximum number of agents listed for an authority that is waiting for acknowledgments.
@@ -59,9 +60,22 @@ fn parse_mesh_mode(mode: i32) -> Result<Option<MeshMode>, Refusal> {
 fn entry_state(state: &State, ns: &NamespaceName, entry: &ca::Entry) -> wire::EntryState {
     match state.is_delivered(ns, entry) {
         _ if entry.has_expired(state.time()) => wire::EntryState::Expired,
-        true => wire::EntryState::Active,
+        true => restriction(state, ns, &entry.spec().spiffe_id).unwrap_or(wire::EntryState::Active),
         false => wire::EntryState::Orphaned,
     }
+}
+
+/// Returns the state of an entry if all of its workloads are quarantined or contained.
+fn restriction(state: &State, ns: &NamespaceName, ids: &ca::Template) -> Option<wire::EntryState> {
+    let Ok(id) = SpiffeId::parse(ids.as_str()) else {
+        let target = ca::RevocationTarget::Workloads(ids.clone());
+        let is_quarantined = state.revocations(ns).any(|(each, row)| *each == target && row.max_sequence.is_none());
+        return is_quarantined.then_some(wire::EntryState::Quarantined);
+    };
+    if state.is_quarantined(&id) {
+        return Some(wire::EntryState::Quarantined);
+    }
+    state.is_contained(&Principal::Workload(id)).then_some(wire::EntryState::Contained)
 }
 
 /// Parses the fields of a registration entry. `ca` later validates them against the namespace.

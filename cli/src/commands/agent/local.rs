@@ -22,9 +22,9 @@ pub(crate) enum LocalCommand {
     ///
     /// Exits with 0 if the agent is serving workloads and renewing their certificates on time, and with 8 otherwise.
     Health {
-        /// Path of the Workload API socket
-        #[arg(long, value_name = "PATH", env = "CHANCERY_AGENT_SOCKET", default_value = agent::SOCKET_PATH_DEFAULT)]
-        socket: PathBuf,
+        /// Path of the Workload API socket [default: SPIFFE_ENDPOINT_SOCKET, or else /run/chancery/agent.sock]
+        #[arg(long, value_name = "PATH", env = "CHANCERY_AGENT_SOCKET")]
+        socket: Option<PathBuf>,
     },
 }
 
@@ -48,7 +48,10 @@ pub(crate) struct RunArgs {
 pub(crate) async fn run(command: LocalCommand, context: &Context) -> Result<(), Failure> {
     match command {
         LocalCommand::Run(args) => run_agent(*args, context).await,
-        LocalCommand::Health { socket } => check_health(&socket, context).await,
+        LocalCommand::Health { socket } => {
+            let socket = socket.or_else(|| std::env::var_os("SPIFFE_ENDPOINT_SOCKET").map(PathBuf::from));
+            check_health(socket.as_deref().unwrap_or(Path::new(agent::SOCKET_PATH_DEFAULT)), context).await
+        }
     }
 }
 
@@ -86,7 +89,10 @@ async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
 
 async fn check_health(socket: &Path, context: &Context) -> Result<(), Failure> {
     // Also accept the form that SPIFFE_ENDPOINT_SOCKET has.
-    let socket = socket.to_str().and_then(|text| text.strip_prefix("unix://")).map_or(socket, Path::new);
+    let socket = socket
+        .to_str()
+        .and_then(|text| text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")))
+        .map_or(socket, Path::new);
     let timed_result = tokio::time::timeout(context.timeout(), agent::check_health(socket)).await;
     let response = timed_result.map_err(|_| Failure::new(Exit::Unavailable, "timed out waiting for the agent"))?;
     let condition =

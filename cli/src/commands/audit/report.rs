@@ -1,5 +1,7 @@
 //! The result of `audit verify`, online and offline.
 
+use std::collections::BTreeSet;
+
 use audit::{Gap, GapCause, LogName};
 use serde::{Serialize, Serializer};
 
@@ -7,7 +9,7 @@ use crate::context::Context;
 use crate::context::all_nodes::MISSING_HINT;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Show, Table, printable};
+use crate::output::{Show, Table, counted, printable};
 
 /// The result for one copy of one log.
 #[derive(Serialize, Default, Debug)]
@@ -171,7 +173,15 @@ impl Show for Report {
         }
         let verified = self.logs.iter().filter(|log| log.verified).count();
         let (records, logs, gaps) = (self.records, self.logs.len(), self.gaps.len());
-        let mut lines = vec![format!("{records} records, {verified} of {logs} logs verified, {gaps} gaps")];
+        // Online, each row is one node's copy of a log.
+        let distinct = self.logs.iter().map(|log| &log.log).collect::<BTreeSet<_>>().len();
+        let copies = if is_online { format!("copies of {distinct} ") } else { String::new() };
+        let incomplete = match self.unreachable.len() {
+            0 => String::new(),
+            nodes => format!("INCOMPLETE, {} unreachable: ", counted(nodes as u64, "node")),
+        };
+        let mut lines =
+            vec![format!("{incomplete}{records} records, {verified} of {logs} {copies}logs verified, {gaps} gaps")];
         let matched = self.logs.iter().filter(|log| log.checkpoints_matched > 0 && log.verified).count();
         if matched > 0 {
             lines.push(format!("{matched} logs are consistent with earlier checkpoints"));
@@ -239,5 +249,6 @@ mod tests {
         assert!(!lost.ok && lost.text().contains("FAILED: records 0 to 4 of cluster were lost"), "{}", lost.text());
         let down = report(Vec::new(), vec!["node-2".to_owned()]);
         assert!(!down.ok && down.problems().is_empty() && down.text().contains("unreachable: node-2"));
+        assert!(down.text().contains("\nINCOMPLETE, 1 node unreachable: 0 records, 1 of 1 "), "{}", down.text());
     }
 }

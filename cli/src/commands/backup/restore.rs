@@ -12,7 +12,7 @@ use types::Generation;
 
 use super::{DecryptionArgs, SignerArgs, run_blocking};
 use crate::commands::init::{ShareArgs, save_shares};
-use crate::commands::server::NodeArgs;
+use crate::commands::server::{NodeArgs, ask_for_passphrase};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::format_minute;
@@ -129,8 +129,8 @@ impl ReviewView {
         }
         if !self.quarantined_issuers.is_empty() {
             lines.push(format!(
-                "quarantined issuers, whose users are rejected: {}; review each, then run `chancery auth issuer update NAME \
-                 --url URL`",
+                "quarantined issuers, whose users are rejected: {}; review each, then run `chancery auth issuer update \
+                 NAME --url URL`",
                 self.quarantined_issuers.join(", ")
             ));
         }
@@ -169,7 +169,8 @@ impl Show for RestoredView {
         }
         if !self.has_admin {
             lines.push(
-                "the restored cluster has no admin: start it, then run `chancery auth operator recover NAME --data-dir DATA_DIR`"
+                "the restored cluster has no admin: start it, then run `chancery auth operator recover NAME --data-dir \
+                 DATA_DIR`"
                     .to_owned(),
             );
         }
@@ -212,6 +213,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     } = args;
     let pinned = signer.pinned_keys(context)?;
     let config = node.load(Settings::default())?;
+    let passphrase = ask_for_passphrase(&config, true)?;
     let identities = decryption.require_identities().await?;
     let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, &pinned)))
         .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
@@ -229,6 +231,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         compromised,
         latest_generation: seen,
         shares: counts,
+        passphrase,
     };
     let (options, restored) = run_blocking(move || {
         let restored = restore(&options, &mut |step| {

@@ -11,7 +11,7 @@ use super::format_age;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{format_minute, format_size, from_wire_time, to_wire_time};
-use crate::output::fields::{NodeName, format_fields, table_duration};
+use crate::output::fields::{NodeName, format_fields, or_dash, table_duration};
 use crate::output::{Show, Table, counted};
 
 /// Output of `backup create`.
@@ -185,8 +185,8 @@ pub(crate) struct ListView {
 struct ItemView {
     name: String,
     directory: String,
-    /// The node that stores the file, or null if `--dir` lists a local directory.
-    stored_on: NodeName,
+    /// The nodes that list the file: several if they share a directory or bucket, and none with `--dir`.
+    stored_on: Vec<NodeName>,
     size_bytes: u64,
     unreadable: bool,
     /// The node that created the backup.
@@ -205,7 +205,13 @@ impl ListView {
     pub(crate) fn add_node(&mut self, pages: Vec<ListBackupsResponse>) {
         self.schedules.extend(pages.first().map(format_schedule));
         for ListBackupsResponse { node, directory, backups, .. } in pages {
-            self.backups.extend(backups.into_iter().map(|backup| ItemView::new(NodeName(node), &directory, backup)));
+            for backup in backups {
+                let new = ItemView::new(vec![NodeName(node)], &directory, backup);
+                match self.backups.iter_mut().find(|item| item.is_same_file(&new)) {
+                    Some(item) => item.stored_on.extend(new.stored_on),
+                    None => self.backups.push(new),
+                }
+            }
         }
     }
 
@@ -230,7 +236,7 @@ impl ListView {
                 ..file
             },
         };
-        self.backups.push(ItemView::new(NodeName(0), &dir.display().to_string(), backup));
+        self.backups.push(ItemView::new(Vec::new(), &dir.display().to_string(), backup));
     }
 
     /// Fails if any node's backups could not be listed.
@@ -246,7 +252,11 @@ impl ListView {
 }
 
 impl ItemView {
-    fn new(stored_on: NodeName, directory: &str, backup: Backup) -> Self {
+    fn is_same_file(&self, other: &Self) -> bool {
+        (&self.name, self.size_bytes, self.created) == (&other.name, other.size_bytes, other.created)
+    }
+
+    fn new(stored_on: Vec<NodeName>, directory: &str, backup: Backup) -> Self {
         let is_readable = !backup.unreadable;
         let created = backup.create_time.as_ref().filter(|_| is_readable).map(from_wire_time);
         Self {
@@ -272,7 +282,7 @@ impl Show for ListView {
         let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         for item in &self.backups {
             table.row([
-                item.stored_on.to_string(),
+                or_dash(&item.stored_on.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
                 item.name.clone(),
                 item.created.map_or_else(|| "unreadable".to_owned(), format_minute),
                 format_size(item.size_bytes),
@@ -307,6 +317,17 @@ mod tests {
         assert!(["node", "generation", "index", "key_count"].iter().all(|field| item[field].is_null()), "{item}");
         let text = view.text();
         assert!(text.contains("unreadable") && !text.contains('0'), "{text}");
+    }
+
+    #[test]
+    fn file_that_nodes_share_is_listed_once() {
+        let mut view = ListView::default();
+        for (node, names) in [(1, ["shared", "a"]), (2, ["shared", "b"])] {
+            let backups = names.map(|name| Backup { name: name.to_owned(), ..Backup::default() }).into();
+            view.add_node(vec![ListBackupsResponse { node, backups, ..ListBackupsResponse::default() }]);
+        }
+        let text = view.text();
+        assert!(view.backups.len() == 3 && text.contains("\nnode-1,node-2  shared "), "{text}");
     }
 
     #[test]

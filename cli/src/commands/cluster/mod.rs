@@ -30,12 +30,22 @@ pub(crate) enum ClusterCommand {
     /// Create, list and revoke one-time join tokens
     #[command(subcommand)]
     Token(join_tokens::TokenCommand),
-    /// Promote a learner to voter and wait until the change takes effect
-    Promote {
-        /// Node to promote, for example node-4
+    /// Move clients and leadership away from a node before stopping it
+    Drain {
+        /// Node to drain, for example node-2
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: NodeId,
+        /// Stop draining, so that the node serves requests again; a restart has the same effect
+        #[arg(long)]
+        undo: bool,
     },
+    /// Raise the cluster version to the newest that all nodes support
+    Upgrade,
+    /// Create a one-time join token for a node that replaces another
+    ///
+    /// Start the new node with `chancery server --join FILE`. Once it is a voter, the old node is removed, whether or
+    /// not it is reachable.
+    Replace(join_tokens::ReplaceArgs),
     /// Remove a node permanently and wait until it has left the cluster
     ///
     /// The node's ID, key and data directory can never be used again. A running node first stops serving and commits
@@ -55,20 +65,24 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         compromised: bool,
     },
-    /// Follow and finish the recovery from a compromised node
+    /// Promote a learner to voter and wait until the change takes effect
+    Promote {
+        /// Node to promote, for example node-4
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+    },
+    /// Transfer leadership to another voter
+    TransferLeader {
+        /// New leader, for example node-2 [default: the most up-to-date voter]
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: Option<NodeId>,
+    },
+    /// Show or set the limits on agents, registration entries and role bindings
     #[command(subcommand)]
-    Recovery(recovery::RecoveryCommand),
-    /// Create a one-time join token for a node that replaces another
-    ///
-    /// Start the new node with `chancery server --join FILE`. Once it is a voter, the old node is removed, whether or
-    /// not it is reachable.
-    Replace(join_tokens::ReplaceArgs),
-    /// Update a stopped node's peer addresses after all nodes have moved
-    ///
-    /// Run this on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not
-    /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
-    #[cfg(feature = "server")]
-    SetAddresses(offline::SetAddressesArgs),
+    Limits(limits::LimitsCommand),
+    /// Show or set how long a node may serve without contact with the leader
+    #[command(subcommand)]
+    Lease(settings::LeaseCommand),
     /// Turn a stopped, surviving node into a single-node cluster after quorum is permanently lost
     ///
     /// Run this as the node's user. It starts a new generation from the node's own log; the node keeps its seals and
@@ -76,20 +90,15 @@ pub(crate) enum ClusterCommand {
     /// empty their data directories and join them as new nodes.
     #[cfg(feature = "server")]
     Recover(offline::RecoverArgs),
-    /// Raise the cluster version to the newest that all nodes support
-    Upgrade,
-    /// Transfer leadership to another voter
-    TransferLeader {
-        /// New leader, for example node-2 [default: the most up-to-date voter]
-        #[arg(value_name = "NODE", value_parser = parse_node_id)]
-        node: Option<NodeId>,
-    },
-    /// Show or set how long a node may serve without contact with the leader
+    /// Follow and finish the recovery from a compromised node
     #[command(subcommand)]
-    Lease(settings::LeaseCommand),
-    /// Show or set the limits on agents, registration entries and role bindings
-    #[command(subcommand)]
-    Limits(limits::LimitsCommand),
+    Recovery(recovery::RecoveryCommand),
+    /// Update a stopped node's peer addresses after all nodes have moved
+    ///
+    /// Run this on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not
+    /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
+    #[cfg(feature = "server")]
+    SetAddresses(offline::SetAddressesArgs),
     /// Reset cluster time to the time on a majority of the nodes' clocks; use this after clocks ran ahead
     ResetTime,
     /// Confirm that a jump in cluster time of more than an hour was correct
@@ -98,15 +107,6 @@ pub(crate) enum ClusterCommand {
     /// are paused until an admin runs this command (the jump was correct) or `reset-time` (the clocks were wrong).
     /// `cluster status` shows whether a confirmation is needed.
     ConfirmTime,
-    /// Move clients and leadership away from a node before stopping it
-    Drain {
-        /// Node to drain, for example node-2
-        #[arg(value_name = "NODE", value_parser = parse_node_id)]
-        node: NodeId,
-        /// Stop draining, so that the node serves requests again; a restart has the same effect
-        #[arg(long)]
-        undo: bool,
-    },
 }
 
 #[derive(Serialize)]

@@ -33,7 +33,8 @@ const TO_LOCK_OUT: [&str; 4] = [
 
 /// What the cluster cannot deliver or replace itself.
 const TO_REDISTRIBUTE: [&str; 7] = [
-    "the cluster key hash, to every client and agent: `chancery context pin set`, and the agents' `cluster_key` setting",
+    "the cluster key hash, to every client and agent: `chancery context pin set`, and the agents' `cluster_key` \
+     setting",
     "the new API root, to every CA file; delete the old root from them after `chancery cluster recovery finish`",
     "the audit verifier key, to auditors; keep the old one for earlier checkpoints, receipts and reports",
     "the new chain of each certificate issuer, to those who trust it; have them distrust the old one",

@@ -123,8 +123,8 @@ fn recovered_admin_warning(operator: &Operator) -> Option<String> {
     let recovery = operator.recovery.as_ref()?;
     let name = &operator.name;
     Some(format!(
-        "{name} became admin through {}: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that \
-         was not itself recovered must re-enroll it with `chancery auth operator enroll`",
+        "{name} became admin through {}: if this is unexpected, run `chancery auth operator revoke`; otherwise an \
+         admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`",
         recovery_summary(recovery)
     ))
 }

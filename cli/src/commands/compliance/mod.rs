@@ -1,4 +1,5 @@
-//! `chancery security compliance`: runs the compliance checks, manages their exceptions, and writes and verifies reports.
+//! `chancery security compliance`: runs the compliance checks, manages their exceptions, and writes and verifies
+//! reports.
 
 mod check;
 mod exception;

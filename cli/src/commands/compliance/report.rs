@@ -28,7 +28,8 @@ pub(crate) struct ReportArgs {
     out: PathBuf,
 }
 
-/// Runs `security compliance report`. The files are written to a temporary directory, verified, and then renamed to `--out`.
+/// Runs `security compliance report`. The files are written to a temporary directory, verified, and then renamed to
+/// `--out`.
 pub(super) async fn run(args: ReportArgs, context: &Context) -> Result<(), Failure> {
     let ReportArgs { framework, out } = args;
     let target = resolve_target(&out)?;

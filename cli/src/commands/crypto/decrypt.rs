@@ -4,7 +4,6 @@ use chancery_client::envelope::{
     AssociatedData, CiphertextKind, DecryptSummary, HEADER_BYTES, Header, KmsKeyProvider, decrypt_to_file,
     verify_then_decrypt,
 };
-use tokio::io::AsyncWrite;
 use zeroize::Zeroizing;
 
 use chancery_client::proto::kms::v1::{AsymmetricDecryptRequest, DecryptRequest};
@@ -12,7 +11,8 @@ use clap::Args;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::encrypt::{CipherResultView, InlineData, IoArgs, explain_vault_format, open_file, stdout_or_buffer};
+use super::ciphertext::{Ciphertext, damaged, explain, is_bad_text, read_bytes_or_base64};
+use super::encrypt::{CipherResultView, InlineData, IoArgs, open_file, stdout_or_buffer};
 use super::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 use super::sign::add_key_hints;
 use crate::context::Context;
@@ -53,18 +53,35 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
         let hint = "check `--key`, and pass the same `--context` that was used to encrypt";
         return result.map_err(|failure| add_key_hints(failure, key).hint_for(Reason::InvalidCiphertext, hint));
     }
+    let input = Ciphertext::open(&args.files).await?;
+    if input.is_vault_text() {
+        return Err(Failure::new(Exit::Invalid, KEY_REQUIRED));
+    }
+    let unwritten = |failure: Failure| failure.append_for(Reason::InvalidCiphertext, "nothing was written");
+    let header = input.header().map_err(unwritten)?;
+    if matches!(recipient, Recipient::Other(_)) {
+        return decrypt_for_other(input, &header, binding, &recipient, &args.files, context).await;
+    }
+    let client = context.client().await?;
     let keys = match recipient {
-        Recipient::None => KmsKeyProvider::decrypt_only(context.client().await?),
-        Recipient::Own(key) => KmsKeyProvider::decrypt_only(context.client().await?).with_recipient_key(key),
-        other @ Recipient::Other(_) => return decrypt_for_other(binding, &other, &args.files, context).await,
+        Recipient::Own(key) => KmsKeyProvider::decrypt_only(client.clone()).with_recipient_key(key),
+        Recipient::None | Recipient::Other(_) => KmsKeyProvider::decrypt_only(client.clone()),
     };
     let mut buffer = Zeroizing::new(Vec::new());
-    let decrypted =
-        decrypt(&args.files, &keys, &binding, stdout_or_buffer(context, &mut buffer)).await.map_err(|failure| {
-            explain_vault_format(failure, KEY_REQUIRED)
-                .append_for(Reason::InvalidCiphertext, "nothing was written")
-                .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
-        })?;
+    let result = match &args.files.output {
+        Some(path) => {
+            let progress = Progress::new(input.size);
+            decrypt_to_file(&keys, &binding, input.reader, path, |bytes| progress.set(bytes)).await
+        }
+        None => {
+            let input = seekable(input, &args.files).await.map_err(unwritten)?;
+            verify_then_decrypt(&keys, &binding, input, stdout_or_buffer(context, &mut buffer), |_| {}).await
+        }
+    };
+    let decrypted = match result {
+        Ok(decrypted) => decrypted,
+        Err(error) => return Err(unwritten(explain(error, &header, &binding, &args.files, &client).await)),
+    };
     let DecryptSummary { key, version, bytes } = decrypted;
     let summary = format!("{} decrypted with {} v{version}", format_size(bytes), short_name(&key));
     let data = args.files.inline_base64(context, &buffer).map(InlineData::Plaintext);
@@ -86,7 +103,7 @@ async fn decrypt_asymmetric(
     context: &Context,
 ) -> Result<(), Failure> {
     let name = context.key_or_alias_name(key)?;
-    let ciphertext = files.read_up_to(RSA_BYTES_MAX + 1).await?;
+    let ciphertext = read_bytes_or_base64(files, RSA_BYTES_MAX).await?;
     if vault_text::has_prefix(&ciphertext) {
         return Err(Failure::new(Exit::Usage, "a vault:vN: ciphertext contains its version: remove `--version`"));
     }
@@ -116,7 +133,7 @@ async fn decrypt_vault_text(
     context: &Context,
 ) -> Result<(), Failure> {
     let name = context.key_or_alias_name(key)?;
-    let text = files.read_up_to(vault_text::TEXT_BYTES_MAX).await?;
+    let text = Ciphertext::open(files).await?.read_up_to(vault_text::TEXT_BYTES_MAX, files.input.as_deref()).await?;
     if !vault_text::has_prefix(&text) {
         let message =
             "the input is not a vault:vN: text: add `--version` for an RSA ciphertext, or else remove `--key`";
@@ -130,21 +147,19 @@ async fn decrypt_vault_text(
 
 /// Has a node decrypt a ciphertext and encrypt the plaintext to a recipient whose private key is elsewhere.
 async fn decrypt_for_other(
+    input: Ciphertext,
+    header: &Header,
     binding: AssociatedData,
     recipient: &Recipient,
     files: &IoArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    let ciphertext = files.read_up_to(UNARY_BYTES_MAX + 1).await?;
-    if vault_text::has_prefix(&ciphertext) {
-        return Err(Failure::new(Exit::Invalid, KEY_REQUIRED));
-    }
-    let header = ciphertext.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
-    if header.is_some_and(|header| header.kind != CiphertextKind::Unary) {
+    if header.kind != CiphertextKind::Unary {
         let message = "`--recipient` works only for a single message, and the input is an envelope file or a stream";
         return Err(Failure::new(Exit::Invalid, message)
             .hint("the recipient can decrypt an envelope file with `chancery decrypt --recipient-key PRIVATE_KEY`"));
     }
+    let ciphertext = input.read_up_to(UNARY_BYTES_MAX + 1, files.input.as_deref()).await?;
     decrypt_on_node((String::new(), ciphertext), binding, recipient, files, context).await
 }
 
@@ -195,40 +210,26 @@ fn write_response(
     files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
 }
 
-async fn decrypt(
-    files: &IoArgs,
-    keys: &KmsKeyProvider,
-    binding: &AssociatedData,
-    stdout: impl AsyncWrite + Unpin,
-) -> Result<DecryptSummary, Failure> {
-    if let Some(path) = &files.output {
-        let (input, total) = files.open_input().await?;
-        let progress = Progress::new(total);
-        return decrypt_to_file(keys, binding, input, path, |bytes| progress.set(bytes))
-            .await
-            .map_err(|error| files.to_failure(error));
-    }
-    let input = match &files.input {
-        Some(path) => open_file(path).await?.0,
-        None => spool_stdin().await?,
-    };
-    verify_then_decrypt(keys, binding, input, stdout, |_| {}).await.map_err(|error| files.to_failure(error))
-}
-
-/// Copies the ciphertext from stdin to an unnamed temporary file, so that it can be read twice. The file never holds
-/// plaintext.
-async fn spool_stdin() -> Result<tokio::fs::File, Failure> {
+/// Returns the ciphertext as a file that can be read twice. Text, stdin and pipes are copied to an unnamed temporary
+/// file, which never holds plaintext.
+async fn seekable(mut input: Ciphertext, files: &IoArgs) -> Result<tokio::fs::File, Failure> {
     use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
+    if let Some(path) = files.input.as_deref().filter(|path| !input.is_text && path.is_file()) {
+        return Ok(open_file(path).await?.0);
+    }
     let failed = |error: std::io::Error| {
+        if is_bad_text(&error) {
+            return damaged();
+        }
         let directory = std::env::temp_dir();
         Failure::new(
             Exit::Failed,
-            format!("cannot copy stdin to a temporary file in `{}`: {error}", directory.display()),
+            format!("cannot copy the input to a temporary file in `{}`: {error}", directory.display()),
         )
-        .hint("set TMPDIR to a writable directory, or use --in")
+        .hint("set TMPDIR to a writable directory, or use --out")
     };
     let mut file = tokio::fs::File::from_std(tempfile::tempfile().map_err(failed)?);
-    tokio::io::copy(&mut tokio::io::stdin(), &mut file).await.map_err(failed)?;
+    tokio::io::copy(&mut input.reader, &mut file).await.map_err(failed)?;
     file.flush().await.map_err(failed)?;
     file.rewind().await.map_err(failed)?;
     Ok(file)

@@ -16,13 +16,14 @@ use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use zeroize::Zeroizing;
 
+use super::ciphertext::write_text;
 use super::sign::add_key_hints;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::{format_size, namespace_of};
-use crate::input::vault_text;
+use crate::input::{armor, vault_text};
 use crate::output::progress::Progress;
 use crate::output::{Format, Show, note, write_bytes};
 
@@ -31,6 +32,9 @@ use crate::output::{Format, Show, note, write_bytes};
 pub(crate) struct EncryptArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
+    /// Write the ciphertext as text (base64), which can be copied and pasted
+    #[arg(short, long)]
+    armor: bool,
     #[command(flatten)]
     binding: EncryptionContextArgs,
     #[command(flatten)]
@@ -93,6 +97,10 @@ pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Fail
     let progress = Progress::new(total);
     let mut buffer = Vec::new();
     let encrypted = match &args.files.output {
+        _ if args.armor && !args.files.is_inline(context) => {
+            let produce = async |output| encrypt(&keys, &binding, input, output, |bytes| progress.set(bytes)).await;
+            write_text(&args.files, produce).await?
+        }
         Some(path) => encrypt_to_file(&keys, &binding, input, path, |bytes| progress.set(bytes)).await,
         None => {
             encrypt(&keys, &binding, input, stdout_or_buffer(context, &mut buffer), |bytes| progress.set(bytes)).await
@@ -129,6 +137,8 @@ async fn encrypt_on_node(
     let data = args.files.inline_base64(context, &ciphertext).map(InlineData::Ciphertext);
     if vault_text::has_prefix(&ciphertext) {
         ciphertext.push(b'\n');
+    } else if args.armor {
+        ciphertext = armor::encode(&ciphertext).into_bytes();
     }
     args.files.write(context, &ciphertext)?;
     let plaintext_bytes = plaintext.len() as u64;
@@ -186,10 +196,14 @@ impl IoArgs {
         }
     }
 
-    /// Returns `data` in base64 if it must be embedded in the JSON or YAML output, which is the case when there is no
-    /// output file.
+    /// Returns true if the data is embedded in the JSON or YAML output, which is the case without an output file.
+    pub(crate) fn is_inline(&self, context: &Context) -> bool {
+        self.output.is_none() && context.format() != Format::Table
+    }
+
+    /// Returns `data` in base64 if it must be embedded in the output.
     pub(crate) fn inline_base64(&self, context: &Context, data: &[u8]) -> Option<String> {
-        (self.output.is_none() && context.format() != Format::Table).then(|| STANDARD.encode(data))
+        self.is_inline(context).then(|| STANDARD.encode(data))
     }
 
     /// Prints the result. If the raw data went to stdout, prints the summary to stderr instead.

@@ -1,5 +1,6 @@
 //! The commands that use a key: encrypt, decrypt, sign, verify and the like.
 
+pub(crate) mod ciphertext;
 pub(crate) mod data_key;
 pub(crate) mod decrypt;
 pub(crate) mod encrypt;

@@ -9,6 +9,7 @@ use serde::Serialize;
 use types::Refusal;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
+use super::ciphertext::read_bytes_or_base64;
 use super::encrypt::{InlineData, IoArgs};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -99,8 +100,8 @@ impl Show for ResponseView {
 /// Decrypts a `ciphertext_for_recipient` without calling the cluster.
 pub(crate) async fn run(args: DecryptResponseArgs, context: &Context) -> Result<(), Failure> {
     let (key, files) = (load_key(&args.recipient_key)?, args.files);
-    let plaintext = key.decrypt(&files.read_up_to(RESPONSE_BYTES_MAX + 1).await?).map_err(|refusal| {
-        undecryptable(refusal).hint("the input must be the raw bytes of `ciphertext_for_recipient`, not base64")
+    let plaintext = key.decrypt(&read_bytes_or_base64(&files, RESPONSE_BYTES_MAX).await?).map_err(|refusal| {
+        undecryptable(refusal).hint("check that the input is a `ciphertext_for_recipient` for this key")
     })?;
     files.write(context, plaintext.expose())?;
     let data = files.inline_base64(context, plaintext.expose()).map(InlineData::Plaintext);

@@ -158,7 +158,7 @@ pub(crate) struct SignArgs {
 pub(crate) struct VerifyArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
-    /// Key version that created the signature, as reported by `sign`; required unless it is vault:vN: text
+    /// Key version that created the signature, as reported by `crypto sign`; required unless it is vault:vN: text
     #[arg(id = "only", long = "version", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod import;
 mod prune;
+pub(crate) mod unregistered;
 mod views;
 
 use std::collections::BTreeMap;

@@ -69,7 +69,10 @@ pub(crate) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
     let unchanged = declared.keys.len().saturating_sub(changed);
     // A manifest does not control whether a key is enabled, so a key that was deliberately disabled stays disabled.
     for name in disabled.iter().filter(|name| declared.keys.contains_key(*name)) {
-        note(&format!("note: `{name}` remains disabled; to enable it, run `chancery key enable {name}`"));
+        note(&format!(
+            "note: `{name}` remains disabled; to enable it, run `chancery key enable {name}{}`",
+            context.namespace_flag()
+        ));
     }
     context.print(&ApplyReport { steps: steps.into_iter().map(AppliedStep::from).collect(), unchanged })
 }

@@ -1,19 +1,19 @@
 //! `chancery key identify`: reads the key ID from a ciphertext header and looks up the key in the cluster.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use chancery_client::Client;
-use chancery_client::envelope::{HEADER_BYTES, Header, Suite};
+use chancery_client::envelope::Suite;
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, ListNamespacesRequest, Namespace};
 use chancery_client::proto::kms::v1::{
     Algorithm, Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, VersionState,
 };
 use clap::Args;
 use serde::Serialize;
-use tokio::io::AsyncReadExt as _;
 use types::Reason;
 
-use crate::commands::crypto::encrypt::{open_file, read_failure};
+use crate::commands::crypto::ciphertext::Ciphertext;
+use crate::commands::crypto::encrypt::IoArgs;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -25,7 +25,7 @@ use crate::output::fields::format_fields;
 /// Arguments of `key identify`.
 #[derive(Args, Debug)]
 pub(crate) struct IdentifyArgs {
-    /// Read this file instead of stdin; only the first 90 bytes are needed
+    /// Read this file instead of stdin; only the start of the ciphertext is needed
     #[arg(id = "in", long = "in", value_name = "FILE")]
     input: Option<PathBuf>,
 }
@@ -57,7 +57,7 @@ impl Show for IdentifiedView {
 
 /// Prints the ciphertext's key and version, and whether they can still decrypt it.
 pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Failure> {
-    let ciphertext_header = parse_header(&read_header_bytes(args.input.as_deref()).await?)?;
+    let ciphertext_header = Ciphertext::open(&IoArgs { input: args.input, output: None }).await?.header()?;
     let (client, key_id) = (context.client().await?, ciphertext_header.key_id.to_hex());
     let key = find_key(&client, context.parent(), &key_id).await?.ok_or_else(|| {
         let message =
@@ -76,27 +76,8 @@ pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Fai
     context.print(&IdentifiedView { key: key.name, version, algorithm, key_id, can_decrypt, blocked_reason })
 }
 
-/// Reads up to `HEADER_BYTES` from the start of the input.
-async fn read_header_bytes(input: Option<&Path>) -> Result<Vec<u8>, Failure> {
-    let (mut bytes, limit) = (Vec::with_capacity(HEADER_BYTES), HEADER_BYTES as u64);
-    let read_result = match input {
-        Some(path) => open_file(path).await?.0.take(limit).read_to_end(&mut bytes).await,
-        None => tokio::io::stdin().take(limit).read_to_end(&mut bytes).await,
-    };
-    read_result.map_err(|error| read_failure(input, &error))?;
-    Ok(bytes)
-}
-
-fn parse_header(bytes: &[u8]) -> Result<Header, Failure> {
-    let parsed = bytes.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
-    parsed.ok_or_else(|| {
-        let message = "the input has no valid ciphertext header; those of RSA and Vault keys have none";
-        Failure::new(Exit::Unverified, message)
-    })
-}
-
 /// Finds a key by ID. The header has no namespace, so this searches `current_namespace` first and then all others.
-async fn find_key(client: &Client, current_namespace: String, id: &str) -> Result<Option<Key>, Failure> {
+pub(crate) async fn find_key(client: &Client, current_namespace: String, id: &str) -> Result<Option<Key>, Failure> {
     if let Some(key) = find_key_in_namespace(client, &current_namespace, id).await? {
         return Ok(Some(key));
     }
@@ -171,20 +152,6 @@ mod tests {
     use prost_types::Timestamp;
 
     use super::*;
-
-    #[test]
-    fn parses_all_ciphertext_kinds_and_rejects_others() {
-        let header_bytes =
-            |suite: u8, kind: u8| [&b"CHCY"[..], &[suite, kind], &[0xab; 16], &[0, 0, 0, 7], &[0; 64]].concat();
-        for (label, kind) in [("unary", 0), ("stream", 1), ("envelope file", 3)] {
-            let parsed = parse_header(&header_bytes(2, kind)).expect(label);
-            assert_eq!((parsed.key_id.to_hex(), parsed.version), ("ab".repeat(16), 7), "{label}");
-            assert_eq!(parsed.suite, Suite::ChaCha20Poly1305, "{label}");
-        }
-        for other in [Vec::new(), vec![7; 384], header_bytes(1, 0)[..89].to_vec()] {
-            assert_eq!(parse_header(&other).expect_err("input has no valid header").exit(), Exit::Unverified);
-        }
-    }
 
     #[test]
     fn reports_why_version_cannot_decrypt() {

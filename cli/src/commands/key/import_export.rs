@@ -186,8 +186,9 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
         (true, true) => format!("would be {action} {name}"),
         (true, false) => format!("would be {action} {name} v{version}, check value {check_value}"),
         (false, true) => format!(
-            "{action} {name} v{version}, check value {check_value}; pre-active until `chancery key activate {} --version {version}`",
-            short_name(&name)
+            "{action} {name} v{version}, check value {check_value}; pre-active until `chancery key activate {} --version {version}{}`",
+            short_name(&name),
+            context.namespace_flag()
         ),
         (false, false) => format!("{action} {name} v{version}, check value {check_value}"),
     };

@@ -1,7 +1,6 @@
 //! `chancery key`: manages the key lifecycle.
 //!
-//! Cryptographic operations are separate commands: `encrypt`, `decrypt`, `rewrap`, `data-key`, `sign`, `verify` and
-//! `mac`.
+//! Cryptographic operations are separate commands: `encrypt`, `decrypt` and `crypto`.
 
 pub(crate) mod apply;
 mod forecast;
@@ -50,16 +49,16 @@ pub(crate) enum KeyCommand {
     List(FilterArgs),
     /// Describe a key
     Describe(DescribeArgs),
-    /// List the versions of a key, newest first
-    Versions(KeyNameArgs),
     /// Create a new primary version; older versions still decrypt and verify
     Rotate(RotateArgs),
-    /// Make a pre-active version primary
-    Activate(KeyVersionArgs),
-    /// Enable a key or one of its versions
-    Enable(KeyOrVersionArgs),
+    /// List the versions of a key, newest first
+    Versions(KeyNameArgs),
+    /// Update a key's rotation schedule, budget, description, labels, minimum versions, Vault name or deletion settings
+    Update(UpdateArgs),
     /// Disable a key or one of its versions
     Disable(KeyOrVersionArgs),
+    /// Enable a key or one of its versions
+    Enable(KeyOrVersionArgs),
     /// Schedule the permanent destruction of a disabled version, or of a key with no enabled version
     ///
     /// When the command returns, no node serves the key or version. `key restore` cancels the destruction until the
@@ -70,8 +69,15 @@ pub(crate) enum KeyCommand {
     Destroy(DestroyArgs),
     /// Cancel the scheduled destruction of a key or version, leaving it disabled
     Restore(KeyOrVersionArgs),
-    /// Update a key's rotation schedule, budget, description, labels, minimum versions, Vault name or deletion settings
-    Update(UpdateArgs),
+    /// Print a version's public key, for verifying or encrypting offline
+    PublicKey(public_key::PublicKeyArgs),
+    /// Show which key and version encrypted a ciphertext, and whether it can still be decrypted
+    Identify(identify::IdentifyArgs),
+    /// Show which old versions are still in use, and the recommended next step for each
+    ///
+    /// The counts cover all nodes and lag by several seconds. A version unused for a week is considered safe to retire.
+    /// This cannot detect data that is read less often, such as archives.
+    RewrapStatus(RewrapStatusArgs),
     /// Show the next automatic rotation of one key or of all keys in the namespace, soonest first
     Forecast(forecast::ForecastArgs),
     /// Create and update the namespace's keys to match a file
@@ -79,15 +85,8 @@ pub(crate) enum KeyCommand {
     /// Settings that the file omits keep their values, and applying the same file again changes nothing. All changes
     /// are validated before any is applied.
     Apply(ApplyArgs),
-    /// Show which old versions are still in use, and the recommended next step for each
-    ///
-    /// The counts cover all nodes and lag by several seconds. A version unused for a week is considered safe to retire.
-    /// This cannot detect data that is read less often, such as archives.
-    RewrapStatus(RewrapStatusArgs),
-    /// Show which key and version encrypted a ciphertext, and whether it can still be decrypted
-    Identify(identify::IdentifyArgs),
-    /// Print a version's public key, for verifying or encrypting offline
-    PublicKey(public_key::PublicKeyArgs),
+    /// Make a pre-active version primary
+    Activate(KeyVersionArgs),
     /// Import key material as a new key or as the next version of a key
     ///
     /// The material is wrapped locally with a wrapping key in the namespace (`key create NAME --algorithm
@@ -418,8 +417,9 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
     } else if pre_active {
         let newest = newest_version(&keys, name).await?.version;
         format!(
-            "{short} v{newest} created as pre-active; v{primary} remains primary until `chancery key activate {} --version {newest}`",
-            target.key
+            "{short} v{newest} created as pre-active; v{primary} remains primary until `chancery key activate {} --version {newest}{}`",
+            target.key,
+            context.namespace_flag()
         )
     } else if primary % types::limits::KEY_VERSION_STEP == 0 {
         format!("{short} → v{primary} primary, the first version since a restore; older versions are unchanged")
@@ -458,9 +458,10 @@ async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failur
     let key = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let version_flag = args.version.map(|version| format!(" --version {version}")).unwrap_or_default();
     let summary = format!(
-        "{}{version_suffix} restored but disabled; to use it, run `chancery key enable {}{version_flag}`",
+        "{}{version_suffix} restored but disabled; to use it, run `chancery key enable {}{version_flag}{}`",
         short_name(&key.name),
-        args.key
+        args.key,
+        context.namespace_flag()
     );
     context.print_message_as(&key, &summary)
 }
@@ -505,8 +506,9 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
     let primary_note = match toggle {
         Toggle::Disable if args.version == Some(key.primary_version) => {
             format!(
-                "; this is the primary version, so the key cannot encrypt or sign until `chancery key rotate {}`",
-                args.key
+                "; this is the primary version, so the key cannot encrypt or sign until `chancery key rotate {}{}`",
+                args.key,
+                context.namespace_flag()
             )
         }
         _ => String::new(),
@@ -549,11 +551,12 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let version = format_version_suffix(target.version);
     let summary = match due {
         Some(due) => format!(
-            "{}{version} is no longer usable and will be destroyed at {}; to cancel before then, run `chancery key restore {}{}`",
+            "{}{version} is no longer usable and will be destroyed at {}; to cancel before then, run `chancery key restore {}{}{}`",
             short_name(&key.name),
             format_minute(from_wire_time(&due)),
             target.key,
             target.version.map(|version| format!(" --version {version}")).unwrap_or_default(),
+            context.namespace_flag(),
         ),
         None => {
             let receipt =

@@ -46,7 +46,7 @@ pub(crate) struct LoginArgs {
 
 /// Logs in, and saves the login and the cluster in the credentials directory.
 pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failure> {
-    context.require_saved_credential("login")?;
+    context.require_saved_credential("auth login")?;
     let saved = context.saved_cluster()?;
     let config = context.config(Identity::anonymous(), saved.as_ref())?;
     let dir = CredentialsDir::create(context.credentials_dir()?)?;
@@ -104,7 +104,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
 
 /// Revokes the saved login and deletes it. The cluster stays in the directory, for the next login.
 pub(crate) async fn logout(context: &Context) -> Result<(), Failure> {
-    context.require_saved_credential("logout")?;
+    context.require_saved_credential("auth logout")?;
     let saved = context.saved_cluster()?;
     let token = saved.as_ref().map(|(dir, _)| dir.read_login()).transpose()?.flatten();
     let (Some((dir, profile)), Some(token)) = (&saved, token) else {

@@ -9,6 +9,7 @@ use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::ids::IdArgs;
+use crate::commands::crypto::ciphertext::read_bytes_or_base64;
 use crate::commands::crypto::decrypt::UNARY_BYTES_MAX;
 use crate::commands::crypto::encrypt::{InlineData, IoArgs};
 use crate::commands::crypto::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
@@ -59,7 +60,8 @@ impl Show for DataView {
 /// Runs `privacy subject encrypt`.
 pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Failure> {
     let binding = args.binding.to_binding(context.namespace().clone())?;
-    let (subject_id, plaintext) = args.read(UNARY_PLAINTEXT_BYTES_MAX).await?;
+    let input = args.files.read_up_to(UNARY_PLAINTEXT_BYTES_MAX + 1);
+    let (subject_id, plaintext) = args.read(UNARY_PLAINTEXT_BYTES_MAX, input).await?;
     let (bytes, pairs) = (plaintext.len(), EncryptionContextArgs::wire_context(&binding));
     let item = SubjectPlaintext { subject_id, plaintext, context: pairs, additional_authenticated_data: binding.aad };
     let request = EncryptForSubjectRequest { parent: context.parent(), items: vec![item] };
@@ -77,7 +79,8 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
 pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
     let (recipient, args) = (args.recipient.load()?, args.data);
     let binding = args.binding.to_binding(context.namespace().clone())?;
-    let (subject_id, ciphertext) = args.read(UNARY_BYTES_MAX).await?;
+    let (subject_id, ciphertext) =
+        args.read(UNARY_BYTES_MAX, read_bytes_or_base64(&args.files, UNARY_BYTES_MAX)).await?;
     let pairs = EncryptionContextArgs::wire_context(&binding);
     let item = SubjectCiphertext { subject_id, ciphertext, context: pairs, additional_authenticated_data: binding.aad };
     let request = DecryptForSubjectRequest {
@@ -101,11 +104,15 @@ pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), 
 
 impl DataArgs {
     /// Returns the subject ID and the input.
-    async fn read(&self, max_bytes: usize) -> Result<(String, Vec<u8>), Failure> {
+    async fn read(
+        &self,
+        max_bytes: usize,
+        input: impl Future<Output = Result<Vec<u8>, Failure>>,
+    ) -> Result<(String, Vec<u8>), Failure> {
         if self.id.reads_stdin() && self.files.input.is_none() {
             return Err(Failure::new(Exit::Usage, "the ID and the data cannot both come from stdin").hint("--in FILE"));
         }
-        let (id, input) = (self.id.read_one()?, self.files.read_up_to(max_bytes + 1).await?);
+        let (id, input) = (self.id.read_one()?, input.await?);
         if input.len() > max_bytes {
             let hint = "encrypt larger data with a random key of your own, and encrypt that key for the subject";
             return Err(Failure::new(Exit::Invalid, "a subject's key encrypts at most 64 KiB at a time").hint(hint));

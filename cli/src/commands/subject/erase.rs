@@ -90,11 +90,12 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
         return context.print_messages(erased);
     }
     let count = counted(ids.len() as u64, "subject");
+    let later = LATER_HINT.replace(" ID`", &format!(" ID{}`", context.namespace_flag()));
     if args.defer {
-        note(&format!("erased {count}; the nodes erase their disks within a day, and {LATER_HINT}"));
+        note(&format!("erased {count}; the nodes erase their disks within a day, and {later}"));
         return context.print_messages(erased);
     }
-    note(&format!("erased {count}; waiting for the nodes to erase their disks (if you stop now, {LATER_HINT})"));
+    note(&format!("erased {count}; waiting for the nodes to erase their disks (if you stop now, {later})"));
     let delivered = args.receipts.deliver(&subjects, ids.into_iter().zip(found), context).await;
     delivered.map_err(|failure| failure.append("the erasure itself has taken effect").hint(LATER_HINT))
 }

@@ -1,4 +1,5 @@
-//! `chancery privacy subject`: encrypts each person's data with a separate key, and erases the data by destroying that key.
+//! `chancery privacy subject`: encrypts each person's data with a separate key, and erases the data by destroying that
+//! key.
 
 mod data;
 mod erase;

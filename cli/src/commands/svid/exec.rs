@@ -1,5 +1,5 @@
-//! `chancery agent svid exec`: runs a program with its SVID in files, renews the files while it runs, and exits with its
-//! status.
+//! `chancery agent svid exec`: runs a program with its SVID in files, renews the files while it runs, and exits with
+//! its status.
 
 use std::ffi::OsString;
 use std::fs::Permissions;

@@ -22,7 +22,8 @@ pub(crate) async fn handle(call: &mut Call<'_>, vault_namespace: &str, rest: &[&
         [_, .., "login"] => Err(Error::unsupported_method()),
         _ => Err(Error::unsupported_path(
             "Chancery serves only the login of the AppRole, jwt, kubernetes and cert methods. Manage their roles and \
-             secret IDs with `chancery auth login-role`; people use `chancery auth login`, then `chancery auth token create`",
+             secret IDs with `chancery auth login-role`; people use `chancery auth login`, then `chancery auth token \
+             create`",
         )),
     }
 }

@@ -50,8 +50,8 @@ pub(super) async fn handle(call: &mut Call<'_>, rest: &[&str]) -> Result<Reply, 
             Err(Error::unsupported_method())
         }
         _ => Err(Error::unsupported_path(
-            "use `chancery auth token list` and `chancery auth token revoke` instead of accessors, and `chancery auth login-role \
-             create-token` instead of token roles and orphan tokens",
+            "use `chancery auth token list` and `chancery auth token revoke` instead of accessors, and `chancery auth \
+             login-role create-token` instead of token roles and orphan tokens",
         )),
     }
 }

@@ -135,6 +135,9 @@ async fn findings_and_counts_survive_the_loss_of_the_leader() {
     assert_eq!(subjects(&admin, "canary-key").await, ["operators/mallory", "operators/eve"]);
     assert_eq!(subjects(&admin, "probing").await, ["operators/mallory"]);
     assert_eq!(calls(&admin, "", "operators/mallory").await, (0, 81));
+    let graph = admin.security().service_graph(wire::GetServiceGraphRequest::default()).await.expect("returns it");
+    let probed = graph.edges.iter().filter(|edge| edge.caller == "operators/mallory").map(|edge| edge.target.as_str());
+    assert_eq!(probed.collect::<Vec<_>>(), ["unknown keys", "namespaces/default/keys/backup"]);
     assert_eq!(calls(&admin, NAMESPACE, "operators/root").await, (5, 0));
     assert_eq!(calls(&admin, NAMESPACE, "192.0.2.7").await, (0, 3));
     assert_eq!(calls(&admin, "namespaces/other", "operators/root").await, (0, 0));

@@ -85,6 +85,8 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     assert_eq!(rejections(&nodes, &identity).await, [Some(Reason::CredentialRejected); 3]);
     let refused = Workload::issue(&agent).await.err().and_then(|error| error.reason());
     assert_eq!(refused, Some(Reason::PermissionDenied));
+    let get = ca::GetEntryRequest { name: "namespaces/default/entries/api".to_owned() };
+    assert_eq!(admin.entries().get(get).await.expect("exists").state(), ca::EntryState::Quarantined);
 
     let undo = security::UndoResponseRequest { name: response.name, ..Default::default() };
     assert_eq!(admin.responses().undo(undo).await.expect("undoes").state, "undone");

@@ -50,8 +50,8 @@ async fn create_approval(
             let approval = approval.message;
             let (given, required) = (approval.signatures.len(), approval.required_approvals);
             format!(
-                "{given} of {required} other admins have approved this request: have each run `chancery auth approval approve {}`, \
-                 then send the request again",
+                "{given} of {required} other admins have approved this request: have each run `chancery auth approval \
+                 approve {}`, then send the request again",
                 approval.name
             )
         }

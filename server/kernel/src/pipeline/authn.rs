@@ -380,7 +380,7 @@ fn rejected() -> Refusal {
 fn bearer_rejected() -> Refusal {
     Refusal::new(
         Reason::CredentialRejected,
-        "the bearer token is invalid, revoked or expired: run `chancery auth login` or get a new token; for a JWT, check \
-         its issuer, audience and required claims",
+        "the bearer token is invalid, revoked or expired: run `chancery auth login` or get a new token; for a JWT, \
+         check its issuer, audience and required claims",
     )
 }

@@ -223,7 +223,9 @@ fn attesting_agent_command(cluster: &Cluster, name: &str, evidence: &Path, node:
 async fn start_agent(cluster: &Cluster, name: &str, launch_command: &mut Command) -> Process {
     let agent = Process::spawn(launch_command, cluster.scratch_dir().join(format!("{name}.log")));
     let mut health = command();
-    health.args(["agent", "health", "--socket", path_str(&socket(cluster, name))]);
+    health
+        .args(["agent", "health"])
+        .env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket(cluster, name).display()));
     wait_until("a healthy agent", async || health.output().expect("runs").status.success()).await;
     agent
 }

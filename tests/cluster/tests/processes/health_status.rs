@@ -79,7 +79,7 @@ async fn cluster_wide_commands_report_unreachable_nodes() {
     let learner = join_learner(&mut cluster).await;
     let first = cluster.nodes[0].api_address().to_string();
     let output = run(&cluster, &["audit", "verify", "--addr", &first], 0);
-    assert!(output.contains("6 of 6 logs verified"), "{output}");
+    assert!(output.contains("6 of 6 copies of 3 logs verified"), "{output}");
 
     // Simulate a port forward: node-2 is not reachable at its advertised address.
     cluster.nodes[learner].stop();
@@ -100,7 +100,7 @@ async fn cluster_wide_commands_report_unreachable_nodes() {
     assert!(!output.contains("passphrase") && output.contains("--addr: node-2"), "{output}");
 
     // The commands succeed when given a working address for each node.
-    assert!(run(&cluster, &["audit", "verify"], 0).contains("6 of 6 logs verified"));
+    assert!(run(&cluster, &["audit", "verify"], 0).contains("6 of 6 copies of 3 logs verified"));
     run(&cluster, &[&add[..], &["--node", "3"]].concat(), 3);
     run(&cluster, &[&add[..], &["--node", "2"]].concat(), 0);
     assert_eq!(run(&cluster, &["seal", "status"], 0).matches("passphrase").count(), 1);

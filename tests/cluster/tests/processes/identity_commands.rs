@@ -126,6 +126,17 @@ fn check_unmatched_quarantine_warning(cluster: &Cluster) {
         assert!(output.status.success(), "{identity}: {stderr}");
         assert_eq!(stderr.contains("no entry in namespace `default`"), !matches_entry, "{identity}: {stderr}");
     }
+    for (command, path, warns) in [
+        ("role grant ID key-verifier", "ns/default/jobs/weekly", false),
+        ("role grant ID key-verifier", "ns/default/biling", true),
+        ("role grant ID key-verifier", "billing", true),
+        ("auth group create typo --member ID", "ns/default/biling", true),
+    ] {
+        let line = command.replace("ID", &format!("spiffe://test.chancery/{path}"));
+        let output = cluster.cli(&cluster.root, &line.split(' ').collect::<Vec<_>>());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && stderr.contains("warning: no entry") == warns, "{line}: {stderr}");
+    }
 }
 
 fn check_scope_and_resource_hints(cluster: &Cluster) {
@@ -135,6 +146,8 @@ fn check_scope_and_resource_hints(cluster: &Cluster) {
     let message = stderr(&["role", "revoke", billing, "key-user", "--cluster-wide"]);
     assert!(message.contains("no role was revoked") && message.contains("--namespace NAME"), "{message}");
     run_ok(cluster, &["role", "revoke", billing, "key-user", "--namespace", "default"]);
+    let message = stderr(&["key", "describe", "typo", "--namespace", "default"]);
+    assert!(message.ends_with("try: chancery key list --namespace default\n"), "{message}");
     for (resource, is_bare) in [("orders", true), ("keys/orders", false)] {
         let message = stderr(&["audit", "search", "--resource", resource]);
         assert!(
@@ -181,8 +194,8 @@ async fn check_federation_commands(cluster: &Cluster) {
     };
     assert_eq!(create_federated_entry("early"), Some(0));
 
-    // Nothing listens on this port. `ca federation list` suggests a command that shows why the bundle is missing; run that
-    // command.
+    // Nothing listens on this port. `ca federation list` suggests a command that shows why the bundle is missing; run
+    // that command.
     run_ok(cluster, &["ca", "federation", "set", "away.example", "--url", "https://127.0.0.1:1/bundle"]);
     let listing = cluster.cli(&cluster.root, &["ca", "federation", "list"]);
     let stderr = String::from_utf8_lossy(&listing.stderr);

@@ -14,7 +14,7 @@ use futures::StreamExt as _;
 use rustix::fs::OFlags;
 use types::Reason;
 
-use super::locked_file::{LockedFile, parse_header, read_header};
+use super::locked_file::{LockedFile, decode, parse_header, read_header};
 use super::report::Report;
 use super::tree::{Link, scan};
 use crate::commands::crypto::encrypt::explain_vault_format;
@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::DECRYPT_HINT;
-use crate::input::vault_text;
+use crate::input::{armor, vault_text};
 use crate::output::progress::{Progress, Spinner};
 
 /// How many files are in progress at once. A file spends most of its time waiting for a node or the disk.
@@ -145,7 +145,7 @@ impl Run<'_> {
         let status = self.status(&file.start).await?;
         let Status::Outdated { kind, primary_version } = status else { return Ok(status) };
 
-        let (mut new, to) = (file.start.clone(), self.to.as_ref().map(|key| key.name.as_str()));
+        let (mut new, to) = (decode(&file.start), self.to.as_ref().map(|key| key.name.as_str()));
         let summary = rewrap_value(&self.client, self.binding, to, &mut new).await;
         let summary = summary.map_err(|error| {
             explain_vault_format(error.into(), super::VAULT_FORMAT).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
@@ -157,6 +157,7 @@ impl Run<'_> {
         if kind != LEGACY && (&summary.source_key, summary.source_version) == (&summary.key, summary.version) {
             return Ok(Status::Current);
         }
+        let new = if armor::is_only_text(&file.start) { armor::replace_start(&file.start, &new) } else { new };
         let links = links.to_vec();
         blocking(move || file.write(&new, &links)).await?;
         Ok(status)
@@ -164,8 +165,9 @@ impl Run<'_> {
 
     /// Decides from the start of a file whether it needs to be rewrapped.
     async fn status(&self, start: &[u8]) -> Result<Status, Failure> {
+        let start = &decode(start);
         let Some(header) = parse_header(start) else {
-            if start.starts_with(b"CHCY") {
+            if start.starts_with(armor::MAGIC) {
                 let message = "the ciphertext's header is damaged, or is from a newer version of Chancery";
                 return Err(Failure::new(Exit::Unverified, message));
             }

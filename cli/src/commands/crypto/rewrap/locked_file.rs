@@ -15,9 +15,12 @@ use rustix::io::Errno;
 
 use super::tree::{Link, TEMPORARY_PREFIX, file_id};
 use crate::commands::crypto::decrypt::UNARY_BYTES_MAX;
+use crate::input::armor;
 
 /// The smallest sector size. A disk writes a sector completely or not at all.
 const SECTOR_BYTES: usize = 512;
+/// More than the longest unary ciphertext in base64.
+const UNARY_FILE_BYTES_MAX: usize = 2 * UNARY_BYTES_MAX;
 /// Linux's limit on an extended attribute's value, and on the list of a file's attribute names.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1_024;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,11 +34,19 @@ pub(super) struct LockedFile {
     pub(super) start: Vec<u8>,
 }
 
-/// Reads as much of a file as the header of an envelope file has.
+/// Reads as much of a file as the header of an envelope file has. Of a ciphertext in base64, reads the first sector.
 pub(super) fn read_header(file: &File) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(ENVELOPE_HEADER_BYTES);
-    file.take(ENVELOPE_HEADER_BYTES as u64).read_to_end(&mut bytes)?;
+    let mut bytes = Vec::with_capacity(SECTOR_BYTES);
+    file.take(SECTOR_BYTES as u64).read_to_end(&mut bytes)?;
+    if !armor::is_only_text(&bytes) {
+        bytes.truncate(ENVELOPE_HEADER_BYTES);
+    }
     Ok(bytes)
+}
+
+/// Returns the ciphertext's bytes at the start of a file, which may be in base64.
+pub(super) fn decode(start: &[u8]) -> Vec<u8> {
+    if armor::is_only_text(start) { armor::decode_start(start) } else { start.to_vec() }
 }
 
 /// Parses the header at the start of `bytes`.
@@ -127,9 +138,12 @@ fn open_for_writing(link: &Link) -> io::Result<File> {
 fn read_start(mut file: &File) -> io::Result<Vec<u8>> {
     file.rewind()?;
     let mut bytes = read_header(file)?;
-    if parse_header(&bytes).is_some_and(|header| header.kind == CiphertextKind::Unary) {
-        // With the bytes above, this is enough to notice a file that is too long.
-        file.take(UNARY_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+    if parse_header(&decode(&bytes)).is_some_and(|header| header.kind == CiphertextKind::Unary) {
+        bytes.clear();
+        file.rewind()?;
+        if file.take(UNARY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > UNARY_FILE_BYTES_MAX {
+            return Err(io::Error::other("it is longer than its ciphertext can be"));
+        }
     }
     Ok(bytes)
 }

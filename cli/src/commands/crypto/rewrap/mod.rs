@@ -15,11 +15,12 @@ use clap::Args;
 use types::Reason;
 use types::limits::SEGMENT_BYTES;
 
+use super::ciphertext::{Ciphertext, explain, write_text};
 use super::encrypt::{CipherResultView, InlineData, IoArgs, explain_vault_format, stdout_or_buffer};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
+use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::{parse_key_or_alias, short_name};
 use crate::output::progress::Progress;
 
@@ -73,7 +74,12 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
 }
 
 async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, context: &Context) -> Result<(), Failure> {
-    let (input, total) = files.open_input().await?;
+    let ciphertext = Ciphertext::open(files).await?;
+    if ciphertext.is_vault_text() {
+        return Err(Failure::new(Exit::Invalid, VAULT_FORMAT));
+    }
+    let header = ciphertext.header()?;
+    let Ciphertext { reader: input, size: total, is_text, .. } = ciphertext;
     let client = context.client().await?;
     let (progress, mut written, mut buffer) = (Progress::new(total), 0, Vec::new());
     let advance = |bytes: u64| {
@@ -81,16 +87,20 @@ async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, contex
         progress.set(bytes);
     };
     let rewrapped = match &files.output {
+        _ if is_text && !files.is_inline(context) => {
+            write_text(files, async |output| rewrap(&client, binding, to, input, output, advance).await).await?
+        }
         Some(path) => rewrap_to_file(&client, binding, to, input, path, advance).await,
         None => rewrap(&client, binding, to, input, stdout_or_buffer(context, &mut buffer), advance).await,
     };
     progress.clear();
-    let RewrapSummary { source_kind, source_key, source_version, key, version } = rewrapped.map_err(|error| {
-        explain_vault_format(files.to_failure(error), VAULT_FORMAT)
-            .append_for(Reason::InvalidCiphertext, "nothing was written")
-            .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
-            .hint_for(Reason::NotFound, "chancery key list")
-    })?;
+    let RewrapSummary { source_kind, source_key, source_version, key, version } = match rewrapped {
+        Ok(summary) => summary,
+        Err(error) => {
+            let failure = explain(error, &header, binding, files, &client).await;
+            return Err(explain_vault_format(failure, VAULT_FORMAT).hint_for(Reason::NotFound, "chancery key list"));
+        }
+    };
     let (source, destination) = (short_name(&source_key), short_name(&key));
     let transition = match source == destination {
         true => format!("{source} v{source_version} → v{version}"),

@@ -1,5 +1,8 @@
 //! `GetServiceGraph`: which identities called which services and used which keys, which only the leader knows.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use audit::Detail;
 use detect::activity::{Edge, EdgeKind};
 use kernel::common::resource_name;
@@ -20,6 +23,8 @@ use crate::SecurityFeature;
 const EDGES_DEFAULT: usize = 200;
 /// Maximum number of edges in a response.
 const EDGES_MAX: usize = 1_000;
+/// The target of a caller's calls to keys that do not exist.
+const UNKNOWN_KEYS: &str = "unknown keys";
 
 impl RelayedQuery<SecurityFeature> for wire::GetServiceGraphRequest {
     const HAS_SIDE_EFFECTS: bool = false;
@@ -59,12 +64,35 @@ impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
         let edges = progress.snapshot.activity.edges.iter();
         let visible =
             edges.filter(|edge| edge.kind != EdgeKind::Api && namespace.is_none_or(|name| is_inside(edge, name)));
+        let (known, unknown): (Vec<&Edge>, Vec<&Edge>) = visible.partition(|edge| has_target(&context.state, edge));
+        let merged = merge_by_caller(&unknown);
+        let mut visible: Vec<&Edge> = known.into_iter().chain(merged.values()).collect();
+        visible.sort_by_key(|edge| (edge.denied == 0, Reverse(edge.allowed.saturating_add(edge.denied))));
         let graph = wire::ServiceGraph {
-            total_edge_count: visible.clone().count() as u64,
-            edges: visible.take(max_edges).map(|edge| to_wire(&context.state, namespace, edge)).collect(),
+            total_edge_count: visible.len() as u64,
+            edges: visible.into_iter().take(max_edges).map(|edge| to_wire(&context.state, namespace, edge)).collect(),
         };
         Ok((graph, Detail::new()))
     }
+}
+
+/// Returns false if the edge leads to a key that does not exist, such as a name that was mistyped or guessed.
+fn has_target(state: &State, edge: &Edge) -> bool {
+    edge.kind != EdgeKind::Key
+        || resource_name::key(&edge.target).is_ok_and(|(namespace, name)| state.key(&namespace, &name).is_some())
+}
+
+/// Adds up the edges of each caller into one edge to [`UNKNOWN_KEYS`].
+fn merge_by_caller<'a>(edges: &[&'a Edge]) -> BTreeMap<&'a str, Edge> {
+    let mut merged = BTreeMap::new();
+    for &edge in edges {
+        let empty = || Edge { target: UNKNOWN_KEYS.to_owned(), allowed: 0, denied: 0, ..edge.clone() };
+        let sum = merged.entry(edge.caller.as_str()).or_insert_with(empty);
+        sum.allowed = sum.allowed.saturating_add(edge.allowed);
+        sum.denied = sum.denied.saturating_add(edge.denied);
+        sum.last_seen = sum.last_seen.max(edge.last_seen);
+    }
+    merged
 }
 
 /// Converts an edge. The graph of a namespace does not reveal responses to callers outside it.

@@ -206,7 +206,8 @@ pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Ti
     checks::enrollment_expiry(expires, ctx.now)?;
     if row.expires <= ctx.leader_time {
         let message = format!(
-            "the credential of operator `{name}` expired at {}: enroll its key again with `chancery auth operator enroll`",
+            "the credential of operator `{name}` expired at {}: enroll its key again with `chancery auth operator \
+             enroll`",
             row.expires
         );
         return refuse(Reason::PreconditionFailed, message);

@@ -100,8 +100,8 @@ pub(crate) fn check_not_held(
     let held =
         hold.subject.map_or_else(|| format!("namespace `{namespace}`"), |subject| format!("subject `{subject}`"));
     let message = format!(
-        "{held} is under the legal hold `{name}`: once the hold has ended, an admin can release it with `chancery privacy hold \
-         delete {name} --namespace {namespace}`"
+        "{held} is under the legal hold `{name}`: once the hold has ended, an admin can release it with `chancery \
+         privacy hold delete {name} --namespace {namespace}`"
     );
     refuse(Reason::LegalHold, message)
 }

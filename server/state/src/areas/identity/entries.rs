@@ -337,7 +337,8 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
         None => Ok(()),
         Some(unknown) => {
             let message = format!(
-                "the cluster does not federate with `{unknown}`: add it with `chancery ca federation set`, which needs the admin role"
+                "the cluster does not federate with `{unknown}`: add it with `chancery ca federation set`, which needs \
+                 the admin role"
             );
             refuse(Reason::PreconditionFailed, message)
         }

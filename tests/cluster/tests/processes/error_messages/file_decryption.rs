@@ -1,10 +1,11 @@
-//! Tests that `chancery decrypt` writes no output unless the entire file verifies, and its recipient options.
+//! Tests that `chancery decrypt` writes no output unless the entire file verifies, its errors, and its
+//! options for recipients and text.
 
 use std::path::Path;
 
 use expect_test::expect;
 
-use crate::support::{Cluster, ClusterSpec, create_key, write_private_file};
+use crate::support::{Cluster, ClusterSpec, create_key, run_ok, write_private_file};
 
 /// Exit code for data that fails verification (docs/operate/cli.md).
 const EXIT_VERIFICATION_FAILED: i32 = 7;
@@ -40,18 +41,79 @@ async fn corrupt_file_produces_no_output() {
     }
     std::fs::write(dir.join("damaged"), [&ciphertext[..], b"x"].concat()).expect("writes");
     assert_decrypt_fails(&cluster, &dir, &context, "one byte appended");
-    std::fs::write(dir.join("damaged"), &ciphertext).expect("writes");
-    let message = assert_decrypt_fails(&cluster, &dir, &["--context", "tenant=evil"], "wrong context");
-    expect![[r#"
-        error: ciphertext or context does not verify (INVALID_CIPHERTEXT); nothing was written
-          try: pass the key's `--namespace` and the same `--context` that was used to encrypt
-    "#]]
-    .assert_eq(&message);
+    check_error_messages(&cluster, &dir, &ciphertext);
 
     let decrypt = [&["decrypt", "--in", &encrypted_path, "--out", &decrypted_path], &context[..]].concat();
     assert!(cluster.cli(&cluster.root, &decrypt).status.success());
     assert_eq!(std::fs::read(dir.join("opened")).expect("reads"), plaintext.as_bytes());
     check_recipient_options(&cluster, &dir, plaintext.as_bytes());
+    check_text_form(&cluster, &dir, plaintext.as_bytes());
+}
+
+/// Checks that each mistake has its own error. `ciphertext` is an envelope file with the context `tenant=acme`.
+fn check_error_messages(cluster: &Cluster, dir: &Path, ciphertext: &[u8]) {
+    run_ok(cluster, &["namespace", "create", "pay"]);
+    let right = &["--context", "tenant=acme"][..];
+    let mut errors = Vec::new();
+    for (input, flags) in [
+        (&b""[..], right),
+        (b"hello", right),
+        (&ciphertext[..100_000], right),
+        (ciphertext, &[]),
+        (ciphertext, &["--context", "tenant=evil"]),
+        (ciphertext, &["--context", "tenant=acme", "--namespace", "pay"]),
+    ] {
+        std::fs::write(dir.join("damaged"), input).expect("writes");
+        errors.push(assert_decrypt_fails(cluster, dir, flags, "a mistake"));
+    }
+    expect![[r#"
+        error: the input is empty (INVALID_CIPHERTEXT); nothing was written
+          try: pass the ciphertext on stdin or with --in
+        error: the input is not a Chancery ciphertext (INVALID_CIPHERTEXT); nothing was written
+          try: pass the output of `encrypt`; ciphertexts of RSA and Vault keys do not name their key
+        error: the ciphertext is damaged or incomplete (INVALID_CIPHERTEXT); nothing was written
+          try: get another copy of it
+        error: the ciphertext does not verify with its key `orders`: it needs a context, or was changed (INVALID_CIPHERTEXT); nothing was written
+          try: pass the same `--context` and `--aad-file` that were used to encrypt
+        error: the ciphertext does not verify with its key `orders`: the context is wrong, or the ciphertext was changed (INVALID_CIPHERTEXT); nothing was written
+          try: pass the same `--context` and `--aad-file` that were used to encrypt
+        error: the ciphertext's key `orders` is in namespace `default`, not `pay` (INVALID_CIPHERTEXT); nothing was written
+          try: pass `--namespace default`
+    "#]]
+    .assert_eq(&errors.concat());
+}
+
+/// Checks that ciphertexts in text decrypt, and stay text when they are rewrapped. `dir` has `plaintext` in `clear`.
+fn check_text_form(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
+    let run = |line: &str| {
+        let line = line.replace('@', &format!("{}/", dir.display()));
+        run_ok(cluster, &line.split(' ').collect::<Vec<_>>())
+    };
+    let read = |name: &str| std::fs::read_to_string(dir.join(name)).expect("is text");
+    let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("writes");
+    write("short", "secret");
+    write("json", &run("encrypt orders --in @short -o json"));
+    assert_eq!(run("decrypt --in @json"), "secret");
+
+    // In place, the first is overwritten, the second is renamed over, and of the third only the header changes.
+    let lengths = [6, 1_000, plaintext.len()];
+    for length in lengths {
+        std::fs::write(dir.join("short"), &plaintext[..length]).expect("writes");
+        run(&format!("encrypt orders --armor --in @short --out @text-{length}"));
+    }
+    run("key rotate orders");
+    for length in lengths {
+        let (name, before) = (format!("text-{length}"), read(&format!("text-{length}")));
+        write("copy", &run(&format!("crypto rewrap --in @{name}")));
+        run(&format!("crypto rewrap @{name}"));
+        for name in [&name, "copy"] {
+            assert_eq!(read(name).len(), before.len(), "{name}");
+            assert!(run(&format!("key identify --in @{name} -o json")).contains("\"version\": 2"), "{name}");
+            assert!(run(&format!("decrypt --in @{name}")).as_bytes() == &plaintext[..length], "{name}");
+        }
+    }
+    write("damaged", &format!("{}!", read("copy")));
+    assert!(assert_decrypt_fails(cluster, dir, &[], "not base64").contains("damaged or incomplete"));
 }
 
 /// Checks the commands of docs/operate/keys.md. `dir` has the envelope file `sealed` of `plaintext`.

@@ -1,0 +1,144 @@
+//! The layout of the help, and the error for a command that is typed without its group.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, CommandFactory as _};
+
+use super::Cli;
+
+/// The top-level commands, by task.
+const HEADINGS: &[(&str, &[&str])] = &[
+    ("Get started", &["dev", "init", "server", "status", "console", "doctor"]),
+    ("Keys and data", &["key", "encrypt", "decrypt", "crypto", "privacy"]),
+    ("Workloads and certificates", &["entry", "agent", "ca", "pki"]),
+    ("Access", &["auth", "role", "policy", "namespace"]),
+    ("Security", &["audit", "security"]),
+    ("Operate", &["cluster", "seal", "backup", "migrate", "kubernetes"]),
+    ("This program", &["context", "completions", "version", "help"]),
+];
+
+/// What `-h` shows instead of the global options.
+const GLOBAL_OPTIONS: &str = "Use --help to also see the global options, such as --namespace, --output and --dry-run.";
+
+/// A word that names more commands than this, such as `list`, does not tell what the user meant.
+const SUGGESTIONS_MAX: usize = 4;
+
+/// Returns the command tree with its help laid out for a terminal.
+pub(super) fn command() -> Command {
+    let root = shorten(Cli::command().mut_args(|arg| match arg.is_global_set() {
+        true => arg.hide_short_help(true),
+        false => arg,
+    }));
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let mut lines = vec!["{about}\n\n{usage-heading} {usage}".to_owned()];
+    for (heading, names) in HEADINGS {
+        lines.push(format!("\n{header}{heading}:{header:#}"));
+        for name in *names {
+            // clap adds `help` later. A build without the `server` feature lacks some commands.
+            let summary = match root.find_subcommand(name).and_then(Command::get_about) {
+                Some(about) => about.to_string(),
+                None if *name == "help" => "Print the help of a command".to_owned(),
+                None => continue,
+            };
+            lines.push(format!("  {literal}{name:<11}{literal:#}  {summary}"));
+        }
+    }
+    lines.push(format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}"));
+    root.help_template(lines.join("\n"))
+}
+
+/// Adds [`GLOBAL_OPTIONS`] to the short help of `command` and its subcommands.
+fn shorten(command: Command) -> Command {
+    let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let short = format!("{GLOBAL_OPTIONS}\n\n{text}");
+    command.after_help(short.trim_end().to_owned()).after_long_help(text).mut_subcommands(shorten)
+}
+
+/// If `error` is about a first word that names a nested command, returns an error that names the full command.
+pub(super) fn suggest_group(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Error> {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return None };
+    let words: Vec<&str> = arguments.iter().skip(1).filter_map(|word| word.to_str()).collect();
+    let (before, typed) = words.split_at_checked(words.iter().position(|each| each == word)?)?;
+    let root = Cli::command();
+    if before.iter().any(|word| root.find_subcommand(word).is_some()) {
+        return None;
+    }
+    let mut found = Vec::new();
+    find_nested(&root, &[], typed, &mut found);
+    // Prefer the commands that match the most words, and of those the least nested.
+    let rank = |(group, matched): &(Vec<&str>, usize)| (std::cmp::Reverse(*matched), group.len());
+    let best = found.iter().map(rank).min()?;
+    let commands = found.iter().filter(|each| rank(each) == best).map(|(group, matched)| {
+        format!("`chancery {} {}`", group.join(" "), typed.get(..*matched).unwrap_or_default().join(" "))
+    });
+    let commands: Vec<String> = commands.collect();
+    let message = format!("`{word}` is not a top-level command: use {}\n", commands.join(" or "));
+    (commands.len() <= SUGGESTIONS_MAX).then(|| clap::Error::raw(ErrorKind::InvalidSubcommand, message))
+}
+
+/// Collects the path of each group below `command` in which `typed` starts a command, with the number of its words.
+fn find_nested<'a>(command: &'a Command, path: &[&'a str], typed: &[&str], found: &mut Vec<(Vec<&'a str>, usize)>) {
+    for group in command.get_subcommands().filter(|group| !group.is_hide_set()) {
+        let path = [path, &[group.get_name()]].concat();
+        let descend = |command: &mut &'a Command, word: &&str| command.find_subcommand(word).map(|sub| *command = sub);
+        let matched = typed.iter().scan(group, descend).count();
+        if matched > 0 {
+            found.push((path.clone(), matched));
+        }
+        find_nested(group, &path, typed, found);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::global_flags;
+
+    fn output(line: &str) -> String {
+        global_flags::parse(format!("chancery {line}").split(' ')).expect_err("is help or an error").to_string()
+    }
+
+    #[test]
+    fn every_top_level_command_has_a_heading_and_one_line() {
+        let root = Cli::command();
+        let visible = root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
+        let listed: Vec<&str> = HEADINGS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        assert_eq!(visible.chain(["help"]).collect::<Vec<_>>(), listed);
+        assert!(listed.len() <= 30, "put the new command into a group");
+        let help = output("-h");
+        assert!(help.contains("\nGet started:\n  dev          Run "), "{help}");
+        assert!(help.lines().take_while(|line| *line != "Options:").all(|line| line.len() <= 80), "{help}");
+    }
+
+    #[test]
+    fn only_long_help_lists_global_options() {
+        for command in ["", "auth ", "encrypt ", "auth operator key create "] {
+            let (short, long) = (output(&format!("{command}-h")), output(&format!("{command}--help")));
+            assert!(!short.contains("--token-file") && short.contains("Use --help to also see"), "{short}");
+            assert!(long.contains("--token-file") && !long.contains("Use --help to also see"), "{long}");
+        }
+        assert!(["--armor", "\n  chancery encrypt "].iter().all(|text| output("encrypt -h").contains(text)));
+    }
+
+    #[test]
+    fn nested_command_is_suggested() {
+        for (line, expected) in [
+            ("whoami", "`chancery auth whoami`"),
+            ("help whoami", "`chancery auth whoami`"),
+            ("-o json unseal --socket s", "`chancery seal unseal`"),
+            ("finding list --all", "`chancery security finding list`"),
+            ("issuer import", "`chancery pki issuer import`"),
+            ("token create", "`chancery auth token create` or `chancery cluster token create`"),
+        ] {
+            assert!(
+                output(line).ends_with(&format!(" is not a top-level command: use {expected}\n")),
+                "{}",
+                output(line)
+            );
+        }
+        for line in ["list", "kye", "key whoami"] {
+            assert!(output(line).contains("unrecognized subcommand"), "{}", output(line));
+        }
+    }
+}

@@ -13,56 +13,56 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ or $labels.instance \"a voter\" }} of {{ $labels.job }}."
-          runbook_url: docs/runbooks/nodes.md#chancerytargetdown
+          runbook_url: docs/runbooks/README.md#chancerytargetdown
       - alert: ChanceryNoNodeReady
         expr: max by (job) (chancery_ready) == 0 or absent(chancery_ready)
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "No Chancery node can serve requests."
-          runbook_url: docs/runbooks/nodes.md#chancerynonodeready
+          runbook_url: docs/runbooks/README.md#chancerynonodeready
       - alert: ChanceryNodeSealed
         expr: chancery_sealed == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.instance }} is sealed."
-          runbook_url: docs/runbooks/nodes.md#chancerynodesealed
+          runbook_url: docs/runbooks/README.md#chancerynodesealed
       - alert: ChanceryNodeNotReady
         expr: chancery_ready == 0 and chancery_sealed == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} is unsealed but cannot serve requests."
-          runbook_url: docs/runbooks/nodes.md#chancerynodenotready
+          runbook_url: docs/runbooks/README.md#chancerynodenotready
       - alert: ChanceryNoLeader
         expr: max by (job) (chancery_raft_has_leader and chancery_sealed == 0) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.job }} has no leader."
-          runbook_url: docs/runbooks/nodes.md#chancerynoleader
+          runbook_url: docs/runbooks/README.md#chancerynoleader
       - alert: ChanceryFrequentElections
         expr: max by (job) (changes(chancery_raft_term[30m])) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.job }} keeps electing leaders."
-          runbook_url: docs/runbooks/nodes.md#chanceryfrequentelections
+          runbook_url: docs/runbooks/README.md#chanceryfrequentelections
       - alert: ChanceryStateMismatch
         expr: chancery_state_hash_mismatched_nodes > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The state of node {{ $labels.instance }} differs from that of another node."
-          runbook_url: docs/runbooks/nodes.md#chancerystatemismatch
+          runbook_url: docs/runbooks/README.md#chancerystatemismatch
       - alert: ChanceryClockSkew
         expr: abs(chancery_clock_skew_seconds) > 5 and chancery_sealed == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The clock of node {{ $labels.instance }} is wrong by more than 5 seconds."
-          runbook_url: docs/runbooks/nodes.md#chanceryclockskew
+          runbook_url: docs/runbooks/README.md#chanceryclockskew
   - name: chancery-storage
     rules:
       - alert: ChanceryDiskLow
@@ -73,7 +73,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk free."
-          runbook_url: docs/runbooks/storage.md#chancerydisklow
+          runbook_url: docs/runbooks/README.md#chancerydisklow
       - alert: ChanceryBackupOld
         expr: |
           time() - chancery_backup_last_success_timestamp_seconds > 2 * chancery_backup_interval_seconds
@@ -84,21 +84,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ or $labels.instance $labels.job }} has no recent scheduled backup."
-          runbook_url: docs/runbooks/storage.md#chancerybackupold
+          runbook_url: docs/runbooks/README.md#chancerybackupold
       - alert: ChanceryJournalBehind
         expr: chancery_journal_behind == 1 and chancery_sealed == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.instance }} cannot write the revocation journal."
-          runbook_url: docs/runbooks/storage.md#chanceryjournalbehind
+          runbook_url: docs/runbooks/README.md#chanceryjournalbehind
       - alert: ChanceryAuditBudgetAlmostFull
         expr: chancery_audit_used_bytes / chancery_audit_budget_bytes > 0.85
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The audit logs of node {{ $labels.instance }} cannot be pruned."
-          runbook_url: docs/runbooks/storage.md#chanceryauditbudgetalmostfull
+          runbook_url: docs/runbooks/README.md#chanceryauditbudgetalmostfull
       - alert: ChanceryAuditExportFailing
         expr: |
           increase(chancery_audit_archive_failures_total[10m]) > 0
@@ -108,14 +108,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} cannot deliver audit records to the archive or a sink."
-          runbook_url: docs/runbooks/storage.md#chanceryauditexportfailing
+          runbook_url: docs/runbooks/README.md#chanceryauditexportfailing
       - alert: ChanceryAuditRecordsMissing
         expr: chancery_audit_missing_records > 0 and chancery_sealed == 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} lacks audit records."
-          runbook_url: docs/runbooks/storage.md#chanceryauditrecordsmissing
+          runbook_url: docs/runbooks/README.md#chanceryauditrecordsmissing
   # `chancery doctor` has its own thresholds (`warning_period` in cli/src/commands/doctor/node.rs): review both.
   - name: chancery-expiry
     rules:
@@ -128,7 +128,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbooks/expiry.md#chanceryexpiressoon
+          runbook_url: docs/runbooks/README.md#chanceryexpiressoon
       - alert: ChanceryExpiryImminent
         expr: |
           min by (job, kind, name) (
@@ -141,21 +141,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbooks/expiry.md#chanceryexpiryimminent
+          runbook_url: docs/runbooks/README.md#chanceryexpiryimminent
       - alert: ChanceryExternalSyncStopped
         expr: max by (job) (chancery_external_sync_stopped) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The sync with SPIRE has stopped, so neither system learns the other's next CA."
-          runbook_url: docs/runbooks/expiry.md#chanceryexternalsyncstopped
+          runbook_url: docs/runbooks/README.md#chanceryexternalsyncstopped
       - alert: ChanceryFetchFailing
         expr: max by (job, kind) (chancery_failing_fetches) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "The leader cannot fetch the keys of a trusted party ({{ $labels.kind }})."
-          runbook_url: docs/runbooks/expiry.md#chanceryfetchfailing
+          runbook_url: docs/runbooks/README.md#chanceryfetchfailing
   - name: chancery-service
     rules:
       - alert: ChanceryRequestsFailing
@@ -167,7 +167,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of the requests to cluster {{ $labels.job }} fail."
-          runbook_url: docs/runbooks/service.md#chanceryrequestsfailing
+          runbook_url: docs/runbooks/README.md#chanceryrequestsfailing
       - alert: ChanceryRequestsSlow
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (
@@ -177,21 +177,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Encryption and decryption are slow on node {{ $labels.instance }}."
-          runbook_url: docs/runbooks/service.md#chanceryrequestsslow
+          runbook_url: docs/runbooks/README.md#chanceryrequestsslow
       - alert: ChanceryKeyUsageLimit
         expr: max by (job, level) (chancery_keys_near_usage_limit{level=~"critical|exhausted"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "A key is at or near its usage limit ({{ $labels.level }})."
-          runbook_url: docs/runbooks/service.md#chancerykeyusagelimit
+          runbook_url: docs/runbooks/README.md#chancerykeyusagelimit
       - alert: ChanceryOpenFindings
         expr: max by (job) (chancery_security_open_findings) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.job }} has open security findings."
-          runbook_url: docs/runbooks/service.md#chanceryopenfindings
+          runbook_url: docs/runbooks/README.md#chanceryopenfindings
       - alert: ChanceryDetectorUnhealthy
         expr: |
           chancery_detector_warnings > 0
@@ -200,7 +200,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The threat detector on {{ $labels.instance }} is not working fully."
-          runbook_url: docs/runbooks/service.md#chancerydetectorunhealthy
+          runbook_url: docs/runbooks/README.md#chancerydetectorunhealthy
       - alert: ChanceryRecoveryUnfinished
         expr: |
           max by (job) (chancery_recovery_unfinished and chancery_sealed == 0) == 1
@@ -209,7 +209,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ or $labels.instance $labels.job }} still trusts the keys of a compromised node."
-          runbook_url: docs/runbooks/service.md#chanceryrecoveryunfinished
+          runbook_url: docs/runbooks/README.md#chanceryrecoveryunfinished
   - name: chancery-agents
     rules:
       - alert: ChanceryAgentDisconnected
@@ -218,7 +218,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Agent {{ $labels.instance }} is not connected to the cluster."
-          runbook_url: docs/runbooks/agents.md#chanceryagentdisconnected
+          runbook_url: docs/runbooks/README.md#chanceryagentdisconnected
       - alert: ChanceryAgentNotServing
         expr: |
           chancery_agent_renewal_overdue == 1
@@ -228,11 +228,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Agent {{ $labels.instance }} cannot renew SVIDs, decide traffic or identify pods."
-          runbook_url: docs/runbooks/agents.md#chanceryagentnotserving
+          runbook_url: docs/runbooks/README.md#chanceryagentnotserving
       - alert: ChanceryPluginNotReady
         expr: chancery_kms_plugin_ready == 0 or chancery_csi_driver_ready == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "The Kubernetes KMS plugin or CSI driver {{ $labels.instance }} is not ready."
-          runbook_url: docs/runbooks/agents.md#chancerypluginnotready
+          runbook_url: docs/runbooks/README.md#chancerypluginnotready

@@ -1,4 +1,4 @@
-//! The `[audit.archive]` settings (docs/operate/audit-archive.md).
+//! The `[audit.archive]` settings (docs/operate/audit.md).
 
 use std::path::{Path, PathBuf};
 

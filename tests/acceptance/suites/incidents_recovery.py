@@ -26,7 +26,7 @@ from harness.process import TIMEOUT, CommandFailed, environment, run, step, wait
 from harness.runbook import Runbook
 from harness.sinks import Sink
 
-PAGE, ROLLBACK = "docs/runbooks/storage.md", "Node rolled back to a snapshot"
+PAGE, ROLLBACK = "docs/runbooks/README.md", "Node rolled back to a snapshot"
 POLICY = f"""
 permit (principal, action == Action::"HttpRequest", resource == Service::"{spiffe_id("orders")}")
 when {{ context.path like "/orders/*" }};
@@ -139,8 +139,8 @@ class LostAuditFile(unittest.TestCase):
             records = cluster.json("audit", "search", "--action", "AcceptGap")["records"]
             self.assertIn(f"{start}..{end}", [each["detail"].get("lost") for each in records])
             with self.assertRaisesRegex(CommandFailed, f"(?s)exited with 10.*lost records from .*: {end - start}"):
-                cluster.cli("compliance", "check", "--check", "audit-completeness")
-            wait_for("integrity", lambda: cluster.cli("compliance", "check", "--check", "audit-integrity", "--strict"))
+                cluster.cli("security", "compliance", "check", "--check", "audit-completeness")
+            wait_for("integrity", lambda: cluster.cli("security", "compliance", "check", "--check", "audit-integrity", "--strict"))
 
             own = lambda: [event for event in sink.events() if event["metadata"]["log_name"] == log]
             wait_for("the sink", lambda: any(event["metadata"].get("sequence") == record["index"] for event in own()))
@@ -180,7 +180,7 @@ class AgentRestart(unittest.TestCase):
             cluster.cli("policy", "apply", cluster.write("traffic.cedar", POLICY), "--namespace", "default")
             good, bad = (wait_for("an SVID", lambda: self.certificate(name)) for name in ("good", "bad"))
             wait_for("the policy", lambda: self.status(bad, "/orders/1") == 200)
-            cluster.cli("identity", "quarantine", "bad")
+            cluster.cli("security", "identity", "quarantine", "bad")
             wait_for("the quarantine", lambda: self.status(bad, "/orders/1") == 403)
             token = self.token()
             cluster.nodes[0].process.kill()
@@ -228,11 +228,13 @@ class AgentRestart(unittest.TestCase):
 
     def certificate(self, name):
         out = self.cluster.directory / name
-        self.cluster.cli("svid", "fetch", "--socket", self.socket, "--hint", name, "--out", out)
+        self.cluster.cli("agent", "svid", "fetch", "--socket", self.socket, "--hint", name, "--out", out)
         return (out / "svid.pem").read_text()
 
     def token(self):
-        return self.cluster.cli("svid", "token", "--socket", self.socket, "--id", spiffe_id("good"), "--audience", "a")
+        return self.cluster.cli(
+            "agent", "svid", "token", "--socket", self.socket, "--id", spiffe_id("good"), "--audience", "a"
+        )
 
     def status(self, certificate, path):
         return check_request(self.cluster.directory / "auth.sock", certificate, path)
@@ -269,7 +271,7 @@ class AgentRebalancing(unittest.TestCase):
                 hung.process.child.send_signal(signal.SIGSTOP)
                 started = time.monotonic()
                 try:
-                    quarantine = executor.submit(cluster.cli, "identity", "quarantine", "bad", node=leader)
+                    quarantine = executor.submit(cluster.cli, "security", "identity", "quarantine", "bad", node=leader)
                     wait_for("the quarantine", lambda: self.statuses(bad) == {403})
                     step(f"it took {time.monotonic() - started:.1f} s")
                 finally:
@@ -289,7 +291,7 @@ class AgentRebalancing(unittest.TestCase):
             for name in self.AGENTS:
                 self.assertEqual(self.statuses(certificate), {200})
                 flags = ["--socket", self.cluster.directory / f"{name}.sock", "--id", spiffe_id("good")]
-                self.cluster.cli("svid", "token", *flags, "--audience", time.monotonic_ns())
+                self.cluster.cli("agent", "svid", "token", *flags, "--audience", time.monotonic_ns())
 
     def wait_until_balanced(self):
         """Waits until each agent's mesh stream is on the node that ranks first for its key."""
@@ -300,7 +302,7 @@ class AgentRebalancing(unittest.TestCase):
 
     def certificate(self, name):
         out, agent = self.cluster.directory / name, self.cluster.directory / f"{self.AGENTS[0]}.sock"
-        self.cluster.cli("svid", "fetch", "--socket", agent, "--hint", name, "--out", out)
+        self.cluster.cli("agent", "svid", "fetch", "--socket", agent, "--hint", name, "--out", out)
         return (out / "svid.pem").read_text()
 
     def statuses(self, certificate):

@@ -47,7 +47,7 @@ class Rules(unittest.TestCase):
                 path, anchor = re.search(r"runbook_url: (\S+)#(\S+)", rule).groups()
                 self.assertEqual(anchor, name.lower())
                 delay, severity = re.search(r"for: (\w+)\s+labels: {severity: (\w+)", rule).groups()
-                self.assertIn(f"| [{name}]({path.split('/')[-1]}#{anchor}) | {severity} | {delay} |", index)
+                self.assertIn(f"| [{name}](#{anchor}) | {severity} | {delay} |", index)
                 section = (tools.REPOSITORY / path).read_text().split(f"\n## {name}\n")[1].split("\n## ")[0]
                 parts = re.findall(r"(?m)^\*\*(\w+)\.\*\*", section)
                 self.assertEqual(parts, ["Meaning", "Impact", "Diagnosis", "Fix"])

@@ -1,4 +1,4 @@
-//! Maps the audit record of a change to a finding to the OCSF class Detection Finding (docs/operate/findings.md).
+//! Maps the audit record of a change to a finding to the OCSF class Detection Finding (docs/operate/audit-sinks.md).
 
 use serde::Serialize;
 use serde_json::{Value, json};

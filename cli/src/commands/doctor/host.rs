@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::input::values::format_size;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// With less free space, a node is unhealthy (docs/operate/disks.md).
+/// With less free space, a node is unhealthy (docs/operate/cluster.md).
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const FREE_PERCENT_WARNING: u64 = 15;
 /// Each limit's name in `/proc/PID/limits`, its systemd setting, and its minimum and recommended values.
@@ -165,7 +165,7 @@ fn check_secret_file(path: &Path, data_dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Returns the peer addresses of the cluster's nodes (docs/spec/bootstrap.md).
+/// Returns the peer addresses of the cluster's nodes (docs/spec/membership.md).
 fn peer_addresses(data_dir: &Path) -> Vec<String> {
     let file = read_json(&data_dir.join("members.json"));
     let members = file.get("members").and_then(|members| members.as_object()).into_iter().flatten();

@@ -93,7 +93,7 @@ pub(super) fn check_expiry(metrics: Option<&Metrics>, now: Time, report: &mut Re
         } else {
             continue;
         };
-        report.problem("expiry", result, detail, "renew it as docs/runbooks/expiry.md describes");
+        report.problem("expiry", result, detail, "renew it as docs/runbooks/README.md#chanceryexpiressoon describes");
     }
     report.otherwise_ok("expiry", "no certificate or credential expires soon");
 }
@@ -176,9 +176,9 @@ mod tests {
             FAIL  journal  cannot be written
                            fix: `chancery cluster status` shows the cause
             WARN  expiry   last_admin expires in 1d
-                           fix: renew it as docs/runbooks/expiry.md describes
+                           fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
             FAIL  expiry   certificate_issuer corp expired 1h ago
-                           fix: renew it as docs/runbooks/expiry.md describes"#]],
+                           fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes"#]],
         );
     }
 

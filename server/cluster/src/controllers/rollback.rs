@@ -1,4 +1,4 @@
-//! Notices that this node's disk was rolled back, for example to a VM snapshot (docs/runbooks/storage.md).
+//! Notices that this node's disk was rolled back, for example to a VM snapshot (docs/runbooks/README.md).
 //!
 //! Such a node has lost audit records that it had committed. If it went on, it would write other records at their
 //! indexes, and its log would differ from the other nodes' copies.

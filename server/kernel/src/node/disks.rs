@@ -1,4 +1,4 @@
-//! Which of the node's disks are hung: their writes neither finish nor fail (docs/operate/disks.md).
+//! Which of the node's disks are hung: their writes neither finish nor fail (docs/operate/cluster.md).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,5 +1,5 @@
 //! The webhook sink: one signed POST per change to a finding or a response, as Standard Webhooks 1.0.0 specifies
-//! (docs/operate/findings.md).
+//! (docs/operate/audit-sinks.md).
 
 use std::collections::BTreeSet;
 use std::path::Path;

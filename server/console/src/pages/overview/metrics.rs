@@ -1,4 +1,4 @@
-//! The overview's sections about detection, with the seven security metrics (docs/operate/security-status.md).
+//! The overview's sections about detection, with the seven security metrics (docs/operate/detection.md).
 
 use proto::security::v1::{GetSecurityStatusRequest, IncidentMetrics, Latency, Proportion, SecurityStatus};
 use types::Action;

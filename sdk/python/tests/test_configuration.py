@@ -33,7 +33,7 @@ class Configuration(unittest.TestCase):
             ({"addresses": "node:0"}, "use host:port"),
             ({"namespace": "namespaces/a"}, "not a namespace name"),
             ({"agent_socket": "tcp://127.0.0.1:1"}, "not a Unix socket"),
-            ({"token": "secret"}, "set CHANCERY_CA_FILE"),
+            ({"token": "secret"}, "set CHANCERY_CACERT"),
             ({"token": "Bearer secret", "ca_file": self.ca}, "without `Bearer`"),
             ({"token": "", "ca_file": self.ca}, "empty"),
             ({"token": "secret", "ca_file": self.token}, "no PEM certificate"),
@@ -48,7 +48,7 @@ class Configuration(unittest.TestCase):
             self.assertNotIn("secret", str(caught.exception))
 
     def test_arguments_override_the_environment(self):
-        os.environ.update(CHANCERY_TOKEN_FILE=str(self.token), CHANCERY_CA_FILE=str(self.ca), CHANCERY_NAMESPACE="pay")
+        os.environ.update(CHANCERY_TOKEN_FILE=str(self.token), CHANCERY_CACERT=str(self.ca), CHANCERY_NAMESPACE="pay")
         self.assertEqual((Client().namespace, Client(namespace="ci").namespace), ("pay", "ci"))
         credential = Client()._transport._credentials.current(0)
         self.assertEqual(credential.headers, (("authorization", "Bearer secret"),))

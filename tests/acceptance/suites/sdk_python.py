@@ -1,6 +1,6 @@
 """The Python SDK's examples, credentials, failover and packaging. The `sdk` suite includes these classes.
 
-docs/sdk-python.md describes the same behavior for users.
+docs/sdk.md describes the same behavior for users.
 """
 
 import contextlib
@@ -111,6 +111,18 @@ class PythonClient(unittest.TestCase):
         run(python(OLDEST), "-m", "unittest", "discover", "-s", SDK / "tests")
         self.assertEqual(run(python(OLDEST), SDK / "examples/encrypt_field.py", env=self.env), f"{CARD}\n")
         self.check("other_calls", interpreter=python(OLDEST))
+        self.check("tasks", interpreter=python(OLDEST))
+
+    def test_wheel_works_in_a_clean_environment(self):
+        directory = self.cluster.directory / "clean"
+        run(python(), "-m", "pip", "wheel", "--no-deps", "--wheel-dir", directory, SDK, timeout=tools.INSTALL_TIMEOUT)
+        (wheel,) = directory.iterdir()
+        version = run(tools.chancery(), "version").split()[1]
+        self.assertEqual(wheel.name, f"chancery_client-{version}-py3-none-any.whl")
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/pip", "install", wheel, timeout=tools.INSTALL_TIMEOUT)
+        self.assertEqual(run(directory / "bin/python", SDK / "examples/encrypt_field.py", env=self.env), f"{CARD}\n")
+        self.assertTrue(list(directory.glob("lib/*/site-packages/chancery_client-*/**/LICENSE")))
 
     def test_sqlalchemy_example(self):
         path = self.cluster.directory / "customers.db"
@@ -148,19 +160,20 @@ class PythonClient(unittest.TestCase):
     def test_token_file_is_followed(self):
         self.cluster.add_operator("ci", "key-user")
         token = self.cluster.write("token", self.cluster.cli("auth", "token", "create", identity="ci"))
-        driver = self.driver(CHANCERY_TOKEN_FILE=token, CHANCERY_CA_FILE=self.ca_file)
-        self.round_trip(driver)
+        drivers = self.drivers(CHANCERY_TOKEN_FILE=token, CHANCERY_CACERT=self.ca_file)
+        self.round_trip(drivers)
         (first,) = self.cluster.json("auth", "token", "list")
         self.cluster.cli("auth", "token", "revoke", first["name"])
-        self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", self.round_trip, driver)
+        for driver in drivers:
+            self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", self.round_trip, [driver])
         self.cluster.write("token.new", self.cluster.cli("auth", "token", "create", identity="ci")).rename(token)
-        self.round_trip(driver)
+        self.round_trip(drivers)
 
         bundle = self.cluster.write("bundle.pem", self.cluster.cli("ca", "bundle", "show"))
-        self.check("untrusted_node", CHANCERY_TOKEN_FILE=token, CHANCERY_CA_FILE=bundle)
+        self.check("untrusted_node", CHANCERY_TOKEN_FILE=token, CHANCERY_CACERT=bundle)
 
     def test_agent_restart_is_invisible(self):
-        running = self.driver()
+        running = self.drivers()
         self.round_trip(running)
         agent = self.cluster.agents["host"]
         agent.kill()
@@ -168,20 +181,20 @@ class PythonClient(unittest.TestCase):
         command = [tools.chancery(), "agent", "run", "--data-dir", self.cluster.directory / "host"]
         self.cluster.agents["host"] = self.cluster.spawn("host", [*command, "--socket", self.socket])
         wait_for("the agent", lambda: self.cluster.cli("agent", "health", "--socket", self.socket))
-        self.round_trip(self.driver())
+        self.round_trip(self.drivers())
 
         # Only a client that has reconnected to the agent gets the SVID that replaces a revoked one.
         self.cluster.cli("security", "identity", "revoke", "app")
         self.round_trip(running)
 
     def test_hung_node_is_skipped(self):
-        driver = self.driver()
-        self.round_trip(driver)
+        drivers = self.drivers()
+        self.round_trip(drivers)
         node = self.cluster.nodes[0]
         node.process.child.send_signal(signal.SIGSTOP)
         try:
-            self.round_trip(driver)
-            self.round_trip(self.driver())
+            self.round_trip(drivers)
+            self.round_trip(self.drivers())
         finally:
             node.process.child.send_signal(signal.SIGCONT)
         node.wait_until_ready()
@@ -202,6 +215,9 @@ class PythonClient(unittest.TestCase):
     def test_threads_share_a_client(self):
         self.check("threads")
 
+    def test_tasks_share_an_asyncio_client(self):
+        self.check("tasks")
+
     def test_fork(self):
         self.check("fork")
 
@@ -218,19 +234,24 @@ class PythonClient(unittest.TestCase):
             self.cluster.cli("decrypt", "--context", context, "--in", source, "--out", target)
             return target.read_bytes()
 
-    def driver(self, **env):
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        process = self.cluster.spawn("python", [python(), SCRIPTS / "driver.py"], env=self.env | env, **pipes)
-        self.addCleanup(process.stop)
-        return process
+    def drivers(self, **env):
+        """Starts one process with the blocking client, and one with the asyncio client."""
+        options = {"env": self.env | env, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        command = [python(), SCRIPTS / "driver.py"]
+        drivers = [self.cluster.spawn(mode, [*command, mode], **options) for mode in ("blocking", "asyncio")]
+        for driver in drivers:
+            self.addCleanup(driver.stop)
+        return drivers
 
-    def round_trip(self, driver):
-        data = b64encode(CARD.encode()).decode()
-        for operation in ("encrypt_value", "decrypt_value"):
-            print(json.dumps({"op": operation, "key": "orders", "data": data}), file=driver.child.stdin, flush=True)
-            self.assertTrue(select.select([driver.child.stdout], [], [], TIMEOUT)[0], "the driver did not reply")
-            reply = json.loads(driver.child.stdout.readline() or json.dumps({"error": driver.log.read_text()}))
-            if "error" in reply:
-                raise CommandFailed(reply["error"])
-            data = reply["data"]
-        self.assertEqual(b64decode(data).decode(), CARD)
+    def round_trip(self, drivers):
+        for driver in drivers:
+            ciphertext = self.call(driver, "encrypt_value", b64encode(CARD.encode()).decode())
+            self.assertEqual(b64decode(self.call(driver, "decrypt_value", ciphertext)).decode(), CARD)
+
+    def call(self, driver, operation, data):
+        print(json.dumps({"op": operation, "key": "orders", "data": data}), file=driver.child.stdin, flush=True)
+        self.assertTrue(select.select([driver.child.stdout], [], [], TIMEOUT)[0], "the driver did not reply")
+        reply = json.loads(driver.child.stdout.readline() or json.dumps({"error": driver.log.read_text()}))
+        if "error" in reply:
+            raise CommandFailed(reply["error"])
+        return reply["data"]

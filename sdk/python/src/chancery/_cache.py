@@ -7,7 +7,7 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from dataclasses import dataclass, field
 
 from ._error import Error
@@ -90,6 +90,9 @@ class DataKeyCache:
                 entry.bytes += encrypts
         if is_new:
             self._load(name, entry, load)
+        # Only the caller that started the load was cancelled, so the others start another.
+        if isinstance(entry.key.exception(), CancelledError):
+            return self.get(name, load, encrypts)
         entry.key.result()
         return entry
 

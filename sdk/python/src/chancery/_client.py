@@ -53,7 +53,7 @@ class Client:
             spiffe_id: The SVID to use if the process has several. Default: the agent's first, which is then kept.
             token: A bearer token, used instead of an SVID. Default: CHANCERY_TOKEN.
             token_file: A file with a bearer token, read for every call. Default: CHANCERY_TOKEN_FILE.
-            ca_file: The output of `chancery ca root`, required with a token. Default: CHANCERY_CA_FILE.
+            ca_file: The output of `chancery ca root`, required with a token. Default: CHANCERY_CACERT.
             cache: Enables the data key cache.
             timeout: Seconds for each call, including its retries.
         """
@@ -174,7 +174,7 @@ def _find_credentials(
             raise Error("`ca_file` applies only to tokens: with an SVID, the agent's bundle verifies the nodes")
         socket = agent_socket or _variable("SPIFFE_ENDPOINT_SOCKET") or "/run/chancery/agent.sock"
         return WorkloadIdentity(socket, spiffe_id)
-    ca_file = ca_file or _variable("CHANCERY_CA_FILE")
+    ca_file = ca_file or _variable("CHANCERY_CACERT")
     if ca_file is None:
-        raise Error("a token needs a CA file: save the output of `chancery ca root`, and set CHANCERY_CA_FILE")
+        raise Error("a token needs a CA file: save the output of `chancery ca root`, and set CHANCERY_CACERT")
     return BearerToken(source, Path(ca_file).absolute())

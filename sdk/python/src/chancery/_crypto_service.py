@@ -2,10 +2,11 @@
 """The unary methods of CryptoService."""
 
 from . import messages
-from ._transport import Transport
-
+from ._transport import AsyncTransport, Transport
 
 # fmt: off
+
+
 class CryptoService:
     """Calls CryptoService with failover, retries and checksums. Each method raises `Error` if the call fails."""
 
@@ -139,3 +140,138 @@ class CryptoService:
     ) -> messages.GenerateRandomResponse:
         """Returns random bytes from the random number generator of the node's operating system."""
         return self._transport.call("GenerateRandom", request, messages.GenerateRandomResponse)
+
+
+class AsyncCryptoService:
+    """Calls CryptoService with failover, retries and checksums. Each method raises `Error` if the call fails."""
+
+    def __init__(self, transport: AsyncTransport) -> None:
+        self._transport = transport
+
+    async def encrypt(
+        self, request: messages.EncryptRequest
+    ) -> messages.EncryptResponse:
+        """Encrypts data with the primary version of a key."""
+        return await self._transport.call("Encrypt", request, messages.EncryptResponse)
+
+    async def decrypt(
+        self, request: messages.DecryptRequest
+    ) -> messages.DecryptResponse:
+        """Decrypts a ciphertext, which identifies its own key and version. Fails with INVALID_CIPHERTEXT if the
+        ciphertext, context or additional authenticated data does not verify."""
+        return await self._transport.call("Decrypt", request, messages.DecryptResponse)
+
+    async def generate_data_key(
+        self, request: messages.GenerateDataKeyRequest
+    ) -> messages.GenerateDataKeyResponse:
+        """Generates a random data key for envelope encryption. Returns it in plaintext and encrypted with the primary
+        version of a key."""
+        return await self._transport.call("GenerateDataKey", request, messages.GenerateDataKeyResponse)
+
+    async def re_encrypt(
+        self, request: messages.ReEncryptRequest
+    ) -> messages.ReEncryptResponse:
+        """Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in
+        the namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs
+        permission to decrypt with the source key."""
+        return await self._transport.call("ReEncrypt", request, messages.ReEncryptResponse)
+
+    async def sign(
+        self, request: messages.SignRequest
+    ) -> messages.SignResponse:
+        """Signs a message or a message digest."""
+        return await self._transport.call("Sign", request, messages.SignResponse)
+
+    async def verify(
+        self, request: messages.VerifyRequest
+    ) -> messages.VerifyResponse:
+        """Verifies a signature. Succeeds only if the signature is valid, and fails with INVALID_SIGNATURE if it is
+        not."""
+        return await self._transport.call("Verify", request, messages.VerifyResponse)
+
+    async def generate_mac(
+        self, request: messages.GenerateMacRequest
+    ) -> messages.GenerateMacResponse:
+        """Computes the message authentication code (MAC) of a message."""
+        return await self._transport.call("GenerateMac", request, messages.GenerateMacResponse)
+
+    async def verify_mac(
+        self, request: messages.VerifyMacRequest
+    ) -> messages.VerifyMacResponse:
+        """Verifies a MAC. Succeeds only if the MAC is valid, and fails with INVALID_SIGNATURE if it is not."""
+        return await self._transport.call("VerifyMac", request, messages.VerifyMacResponse)
+
+    async def asymmetric_decrypt(
+        self, request: messages.AsymmetricDecryptRequest
+    ) -> messages.AsymmetricDecryptResponse:
+        """Decrypts data that was encrypted with the public key of a key version."""
+        return await self._transport.call("AsymmetricDecrypt", request, messages.AsymmetricDecryptResponse)
+
+    async def batch_encrypt(
+        self, request: messages.BatchEncryptRequest
+    ) -> messages.BatchEncryptResponse:
+        """Runs Encrypt on multiple items with one key. Each item succeeds or fails separately. The call itself fails
+        only for errors that affect all items."""
+        return await self._transport.call("BatchEncrypt", request, messages.BatchEncryptResponse)
+
+    async def batch_decrypt(
+        self, request: messages.BatchDecryptRequest
+    ) -> messages.BatchDecryptResponse:
+        """Runs Decrypt on multiple items with one key. Each item succeeds or fails separately. The call itself fails
+        only for errors that affect all items."""
+        return await self._transport.call("BatchDecrypt", request, messages.BatchDecryptResponse)
+
+    async def batch_generate_data_keys(
+        self, request: messages.BatchGenerateDataKeysRequest
+    ) -> messages.BatchGenerateDataKeysResponse:
+        """Runs GenerateDataKey on multiple items with one key. Each item succeeds or fails separately. The call itself
+        fails only for errors that affect all items."""
+        return await self._transport.call("BatchGenerateDataKeys", request, messages.BatchGenerateDataKeysResponse)
+
+    async def batch_re_encrypt(
+        self, request: messages.BatchReEncryptRequest
+    ) -> messages.BatchReEncryptResponse:
+        """Runs ReEncrypt on multiple items with one source key. Each item succeeds or fails separately. The call itself
+        fails only for errors that affect all items."""
+        return await self._transport.call("BatchReEncrypt", request, messages.BatchReEncryptResponse)
+
+    async def batch_sign(
+        self, request: messages.BatchSignRequest
+    ) -> messages.BatchSignResponse:
+        """Runs Sign on multiple items with one key. Each item succeeds or fails separately. The call itself fails only
+        for errors that affect all items."""
+        return await self._transport.call("BatchSign", request, messages.BatchSignResponse)
+
+    async def batch_verify(
+        self, request: messages.BatchVerifyRequest
+    ) -> messages.BatchVerifyResponse:
+        """Runs Verify on multiple items with one key. Each item succeeds or fails separately. The call itself fails
+        only for errors that affect all items."""
+        return await self._transport.call("BatchVerify", request, messages.BatchVerifyResponse)
+
+    async def batch_generate_macs(
+        self, request: messages.BatchGenerateMacsRequest
+    ) -> messages.BatchGenerateMacsResponse:
+        """Runs GenerateMac on multiple items with one key. Each item succeeds or fails separately. The call itself
+        fails only for errors that affect all items."""
+        return await self._transport.call("BatchGenerateMacs", request, messages.BatchGenerateMacsResponse)
+
+    async def batch_verify_macs(
+        self, request: messages.BatchVerifyMacsRequest
+    ) -> messages.BatchVerifyMacsResponse:
+        """Runs VerifyMac on multiple items with one key. Each item succeeds or fails separately. The call itself fails
+        only for errors that affect all items."""
+        return await self._transport.call("BatchVerifyMacs", request, messages.BatchVerifyMacsResponse)
+
+    async def batch_asymmetric_decrypt(
+        self, request: messages.BatchAsymmetricDecryptRequest
+    ) -> messages.BatchAsymmetricDecryptResponse:
+        """Runs AsymmetricDecrypt on multiple items with one key. Each item succeeds or fails separately. The call
+        itself fails only for errors that affect all items."""
+        return await self._transport.call("BatchAsymmetricDecrypt", request, messages.BatchAsymmetricDecryptResponse)
+
+    async def generate_random(
+        self, request: messages.GenerateRandomRequest
+    ) -> messages.GenerateRandomResponse:
+        """Returns random bytes from the random number generator of the node's operating system."""
+        return await self._transport.call("GenerateRandom", request, messages.GenerateRandomResponse)

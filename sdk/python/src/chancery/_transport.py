@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import contextvars
 import os
 import threading
 import time
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -21,6 +24,7 @@ from ._error import Error
 from ._retry import CREDENTIAL_TIMEOUT, AttemptFailed, Failover
 
 Response = TypeVar("Response", bound=Message)
+T = TypeVar("T")
 
 _CONNECTION_FAILURES = {
     grpc.StatusCode.ABORTED,
@@ -33,6 +37,8 @@ _CONNECTION_FAILURES = {
 
 # The process in which a client first used gRPC.
 _grpc_pid: int | None = None
+# The call of an `AsyncTransport` that this thread is running.
+_async_call: contextvars.ContextVar[_Call] = contextvars.ContextVar("chancery")
 
 
 class Transport:
@@ -66,11 +72,13 @@ class Transport:
         copy.CopyFrom(request)
         add_checksums(copy)
         path, body = f"/chancery.kms.v1.CryptoService/{method}", copy.SerializeToString()
-        started = time.monotonic()
+        call = _async_call.get(_Call(time.monotonic()))
 
         def attempt(address: str, timeout: float) -> Response:
-            deadline = started + self._timeout
+            deadline = call.started + self._timeout
             credential = self._credentials.current(min(CREDENTIAL_TIMEOUT, deadline - time.monotonic()))
+            if call.is_cancelled:
+                raise CancelledError
             with self._pool.connection(address, credential.tls) as connection:
                 send: grpc.UnaryUnaryMultiCallable[bytes, Response]
                 send = connection.channel.unary_unary(path, response_deserializer=response_type.FromString)
@@ -95,7 +103,40 @@ class Transport:
                 raise AttemptFailed(error) from None
             return response
 
-        return self._failover.run(attempt, started)
+        return self._failover.run(attempt, call.started)
+
+
+class AsyncTransport:
+    """Runs the calls of a `Transport` on threads. They are its own, so an outage cannot use up the event loop's."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._threads = ThreadPoolExecutor(32, thread_name_prefix="chancery")
+
+    async def call(self, method: str, request: Message, response_type: type[Response]) -> Response:
+        """Awaits `Transport.call`."""
+        return await self.run(lambda: self._transport.call(method, request, response_type))
+
+    async def run(self, function: Callable[[], T]) -> T:
+        """Awaits a function that uses the transport. Its timeout starts now, and cancellation ends its retries."""
+        self._transport.check_usable()
+        call, context = _Call(time.monotonic()), contextvars.Context()
+        context.run(_async_call.set, call)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._threads, context.run, function)
+        except asyncio.CancelledError:
+            call.is_cancelled = True
+            raise
+
+    def close(self) -> None:
+        """Ends each thread once it is idle."""
+        self._threads.shutdown(wait=False)
+
+
+@dataclass
+class _Call:
+    started: float
+    is_cancelled: bool = False
 
 
 @dataclass

@@ -1,9 +1,10 @@
 """Runs the Python SDK for the `sdk` suite, with one client that is configured by the environment.
 
 Each line of input is a JSON request with `op`, `key`, `context`, and `aad` and `data` in base64. Each line of output is
-a JSON object with either `data` or `error`.
+a JSON object with either `data` or `error`. With the argument `asyncio`, it uses `AsyncClient`.
 """
 
+import asyncio
 import io
 import json
 import sys
@@ -26,13 +27,15 @@ def execute(client, request):
 
 
 def main():
-    with chancery.Client() as client:
-        for line in sys.stdin:
-            try:
-                reply = {"data": b64encode(execute(client, json.loads(line))).decode()}
-            except chancery.Error as error:
-                reply = {"error": str(error)}
-            print(json.dumps(reply), flush=True)
+    is_async = sys.argv[1:] == ["asyncio"]
+    client = chancery.AsyncClient() if is_async else chancery.Client()
+    for line in sys.stdin:
+        try:
+            result = execute(client, json.loads(line))
+            reply = {"data": b64encode(asyncio.run(result) if is_async else result).decode()}
+        except chancery.Error as error:
+            reply = {"error": str(error)}
+        print(json.dumps(reply), flush=True)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 usage: python_checks.py FUNCTION
 """
 
+import asyncio
 import os
 import sys
 import threading
@@ -47,6 +48,25 @@ def threads():
     # A client that is dropped without `close` leaves no thread either.
     chancery.Client().encrypt("orders", b"")
     expect.assertEqual(threading.enumerate(), [threading.main_thread()])
+
+
+def tasks():
+    async def round_trip(client, value):
+        ciphertext = await client.encrypt("orders", value, context={"a": "b"}, aad=b"c")
+        ciphertext = await client.rewrap(ciphertext, key="alias/current", context={"a": "b"}, aad=b"c")
+        return await client.decrypt(ciphertext, context={"a": "b"}, aad=b"c")
+
+    async def check(cache):
+        async with chancery.AsyncClient(cache=cache) as client:
+            values = [os.urandom(16) for _ in range(50)] + [os.urandom(200_000)]
+            expect.assertEqual(await asyncio.gather(*(round_trip(client, value) for value in values)), values)
+            signed = await client.crypto.sign(messages.SignRequest(name=f"{KEYS}/releases", message=b"v1"))
+            expect.assertEqual(signed.algorithm, messages.ALGORITHM_ED25519)
+            with expect.assertRaisesRegex(chancery.Error, "NOT_FOUND"):
+                await client.encrypt("missing", b"")
+
+    for cache in (None, chancery.CacheLimits(max_messages=7)):
+        asyncio.run(check(cache))
 
 
 def fork():

@@ -1,7 +1,7 @@
 // Package chancery is the Go SDK for Chancery. It finds the process's credential, follows its renewals, fails over
 // between nodes, and encrypts values and streams of any size in the same format as the other SDKs.
 //
-// Start with [New] and [Client.Encrypt], or with docs/sdk-go.md.
+// Start with [New] and [Client.Encrypt], or with docs/sdk.md.
 package chancery
 
 import (

@@ -166,16 +166,16 @@ func TestDecryptsChaCha20Vector(t *testing.T) {
 }
 
 func TestInvalidConfigurationSaysWhatToChange(t *testing.T) {
-	for _, name := range []string{"CHANCERY_ADDR", "CHANCERY_CA_FILE", "CHANCERY_TOKEN", "CHANCERY_TOKEN_FILE"} {
+	for _, name := range []string{"CHANCERY_ADDR", "CHANCERY_CACERT", "CHANCERY_TOKEN", "CHANCERY_TOKEN_FILE"} {
 		t.Setenv(name, "")
 	}
 	for want, config := range map[string]Config{
-		"set CHANCERY_ADDR":    {},
-		"use host:port":        {Addresses: []string{"https://kms.example.org"}},
-		"set CHANCERY_CA_FILE": {Token: "t"},
-		"remove one":           {Token: "t", TokenFile: "f"},
-		"remove CAFile":        {CAFile: "f"},
-		"use at most 24h":      {Addresses: []string{"[::1]"}, Cache: &CacheLimits{MaxAge: 25 * time.Hour}},
+		"set CHANCERY_ADDR":   {},
+		"use host:port":       {Addresses: []string{"https://kms.example.org"}},
+		"set CHANCERY_CACERT": {Token: "t"},
+		"remove one":          {Token: "t", TokenFile: "f"},
+		"remove CAFile":       {CAFile: "f"},
+		"use at most 24h":     {Addresses: []string{"[::1]"}, Cache: &CacheLimits{MaxAge: 25 * time.Hour}},
 	} {
 		if _, err := New(t.Context(), config); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)

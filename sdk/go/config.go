@@ -35,7 +35,7 @@ type Config struct {
 	// TokenFile names a file with a bearer token. It is read for every call, so replace it atomically.
 	TokenFile string
 	// CAFile names the output of `chancery ca root`, which verifies the nodes. A token requires it. With an agent, the
-	// trust domain's bundle verifies the nodes instead. Default: CHANCERY_CA_FILE.
+	// trust domain's bundle verifies the nodes instead. Default: CHANCERY_CACERT.
 	CAFile string
 
 	// AgentSocket is the address of the Workload API: unix:///path or /path.
@@ -55,7 +55,7 @@ func (c Config) resolve() (Config, error) {
 	if c.Token+c.TokenFile+c.AgentSocket+c.SPIFFEID == "" {
 		c.Token, c.TokenFile = os.Getenv("CHANCERY_TOKEN"), os.Getenv("CHANCERY_TOKEN_FILE")
 	}
-	c.CAFile = cmp.Or(c.CAFile, os.Getenv("CHANCERY_CA_FILE"))
+	c.CAFile = cmp.Or(c.CAFile, os.Getenv("CHANCERY_CACERT"))
 	c.Namespace = cmp.Or(c.Namespace, os.Getenv("CHANCERY_NAMESPACE"), "default")
 	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
 	switch {
@@ -64,7 +64,7 @@ func (c Config) resolve() (Config, error) {
 	case c.hasToken() && c.AgentSocket+c.SPIFFEID != "":
 		return c, invalidArgument("AgentSocket and SPIFFEID cannot be used with a token: remove one of them")
 	case c.hasToken() && c.CAFile == "":
-		return c, invalidArgument("a token needs a CA file: set CHANCERY_CA_FILE to the output of `chancery ca root`")
+		return c, invalidArgument("a token needs a CA file: set CHANCERY_CACERT to the output of `chancery ca root`")
 	case !c.hasToken() && explicitCAFile:
 		return c, invalidArgument("CAFile is used only with a token: set a token, or remove CAFile")
 	case c.Timeout < 0:

@@ -4,8 +4,9 @@
 set -eu
 cd "$(dirname "$0")"
 
-package='example.com/chancery/kmsv1;kmsv1'
-options="module=example.com/chancery/kmsv1,Mchancery/kms/v1/crypto.proto=$package,Mchancery/kms/v1/kms.proto=$package"
+module=$(go list -m)
+package="$module/kmsv1;kmsv1"
+options="module=$module/kmsv1,Mchancery/kms/v1/crypto.proto=$package,Mchancery/kms/v1/kms.proto=$package"
 output=${OUTPUT:-kmsv1}
 
 # generate PLUGIN FILE

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// serverName makes a node present its SVID (docs/operate/clients.md).
+	// serverName makes a node present its SVID (docs/operate/api-tls.md).
 	serverName = "spiffe.chancery.internal"
 	// firstSVIDTimeout allows for an agent that is starting, or that has not yet received a new entry.
 	firstSVIDTimeout = 5 * time.Second

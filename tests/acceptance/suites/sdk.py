@@ -1,6 +1,6 @@
-"""The Rust, Go and Python SDKs and the Java example against real nodes and agents.
+"""The Rust, Go and Python SDKs against real nodes and agents.
 
-docs/sdk.md, docs/sdk-go.md and docs/sdk-python.md describe the same behavior for users.
+docs/sdk.md describes the same behavior for users.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ import subprocess
 import tempfile
 import time
 import unittest
-from base64 import b64decode
+from pathlib import Path
 
 from harness import tools
 from harness.cluster import Cluster, spiffe_id
@@ -41,6 +41,18 @@ class GoPackage(unittest.TestCase):
         with tempfile.TemporaryDirectory() as directory:
             tools.go_in_sdk("generate", "./kmsv1", OUTPUT=directory)
             run("diff", "--recursive", "--exclude=doc.go", directory, tools.REPOSITORY / "sdk/go/kmsv1")
+
+    def test_one_command_changes_the_module_path(self):
+        old, new = (tools.REPOSITORY / "sdk/go/go.mod").read_text().split()[1], "example.net/owner/repository/sdk/go"
+        driver = "tests/acceptance/workloads/sdk/go"
+        with tempfile.TemporaryDirectory() as copy:
+            run("cp", "--recursive", "--parents", "sdk/go", driver, "docs/sdk.md", copy, cwd=tools.REPOSITORY)
+            run("sh", "-c", "git init && git add .", cwd=copy)
+            run("sdk/go/set-module-path.sh", new, cwd=copy)
+            self.assertRaises(CommandFailed, run, "git", "grep", "--fixed-strings", old, cwd=copy)
+            self.assertIn(new, Path(copy, "docs/sdk.md").read_text())
+            for module in ("sdk/go", driver):
+                tools.go_in_sdk("vet", "-C", Path(copy, module), "./...")
 
 
 class Compatibility(unittest.TestCase):
@@ -128,20 +140,12 @@ class Compatibility(unittest.TestCase):
                 with self.assertRaisesRegex(CommandFailed, "KEY_DISABLED"):
                     reader.call("decrypt_stream", files[name], context=context)
 
-    def test_each_sdk_decrypts_the_java_example(self):
-        arguments = [self.cluster.nodes[0].address, "namespaces/default/keys/orders", "4111 1111"]
-        ciphertext, plaintext = run(*tools.java_with_stubs(), "EncryptField", *arguments, env=self.env).splitlines()
-        self.assertEqual(plaintext, "4111 1111")
-        for driver in self.drivers:
-            decrypted = driver.call("decrypt_value", b64decode(ciphertext), context={"table": "customers"})
-            self.assertEqual(decrypted, b"4111 1111")
-
     def test_go_follows_a_token_file(self):
         cluster = self.cluster
         cluster.add_operator("ci", "key-user")
         token = cluster.write("token", cluster.cli("auth", "token", "create", identity="ci"))
         ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
-        driver = start_driver(cluster, "go", self.env | {"CHANCERY_TOKEN_FILE": token, "CHANCERY_CA_FILE": ca_file})
+        driver = start_driver(cluster, "go", self.env | {"CHANCERY_TOKEN_FILE": token, "CHANCERY_CACERT": ca_file})
         driver.call("encrypt_value", b"")
         (issued,) = cluster.json("auth", "token", "list")
         cluster.cli("auth", "token", "revoke", issued["name"])

@@ -109,8 +109,8 @@ sim-build:
 programs:
 	$(BUILD) --package chancery-cli --package bench --package chaos --bins
 
-# Builds a tarball, a .deb and an OCI image named IMAGE in DIST_DIR (docs/operate/packages.md). Requires Debian or
-# Ubuntu and Python 3. Set CHANCERY_BIN to package an existing binary.
+# Builds a tarball, a .deb, an OCI image named IMAGE, an SBOM and checksums in DIST_DIR (docs/operate/host.md).
+# Requires Debian or Ubuntu and Python 3. Set CHANCERY_BIN to package an existing binary of this commit.
 DIST_DIR ?= target/packages
 IMAGE ?= chancery
 .PHONY: dist
@@ -152,8 +152,8 @@ acceptance:
 		CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
 		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
-# Records tests/baseline again, with HEAD as the upgrade baseline. Later builds no longer have to open older data, so
-# read docs/spec/compatibility.md first.
+# Adds HEAD as an upgrade baseline in tests/baseline/vN, where N is its cluster version (docs/spec/compatibility.md).
+# Fails if that directory exists.
 baseline: PROFILE = dev
 baseline:
 	cargo test --workspace --locked --test it regenerate_recorded_log -- --ignored

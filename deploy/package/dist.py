@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Packages a built binary as a tarball, a Debian package and a container image, and writes their checksums.
+"""Packages a built binary as a tarball, a Debian package and a container image, with an SBOM and checksums.
 
 Usage: dist.py BINARY DIRECTORY [IMAGE_REPOSITORY]
 
@@ -16,6 +16,7 @@ import tempfile
 from pathlib import Path
 
 import archive
+import crates
 import image
 from image import ARCHITECTURE, output
 
@@ -32,13 +33,14 @@ COMPLETIONS = {
 def main(binary, directory, repository="chancery"):
     binary, directory = Path(binary).resolve(), Path(directory)
     version = json.loads(output(binary, "version", "--output", "json"))["version"]
-    notices = {"LICENSE": (REPOSITORY / "LICENSE").read_bytes(), "THIRD-PARTY-LICENSES": third_party_licenses()}
+    notices = {"LICENSE": (REPOSITORY / "LICENSE").read_bytes(), "THIRD-PARTY-LICENSES": crates.third_party_licenses()}
     files = installed_files(binary, notices)
     stem = f"chancery-{version}-linux-{ARCHITECTURE}"
     packages = {
         f"{stem}.tar.gz": archive.compress(archive.tar({f"{stem}/{path}": file for path, file in files.items()}), 6),
         f"chancery_{version}_{ARCHITECTURE}.deb": debian_package(binary, files, version),
         f"{stem}.oci.tar": image.build(binary, f"{repository}:{version}", notices),
+        f"{stem}.cdx.json": crates.sbom(binary, version),
     }
     checksums = "".join(f"{image.sha256(content)}  {name}\n" for name, content in packages.items())
     directory.mkdir(parents=True, exist_ok=True)
@@ -53,7 +55,7 @@ def installed_files(binary, notices):
     texts["share/doc/chancery/changelog.gz"] = archive.compress((REPOSITORY / "CHANGELOG.md").read_bytes())
     texts |= {f"share/{path}": output(binary, "completions", shell).encode() for shell, path in COMPLETIONS.items()}
     with tempfile.TemporaryDirectory() as pages:
-        output(binary, "man", "--out", pages)
+        output(binary, "completions", "man", "--out", pages)
         texts |= {f"share/man/man1/{page.name}.gz": archive.compress(page.read_bytes()) for page in Path(pages).iterdir()}
     for pattern, destination in [
         ("systemd/*.service", "lib/systemd/system"),
@@ -95,24 +97,6 @@ def debian_package(binary, files, version):
         subprocess.run(["tar", "--extract", "--same-permissions", "-C", root], input=archive.tar(files), check=True)
         output("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", root, package)
         return package.read_bytes()
-
-
-def third_party_licenses():
-    """The licenses of the crates that are linked into the binary. Each distinct text appears once."""
-    cargo = ["--locked", "--manifest-path", REPOSITORY / "Cargo.toml"]
-    tree = output("cargo", "tree", *cargo, "--package", "chancery-cli", "--edges", "normal", "--prefix", "none")
-    linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    host = output("rustc", "--print", "host-tuple").strip()
-    metadata = json.loads(output("cargo", "metadata", *cargo, "--format-version", "1", "--filter-platform", host))
-    crates_by_text = {}
-    for crate in metadata["packages"]:
-        if crate["source"] and (crate["name"], f"v{crate['version']}") in linked:
-            paths = sorted(Path(crate["manifest_path"]).parent.iterdir())
-            paths = [path for path in paths if path.is_file() and re.match("(?i)licen[sc]e|copying|notice", path.name)]
-            texts = [path.read_text(errors="replace") for path in paths] or [f"Licensed under {crate['license']}."]
-            for text in texts:
-                crates_by_text.setdefault(text.strip(), []).append(f"{crate['name']} {crate['version']}")
-    return "".join(f"===== {', '.join(crates)}\n\n{text}\n\n" for text, crates in crates_by_text.items()).encode()
 
 
 if __name__ == "__main__":

@@ -1,6 +1,8 @@
 """The packages, under a real systemd, and the monitoring and AWS integrations that a host uses."""
 
+import hashlib
 import json
+import re
 import shutil
 import tempfile
 import unittest
@@ -32,6 +34,19 @@ class Archives(unittest.TestCase):
         run("sha256sum", "--check", tools.package("*.sha256"), cwd=tools.packages())
         tools.build_packages(self.directory)
         self.assertEqual(next(self.directory.glob("*.sha256")).read_text(), tools.package("*.sha256").read_text())
+
+    def test_sbom_is_valid_and_lists_the_linked_crates(self):
+        path, program = tools.package("*.cdx.json"), tools.chancery().read_bytes()
+        run(*tools.compliance_client("validate_cyclonedx"), path)
+        self.assertIn(path.name, tools.package("*.sha256").read_text())
+        sbom = json.loads(path.read_text())
+        self.assertEqual(sbom["metadata"]["component"]["hashes"][0]["content"], hashlib.sha256(program).hexdigest())
+        # The binary has the path of every source file that can panic or log.
+        linked = {name.decode() for name in re.findall(rb"/registry/src/[^/]+/([\w.+-]+)/src/", program)}
+        self.assertGreater(len(linked), 100)
+        self.assertEqual(linked - {f"{each['name']}-{each['version']}" for each in sbom["components"]}, set())
+        # A test library, a build tool and a macro.
+        self.assertFalse({"proptest", "cc", "serde_derive"} & {each["name"] for each in sbom["components"]})
 
     def test_tarball_has_the_program_units_and_licenses(self):
         run("tar", "--extract", "--strip-components=1", "--file", tools.package("*.tar.gz"), "-C", self.directory)
@@ -70,7 +85,7 @@ class Systemd(unittest.TestCase):
         step(f"logs: {directory}")
         with hosts(["kms.example.org"], directory) as (self.host,):
             shutil.copy(tools.package("*.tar.gz"), self.host.path("/tmp"))
-            (block,) = guide.blocks("operate/packages.md", "Install the tarball")
+            (block,) = guide.blocks("operate/host.md", "Install the tarball")
             self.host.run(f"cd /tmp\n{block.script}")
             self.start_node()
         shutil.rmtree(directory)

@@ -1,5 +1,5 @@
 // The console's only script. Pages work without it. It adds the theme toggle, live updates, keyboard shortcuts, copy
-// buttons, relative times, highlighting in the service graph, and the link login.
+// buttons, commands that follow their forms, relative times, highlighting in the service graph, and the link login.
 "use strict";
 
 const REFRESH_INTERVAL_MS = 5_000;
@@ -26,6 +26,7 @@ document.addEventListener("DOMContentLoaded", () => {
   showCurrentArea();
   setUpThemeToggle();
   setUpShortcuts();
+  setUpCommands();
   setUpGraphHighlight();
   if ("refresh" in main.dataset) setUpLiveUpdates();
   showRelativeTimes(document);
@@ -76,6 +77,25 @@ function setUpCopyButtons() {
       button.textContent = "Selected";
     }
     setTimeout(() => (button.textContent = "Copy"), 2_000);
+  });
+}
+
+// Keeps each form's command current. This mirrors `Field::arguments` in form.rs.
+function setUpCommands() {
+  const quote = (text) => (/^[\w@+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+  const argumentsOf = ({ name, value, required, dataset: { flag } }) => {
+    const values = value.split("\n").map((line) => line.trim()).filter(Boolean);
+    return (values.length === 0 && required ? [""] : values).map((text) => {
+      const isOption = text.startsWith("-");
+      const isUsable = text && !/\p{Cc}/u.test(text) && !(isOption && !flag);
+      return `${flag}${isOption && isUsable ? "=" : " "}${isUsable ? quote(text) : name.toUpperCase()}`.trimStart();
+    });
+  };
+  document.addEventListener("input", ({ target: { form } }) => {
+    const code = form?.querySelector("[data-command]");
+    if (!code) return;
+    const fields = [...form.querySelectorAll("[data-flag]")];
+    code.textContent = [code.dataset.command, ...fields.flatMap(argumentsOf)].join(" ");
   });
 }
 

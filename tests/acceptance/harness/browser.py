@@ -79,14 +79,18 @@ class Tab:
         return navigation.value
 
     def submit(self, button, fields=None):
-        """Fills in the fields with the given labels, and clicks a button."""
-        for label, value in (fields or {}).items():
+        """Fills in fields, and clicks a button."""
+        self.fill(fields or {})
+        return self.click(button)
+
+    def fill(self, fields):
+        """Fills in the fields with the given labels."""
+        for label, value in fields.items():
             field = self.page.locator("form").get_by_label(label, exact=True)
             if field.evaluate("field => field.tagName") == "SELECT":
                 field.select_option(value)
             else:
                 field.fill(value)
-        return self.click(button)
 
     def text(self):
         """The visible text of the page, without the sidebar."""

@@ -1,11 +1,12 @@
 """Every page and action of the web console in Chromium, on a cluster with a history and real traffic.
 
-The tests share one cluster. Every test also fails on a script error, a CSP violation or a request to another origin.
+Most tests share one cluster. Every test also fails on a script error, a CSP violation or a request to another origin.
 """
 
 import contextlib
 import http.server
 import os
+import shlex
 import statistics
 import threading
 import time
@@ -14,11 +15,11 @@ from urllib.parse import quote
 
 from harness import tools
 from harness.browser import DESKTOP, PHONE, SCREENSHOTS, Tab, chromium
-from harness.cluster import Cluster
+from harness.cluster import Cluster, spiffe_id
 from harness.company import CANARY, DNS_SUFFIX, Company
 from harness.keycloak import LOGIN_CLIENT, PASSWORD, Keycloak
 from harness.mesh import shop_id
-from harness.process import CommandFailed, free_port, step, wait_for
+from harness.process import CommandFailed, free_port, run, step, wait_for
 
 KEY_COUNT = int(os.environ.get("CONSOLE_KEYS", 3000))
 PAGE_SIZE = 50
@@ -168,6 +169,8 @@ class AllPages(ConsoleTest):
             ("key-disable", "keys/shop/cards/disable", "will fail"),
             ("key-enable", "keys/default/retired/enable", "again"),
             ("identities", "identities?ns=shop", "unix:uid:"),
+            ("workload-mesh", "identities/workload?ns=shop&workload=frontend", "services/orders"),
+            ("workload-contained", "identities/workload?ns=shop&workload=image-resizer", f"response {incident}"),
             ("agents", "agents", "inventory"),
             ("certificates", "certificates?ns=shop", f"wiki.{DNS_SUFFIX}"),
             ("certificates-empty", "certificates?ns=default", "No current certificates"),
@@ -176,6 +179,8 @@ class AllPages(ConsoleTest):
             ("certificate-profiles", "certificates/profiles?ns=shop", DNS_SUFFIX),
             ("acme-accounts", "certificates/acme-accounts?ns=shop", "Valid"),
             ("certificate-issuers", "certificate-issuers", "chancery pki issuer renew legacy"),
+            ("roles", "roles?ns=shop", "key-user"),
+            ("role-grant-cluster", "roles/grant?scope=cluster", "--cluster-wide"),
             ("policies", "policies?ns=shop", "only-orders"),
             ("policies-empty", "policies?ns=default", "No policies here"),
             ("explain", f"policies/explain?{explain}", "only-orders"),
@@ -311,6 +316,35 @@ class Changes(ConsoleTest):
         for action in ("CreateKey", "RotateKey", "DisableKey", "EnableKey"):
             self.assert_audited(f"operators/{user}", action, f"keys/{name}")
 
+    def test_commands_of_the_forms_pass_a_dry_run(self):
+        tab, serial = self.new_tab(), shop.issue("spare")
+        exception = {"Name": "a", "Check": "key-rotation", "Owner": "-", "Reason": HOSTILE, "Duration": "1d"}
+        for path, fields in (
+            ("keys/shop/cards/rotate", {}),
+            ("keys/shop/cards/disable", {}),
+            ("keys/default/retired/enable", {}),
+            (f"certificates/shop/{serial}/revoke", {"Reason": "superseded"}),
+            (f"approvals/{approval}/delete", {}),
+            (f"findings/{incident}", {"Verdict": "drill", "Comment": HOSTILE}),
+            (f"responses/{incident}/undo", {"Reason": HOSTILE}),
+            ("responses/mode", {"Mode": "monitor"}),
+            ("roles/grant?scope=cluster", {"Principal": "operators/bob", "Role": "key-user"}),
+            ("compliance/exceptions/new", exception),
+        ):
+            with self.subTest(path=path):
+                tab.open(path)
+                tab.fill(fields)
+                shell(cluster, f"{command(tab)} --dry-run")
+
+    def test_grant_that_needs_approval(self):
+        user, tab = self.add_operator("heir", "shop", "auditor"), self.new_tab()
+        tab.open("roles/grant?scope=cluster")
+        self.assertEqual(tab.submit("Grant role", {"Principal": f"operators/{user}", "Role": "admin"}).status, 202)
+        self.check_page(tab, "role-grant-approval")
+        shop.approve(shop.request_approval(*shlex.split(command(tab))[1:]))
+        tab.submit("Grant role")
+        self.assert_shows(tab, f"Granted admin in cluster to operators/{user}.")
+
     def test_explain_allowed_and_denied_requests(self):
         tab = self.new_tab()
         tab.click("Policies")
@@ -443,6 +477,142 @@ class CrossSiteRequests(ConsoleTest):
         return server.server_address[1]
 
 
+class EverydayJobs(ConsoleTest):
+    """Each test starts with an empty cluster of one node, and also runs the commands that the forms show."""
+
+    def setUp(self):
+        self.cluster = Cluster()
+        self.addCleanup(lambda: self.cluster.__exit__(None, ConsoleTest.failure, None))
+        self.cluster_key = self.cluster.init()["cluster_key_hash"]
+        self.tab = Tab(browser, self.cluster, self.cluster.nodes[0])
+        self.addCleanup(lambda: self.assertEqual(self.tab.problems, []))
+        self.addCleanup(self.tab.context.close)
+        self.tab.log_in("root")
+
+    def fill_and_run(self, fields):
+        """Fills in the form, checks that the script and the node show the same command, and runs it."""
+        self.tab.fill(fields)
+        typed = command(self.tab)
+        with self.tab.page.expect_navigation():
+            self.tab.page.locator("[name=preview]").dispatch_event("click")
+        self.assertEqual(command(self.tab), typed)
+        return shell(self.cluster, typed)
+
+    def assert_not_recorded(self, action, secret):
+        """Neither the audit log, the node's log, the URL nor a cookie has a secret from a call of `action`."""
+        wait_for(f"a record of {action}", lambda: self.cluster.json("audit", "search", "--action", action)["records"])
+        places = [self.cluster.cli("audit", "search", "-o", "json"), self.tab.page.url, self.tab.context.cookies()]
+        self.assertNotIn(secret, str([*places, (self.cluster.directory / "node-1.log").read_text()]))
+
+    def test_create_and_try_keys(self):
+        tab, cluster, secret = self.tab, self.cluster, "card-4111"
+        self.check_page(tab, "overview-empty")
+        tab.click("Create a key")
+        self.fill_and_run({"Name": "releases", "Algorithm": "ed25519", "Labels": "env=EU prod\nteam=pay"})
+        self.assertEqual(cluster.json("key", "describe", "releases")["labels"], {"env": "EU prod", "team": "pay"})
+        tab.submit("Create key", {"Name": "cards", "Algorithm": "aes-256-gcm"})
+        tab.click("Try it")
+        self.assertEqual(tab.submit("Encrypt", {"Plaintext": secret}).headers["cache-control"], "no-store")
+        self.assertNotIn(secret, source(tab))
+        cluster.write("ciphertext.txt", tab.page.get_by_label("Ciphertext").input_value())
+        self.assertEqual(shell(cluster, command(tab, 1)), secret)
+        cluster.write("plaintext.txt", f"{secret} {HOSTILE}")
+        tab.submit("Decrypt", {"Ciphertext": shell(cluster, command(tab))})
+        self.assert_shows(tab, f"{secret} {HOSTILE}")
+        self.assert_not_recorded("Decrypt", secret)
+        self.check_page(tab, "key-try-encrypt")
+        self.assertEqual(tab.submit("Decrypt", {"Ciphertext": "hello"}).status, 422)
+
+        tab.open("keys/default/releases/try")
+        tab.submit("Sign", {"Message": " v1.0 "})
+        self.check_page(tab, "key-try-sign")
+        cluster.write("message.txt", " v1.0 ")
+        self.assertIn(tab.page.get_by_label("Signature").input_value(), shell(cluster, command(tab)))
+        shell(cluster, command(tab, 1))
+        tab.submit("Verify")
+        self.assert_shows(tab, "The signature is valid.")
+        self.assertEqual(tab.submit("Verify", {"Signed message": "v1.0"}).status, 422)
+        tab.open("")
+        self.assertNotIn("Get started", tab.text())
+
+    def test_issue_a_certificate(self):
+        tab, cluster, openssl = self.tab, self.cluster, tools.require("openssl")
+        tab.click("Issue a certificate")
+        self.check_page(tab, "certificate-issue-setup")
+        for each in tab.page.locator(".command code").all_inner_texts():
+            shell(cluster, each)
+        tab.page.reload()
+        self.fill_and_run({"DNS names": "a.example.org\nb.example.org", "Lifetime": "30d", "Key type": "ecdsa-p384"})
+        self.check_page(tab, "certificate-issue")
+        self.assertEqual(tab.submit("Issue certificate").headers["cache-control"], "no-store")
+        self.check_page(tab, "certificate-issued")
+        key, chain = tab.page.locator(".command code").all_text_contents()
+        public_key = run(openssl, "pkey", "-pubout", input=key)
+        self.assertEqual(run(openssl, "x509", "-pubkey", "-noout", input=chain), public_key)
+        for each in (chain, (cluster.directory / "tls/fullchain.pem").read_text()):
+            described = run(openssl, "x509", "-text", input=each)
+            self.assertRegex(described, "(?s)P-384.*DNS:a.example.org, DNS:b.example.org")
+            self.assertEqual(each.count("BEGIN CERTIFICATE"), 2)
+        self.assert_not_recorded("CreateCertificate", key.splitlines()[2])
+        # Sending the form again neither issues another certificate nor shows a key.
+        tab.page.reload()
+        self.assertNotIn("PRIVATE KEY", source(tab))
+        self.assertEqual(len(cluster.json("pki", "certificate", "list")), 2)
+
+    def test_register_a_workload_and_learn_why_it_is_denied(self):
+        tab, cluster = self.tab, self.cluster
+        env = cluster.cli_environment() | {"CHANCERY_CLUSTER_KEY": self.cluster_key}
+        env["SPIFFE_ENDPOINT_SOCKET"] = f"unix://{cluster.add_agent('web-1')}"
+        del env["CHANCERY_IDENTITY"]
+        as_workload = lambda *arguments: run(tools.chancery(), "--svid", *arguments, env=env)
+        encrypt = lambda: as_workload("encrypt", "cards", "--armor")
+        cluster.cli("key", "create", "cards")
+        for control in ("Identities", "Check a workload"):
+            tab.click(control)
+        tab.submit("Check", {"Name or SPIFFE ID": "billing"})
+        self.assert_shows(tab, "Not registered", spiffe_id("billing"))
+        self.check_page(tab, "workload-unregistered")
+        tab.click("Register workload")
+        selectors = ["unix:path:/opt/$HOME/it's", "unix:uid:1"]
+        self.fill_and_run({"Name": "idle", "Agent": "web-1", "Selectors": "\n".join(selectors)})
+        self.assertCountEqual(cluster.json("entry", "describe", "idle")["selectors"], selectors)
+        self.check_page(tab, "workload-register")
+        tab.submit("Register workload", {"Name": "billing", "Selectors": f"unix:uid:{os.getuid()}"})
+        self.assert_shows(tab, f"Registered {spiffe_id('billing')}.")
+        page = tab.page.url
+
+        wait_for("the workload's SVID", lambda: as_workload("auth", "whoami"))
+        self.assertRaises(CommandFailed, encrypt)
+        tab.reload_until("Roles that do: key-user, key-encrypter")
+        tab.reload_until("agents/web-1 received an X.509-SVID")
+        self.check_page(tab, "workload-denied")
+        tab.click("Grant role")
+        self.fill_and_run({"Role": "key-decrypter", "Key": "cards", "Duration": "8h"})
+        self.check_page(tab, "role-grant")
+        tab.submit("Grant role", {"Role": "key-encrypter"})
+        self.assert_shows(tab, f"Granted key-encrypter in namespaces/default/keys/cards to {spiffe_id('billing')}.")
+        granted = [each for each in cluster.json("role", "list") if each["principal"] == spiffe_id("billing")]
+        self.assertEqual([each["scope"] for each in granted], ["namespaces/default/keys/cards"] * 2)
+        self.assertTrue(all(each["expire_time"] for each in granted))
+        encrypt()
+
+        policy = '@id("freeze") forbid (principal, action == Action::"Encrypt", resource);'
+        cluster.cli("policy", "apply", cluster.write("cards.cedar", policy), "--namespace", "default")
+        self.assertRaises(CommandFailed, encrypt)
+        tab.page.goto(page)
+        tab.reload_until("cards#freeze")
+        cluster.cli("security", "identity", "quarantine", "billing", "--reason", "stolen laptop")
+        cluster.cli("role", "revoke", "agents/web-1", "deliverer")
+        tab.page.reload()
+        self.assert_shows(tab, "Quarantined", "stolen laptop", "agents/web-1 lacks the role deliverer")
+        self.check_page(tab, "workload-quarantined")
+        for each in tab.page.locator(".command code").all_inner_texts():
+            shell(cluster, each)
+        tab.page.reload()
+        self.assert_shows(tab, "Revoked")
+        self.assertNotRegex(tab.text(), "Quarantined|No agent")
+
+
 class HostileText(ConsoleTest):
     def assert_is_text(self, tab, path, *prefixes):
         """The page shows HOSTILE after each prefix, and has not turned it into elements."""
@@ -552,8 +722,14 @@ class Interaction(ConsoleTest):
         tab.open("link")
         tab.submit("Log in", {"Login code": tab.create_link("root").partition("#")[2]})
         tab.open("keys/new")
-        tab.submit("Create key", {"Name": name})
+        tab.submit("Update command", {"Name": name})
+        self.assert_shows(tab, f"chancery key create --namespace default {name} ")
+        tab.submit("Create key")
         self.assert_shows(tab, f"Created key {name}.")
+        tab.click("Try it")
+        tab.submit("Encrypt", {"Plaintext": "order 42"})
+        tab.submit("Decrypt")
+        self.assert_shows(tab, "order 42")
 
 
 class Login(ConsoleTest):
@@ -655,7 +831,9 @@ class SingleSignOn(ConsoleTest):
         create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
         shop.approve(shop.request_approval(*create))
         cluster.cli(*create)
-        wait_for("the issuer's keys", lambda: cluster.json("auth", "issuer", "describe", realm.name)["status"] == "ready")
+        wait_for(
+            "the issuer's keys", lambda: cluster.json("auth", "issuer", "describe", realm.name)["status"] == "ready"
+        )
         principal, name = f"users/{realm.name}/alice", self.add_key("shared")
         cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")
 
@@ -720,7 +898,8 @@ class Tenant(ConsoleTest):
         tab = self.new_tab(self.add_operator("mallory", self.namespace, "key-admin", "entry-admin", "auditor"))
         record = cluster.json("security", "finding", "describe", incident)["evidence"][0]["record"]
         lists = [f"{area}?ns=shop" for area in "keys identities policies graph findings responses audit".split()]
-        lists += [f"certificates{page}?ns=shop" for page in ("", "/profiles", "/acme-accounts")]
+        lists += ["roles?ns=shop", f"identities/workload?workload={shop_id('orders')}", "keys/shop/sessions/try"]
+        lists += [f"certificates{page}?ns=shop" for page in ("", "/new", "/profiles", "/acme-accounts")]
         serial = shop.cli("pki", "certificate", "list")[1]["serial"]
         lists += ["certificate-issuers", f"certificates/shop/{serial}"]
         for path in (*lists, "agents", "approvals", f"approvals/{approval}", f"findings/{incident}", f"audit/{record}"):
@@ -740,6 +919,18 @@ class Tenant(ConsoleTest):
             tab.open(path)
             self.assertIn(tab.submit(button).status, (403, 404))
         self.assertTrue(shop.cli("key", "describe", "cards")["enabled"])
+
+
+def command(tab, index=0):
+    """The command that a form shows."""
+    return tab.page.locator("[data-command]").nth(index).inner_text()
+
+
+def shell(cluster, line):
+    """Runs a command line as the admin, in the cluster's directory. It fails if it omits a namespace."""
+    script = f'chancery() {{ {shlex.quote(str(tools.chancery()))} "$@"; }}; {line}'
+    env = cluster.cli_environment() | {"CHANCERY_NAMESPACE": "missing"}
+    return run("sh", "-c", script, env=env, cwd=cluster.directory)
 
 
 def csrf_token(tab):

@@ -36,7 +36,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("policy", &["types"]),
     ("detect", &["types"]),
     ("compliance", &["crypto", "types"]),
-    ("console", &["proto", "policy", "audit", "crypto", "types"]),
+    ("console", &["proto", "policy", "ca", "audit", "crypto", "types"]),
     ("state", &["kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
     ("daemon", &[]),

@@ -55,8 +55,12 @@ impl Access {
     }
 }
 
-/// Returns whether a built-in role includes `action`.
-pub(crate) fn role_allows(role: Role, action: Action) -> bool {
+/// Returns the built-in roles that include `action`.
+pub(crate) fn roles_with(action: Action) -> impl Iterator<Item = Role> {
+    Role::ALL.into_iter().filter(move |role| role_allows(*role, action))
+}
+
+fn role_allows(role: Role, action: Action) -> bool {
     static ACTIONS: LazyLock<BTreeMap<Role, BTreeSet<Action>>> =
         LazyLock::new(|| Role::ALL.into_iter().map(|role| (role, policy::roles::actions(role))).collect());
     ACTIONS.get(&role).is_some_and(|actions| actions.contains(&action))

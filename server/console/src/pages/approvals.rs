@@ -82,7 +82,8 @@ pub(crate) async fn delete(context: Context) -> Response {
         }
     }
     let text = Part::Text("The change is not executed, and the signatures given so far are discarded.".to_owned());
-    let form = context.change_form("Delete request", failure.as_ref()).dangerous().cancel(APPROVALS.path);
+    let command = format!("chancery auth approval delete {id}");
+    let form = context.change_form("Delete request", &command, failure.as_ref()).dangerous().cancel(APPROVALS.path);
     Page::detail(APPROVALS, &format!("Delete request {id}?"), "")
         .change(vec![text], form, failure.as_ref())
         .render(&context)

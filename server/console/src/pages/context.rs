@@ -9,12 +9,13 @@ use axum::extract::{FromRequest, FromRequestParts as _, RawPathParams, Request};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use http::Method;
 use prost::Message;
+use prost_types::Duration;
 use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, CheckName, ExceptionName, KeyName, Millis, NamespaceName, RequestId};
 
 use super::access::Access;
 use super::failure::Failure;
-use super::view::Form;
+use super::view::{Field, Form};
 use crate::Console;
 use crate::cookie::Cookie;
 use crate::guard::RequestInfo;
@@ -66,6 +67,8 @@ impl FromRequest<Console> for Context {
         let input: &[u8] = if is_post { &body } else { parts.uri.query().unwrap_or_default().as_bytes() };
         let mut params: BTreeMap<String, String> = form_urlencoded::parse(input).into_owned().collect();
         params.extend(path_params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
+        // Without the script, a button posts the form only to update its command.
+        let is_post = is_post && !params.contains_key("preview");
         let (access, refused) = (Access::new(&session.who), AtomicBool::new(false));
         let context = Self { session, access, path, is_post, is_refresh, result, result_cookie, params, refused };
         if context.has_valid_names() { Ok(context) } else { Err(not_found()) }
@@ -75,7 +78,31 @@ impl FromRequest<Console> for Context {
 impl Context {
     /// Returns a parameter without surrounding spaces. It is empty if the request does not have it.
     pub(crate) fn param(&self, name: &str) -> &str {
-        self.params.get(name).map_or("", |value| value.trim())
+        self.raw_param(name).trim()
+    }
+
+    /// Returns a parameter exactly as it was sent.
+    pub(crate) fn raw_param(&self, name: &str) -> &str {
+        self.params.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns the lines of a parameter that are not empty.
+    pub(crate) fn lines(&self, name: &str) -> Vec<String> {
+        self.param(name).lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Parses an optional duration, such as `90d`, for a call of `action`.
+    pub(crate) fn duration(&self, name: &str, action: Action) -> Result<Option<Duration>, Failure> {
+        if self.param(name).is_empty() {
+            return Ok(None);
+        }
+        let millis = self.param(name).parse::<Millis>().map_err(|error| Failure::invalid(action, error.to_string()))?;
+        millis.to_std().try_into().map(Some).map_err(|_| Failure::invalid(action, "the duration is too long"))
+    }
+
+    /// Creates a text field with the value that the request has for it.
+    pub(crate) fn field(&self, name: &'static str, label: &'static str) -> Field {
+        Field::text(name, label, self.param(name))
     }
 
     /// Returns this page's URL with some parameters replaced.
@@ -104,12 +131,14 @@ impl Context {
         self.param("request_id").to_owned()
     }
 
-    /// Creates a form that posts to this page. `failure` is the result of the previous submission, if there was one.
-    pub(crate) fn change_form(&self, submit: &str, failure: Option<&Failure>) -> Form {
+    /// Creates a form that posts to this page. `command` is its equivalent, to which fields add their arguments.
+    /// `failure` is the result of the previous submission, if there was one.
+    pub(crate) fn change_form(&self, submit: &str, command: &str, failure: Option<&Failure>) -> Form {
         // The change may have been committed, so the retry must have the same ID.
         let is_retry = failure.is_some_and(Failure::is_transient);
         let request_id = if is_retry { self.request_id() } else { self.generate_request_id() };
-        Form::post(&self.path, submit).hidden("csrf", &self.session.csrf_token).hidden("request_id", &request_id)
+        let form = Form { command: command.to_owned(), ..Form::post(&self.path, submit) };
+        form.hidden("csrf", &self.session.csrf_token).hidden("request_id", &request_id)
     }
 
     /// Redirects to `location`, which shows `result` once.

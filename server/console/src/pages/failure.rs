@@ -3,7 +3,7 @@
 use http::StatusCode;
 use types::{Action, Reason, Refusal, Role};
 
-use super::access::role_allows;
+use super::access::roles_with;
 use super::view::{Part, Tone, capitalize};
 
 /// An action and the reason why it failed.
@@ -48,7 +48,7 @@ impl Failure {
     /// Returns what happened and what to do next.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let message = format!("{}.", capitalize(&self.refusal.message));
-        let roles = Role::ALL.into_iter().filter(|role| role_allows(*role, self.action)).map(Role::as_str);
+        let roles = roles_with(self.action).map(Role::as_str);
         let permission = format!(
             "This needs the permission {}, which these roles include: {}.",
             self.action.name(),
@@ -59,8 +59,12 @@ impl Failure {
             Reason::PermissionDenied => vec![notice(Tone::Warning, "Permission denied", &permission)],
             Reason::NotFound => vec![notice(Tone::Warning, "Not found, or not visible to you", &permission)],
             Reason::ApprovalRequired => {
-                let advice = "Nothing has changed yet. Once the request is approved, submit this form again.";
                 let command = message.split('`').find(|quoted| quoted.starts_with("chancery auth approval approve "));
+                let advice = if command.is_some() {
+                    "Nothing has changed yet. Once the request is approved, submit this form again."
+                } else {
+                    "Nothing has changed. An admin can request the approval by running the form's command."
+                };
                 let mut parts = vec![notice(Tone::Info, "This change needs approval", advice)];
                 parts.extend(command.map(|command| Part::Command(command.to_owned())));
                 parts

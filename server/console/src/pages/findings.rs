@@ -187,9 +187,9 @@ fn resolve_section(context: &Context, finding: &Finding, failure: Option<&Failur
         "Benign also undoes the response, and counts as a false positive."
     };
     let form = context
-        .change_form(submit, failure)
-        .field(verdict.hint(hint))
-        .field(Field::text("comment", "Comment", comment));
+        .change_form(submit, &format!("chancery security finding resolve {}", context.param("id")), failure)
+        .field(verdict.hint(hint).flag("--verdict"))
+        .field(Field::text("comment", "Comment", comment).flag("--comment"));
     let mut parts = failure.map(Failure::parts).unwrap_or_default();
     parts.push(Part::Form(form));
     Section::new(title, parts)

@@ -18,6 +18,7 @@ mod overview;
 mod paging;
 mod policies;
 mod responses;
+mod roles;
 mod rules;
 mod subjects;
 mod view;
@@ -25,8 +26,9 @@ mod view;
 use axum::Router;
 use axum::routing::get;
 
-use self::certificates::{detail, issuers, profiles};
+use self::certificates::{detail, issue, issuers, profiles};
 use self::compliance::exceptions;
+use self::identities::{register, workload};
 use crate::Console;
 use crate::public::{assets, not_found};
 
@@ -38,16 +40,22 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/keys", get(keys::list))
         .route("/console/keys/new", get(keys::change::create).post(keys::change::create))
         .route("/console/keys/{ns}/{key}", get(keys::detail::show))
+        .route("/console/keys/{ns}/{key}/try", get(keys::trial::show).post(keys::trial::show))
         .route("/console/keys/{ns}/{key}/{change}", get(keys::change::confirm).post(keys::change::confirm))
         .route("/console/identities", get(identities::list_entries))
+        .route(register::PATH, get(register::show).post(register::show))
+        .route(workload::PATH, get(workload::show))
         .route("/console/agents", get(identities::list_agents))
         .route("/console/certificates", get(certificates::list))
+        .route(issue::PATH, get(issue::show).post(issue::show))
         .route("/console/certificates/profiles", get(profiles::list))
         .route("/console/certificates/acme-accounts", get(profiles::list_accounts))
         .route("/console/certificates/{ns}/{serial}", get(detail::show))
         .route("/console/certificates/{ns}/{serial}/revoke", get(detail::revoke).post(detail::revoke))
         .route("/console/certificate-issuers", get(issuers::list))
         .route("/console/graph", get(graph::show))
+        .route("/console/roles", get(roles::list))
+        .route(roles::GRANT_PATH, get(roles::grant).post(roles::grant))
         .route("/console/policies", get(policies::list))
         .route("/console/policies/explain", get(policies::explain))
         .route("/console/approvals", get(approvals::list))

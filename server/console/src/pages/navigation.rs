@@ -119,6 +119,16 @@ pub(crate) const CERTIFICATE_ISSUERS: Area = Area {
     action: Action::ListCertificateIssuers,
     extent: Extent::Cluster,
 };
+pub(crate) const ROLES: Area = Area {
+    label: "Roles",
+    path: "/console/roles",
+    shortcut: 'l',
+    icon: "M13 8a3.5 3.5 0 1 1-7 0 3.5 3.5 0 0 1 7 0zM3 20c0-3.5 3-5.5 6.5-5.5S16 16.5 16 20M16 10l2 2 3.5-4",
+    action: Action::ListBindings,
+    extent: Extent::ClusterOrNamespace,
+};
+/// The namespaces in which the user may grant roles. It is not in the sidebar.
+pub(crate) const GRANTS: Area = Area { action: Action::GrantRole, extent: Extent::Namespace, ..ROLES };
 pub(crate) const POLICIES: Area = Area {
     label: "Policies",
     path: "/console/policies",
@@ -176,7 +186,7 @@ pub(crate) fn sidebar(context: &Context, current: Area) -> Vec<Group> {
         group("", &[OVERVIEW]),
         group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES]),
         group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS, CERTIFICATES, CERTIFICATE_ISSUERS]),
-        group("Governance", &[POLICIES, APPROVALS, COMPLIANCE, AUDIT]),
+        group("Governance", &[ROLES, POLICIES, APPROVALS, COMPLIANCE, AUDIT]),
     ];
     groups.into_iter().filter(|group| !group.items.is_empty()).collect()
 }

@@ -38,6 +38,23 @@ impl<T> Listing<T> {
         Ok(listing)
     }
 
+    /// Fetches a whole list, or as much of it as a bounded number of calls returns.
+    pub(crate) async fn fetch_all<F>(list: impl Fn(String) -> F) -> Result<Self, Failure>
+    where
+        F: Future<Output = Result<Self, Failure>>,
+    {
+        let mut all = Self { items: Vec::new(), next: String::new() };
+        for _ in 0..CALLS_MAX {
+            let page = list(all.next.clone()).await?;
+            all.items.extend(page.items);
+            all.next = page.next;
+            if all.next.is_empty() {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
     /// Returns the table of the items, with links to other pages. `empty` is shown if the whole list has no items.
     pub(crate) fn parts(&self, context: &Context, table: impl FnOnce(&[T]) -> Part, empty: Part) -> Vec<Part> {
         let is_first = context.param("page").is_empty();

@@ -64,8 +64,8 @@ pub(crate) async fn undo(context: Context) -> Response {
     }
     let text = "The containment ends at once. Logins that the response ended stay ended.";
     let form = context
-        .change_form("Undo response", failure.as_ref())
-        .field(Field::text("reason", "Reason", context.param("reason")).hint("Optional."))
+        .change_form("Undo response", &format!("chancery security response undo {id}"), failure.as_ref())
+        .field(context.field("reason", "Reason").hint("Optional.").flag("--reason"))
         .dangerous()
         .cancel(&findings::href(id));
     Page::detail(RESPONSES, &format!("Undo response {id}?"), "")
@@ -102,8 +102,8 @@ pub(crate) async fn change_mode(context: Context) -> Response {
     ];
     let choices = [("off", "Off"), ("monitor", "Monitor"), ("enforce", "Enforce")];
     let form = context
-        .change_form("Change mode", failure.as_ref())
-        .field(Field::select("mode", "Mode", &mode, &choices))
+        .change_form("Change mode", "chancery security response mode", failure.as_ref())
+        .field(Field::select("mode", "Mode", &mode, &choices).argument())
         .cancel(RESPONSES.path);
     Page::detail(RESPONSES, TITLE, "The mode applies to the whole cluster.")
         .change(consequences, form, failure.as_ref())

@@ -10,8 +10,9 @@ use http::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::ca::v1::{
-    Certificate, CertificateIssuer, CertificateState, ExternalAuthorities, ListCertificateIssuersResponse,
-    ListCertificatesRequest, ListCertificatesResponse, RevocationReason, RevokeCertificateRequest,
+    Agent, Certificate, CertificateIssuer, CertificateState, Entry, EntryState, ExternalAuthorities,
+    ListAgentsResponse, ListCertificateIssuersResponse, ListCertificatesRequest, ListCertificatesResponse,
+    ListEntriesResponse, RevocationReason, RevokeCertificateRequest,
 };
 use proto::cluster::v1::{Binding, ClusterStatus, WhoAmIResponse};
 use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
@@ -133,11 +134,16 @@ async fn every_page_renders_and_get_changes_nothing() {
     let admin = Browser::with_role("admin", "cluster");
     let overview = admin.get("/console/").await;
     assert_eq!(overview.html.matches("No data").count(), 7);
-    assert_eq!(overview.sidebar().len(), 15);
+    assert_eq!(overview.sidebar().len(), 16);
     let others = [
         "/console/keys/new?name=a&algorithm=ed25519",
         "/console/keys/pay/cards",
         "/console/keys/pay/cards/disable",
+        "/console/keys/pay/cards/try?operation=Encrypt&plaintext=a",
+        "/console/identities/new?name=a&agent=b&selector=unix:uid:1",
+        "/console/identities/workload?workload=spiffe://example.org/ns/pay/a",
+        "/console/roles/grant?principal=operators/a&role=admin&scope=cluster",
+        "/console/certificates/new?profile=web&dns=a&key_type=rsa-2048",
         "/console/certificates/profiles",
         "/console/certificates/acme-accounts",
         "/console/certificates/pay/4a",
@@ -375,4 +381,48 @@ async fn form_keeps_its_input_and_reports_the_result_once() {
     let shown = tenant.send(Request::get("/console/keys/pay/cards").header("cookie", cookie), String::new()).await;
     assert!(shown.html.contains("Created key cards."));
     assert!(shown.headers["set-cookie"].to_str().unwrap().contains("Max-Age=0"));
+}
+
+#[tokio::test]
+async fn link_cannot_inject_into_a_command() {
+    let admin = Browser::with_role("admin", "cluster");
+    for (query, arguments) in [
+        ("", "NAME --parent AGENT --selector SELECTOR"),
+        ("name=a;b&agent=$(c)&selector=d%0D%0Ae+'f", r"'a;b' --parent '$(c)' --selector d --selector 'e '\''f'"),
+        ("name=--addr=evil&agent=--addr=evil&selector=%1B[201~", "NAME --parent=--addr=evil --selector SELECTOR"),
+    ] {
+        let html = admin.get(&format!("/console/identities/new?ns=pay&{query}")).await.html.replace("&#39;", "'");
+        assert!(html.contains(&format!(">chancery entry create --namespace pay {arguments}<")), "{html}");
+    }
+}
+
+#[tokio::test]
+async fn workload_page_says_why_no_agent_delivers() {
+    let admin = Browser::with_role("admin", "cluster");
+    let ago = |seconds: i64| Some(prost_types::Timestamp { seconds: 1_800_000_000 - seconds, nanos: 0 });
+    let agent = |silence: i64| Agent { posture_time: ago(silence), acknowledge_time: ago(9_000), ..Default::default() };
+    let cases = [
+        (EntryState::Expired, Some(agent(0)), Some("Entry all has expired")),
+        (EntryState::Orphaned, None, Some("agents/web is not enrolled.")),
+        (EntryState::Orphaned, Some(Agent { banned: true, ..agent(0) }), Some("agents/web is banned.")),
+        (EntryState::Orphaned, Some(agent(0)), Some("agents/web lacks the role deliverer in pay.")),
+        (EntryState::Active, Some(agent(900)), Some("agents/web does not seem to be connected")),
+        (EntryState::Active, Some(agent(400)), None),
+    ];
+    for (state, agent, expected) in cases.clone() {
+        let entry = Entry {
+            name: "namespaces/pay/entries/all".to_owned(),
+            spiffe_id: "spiffe://example.org/ns/pay/{service}".to_owned(),
+            parent_agent: "agents/web".to_owned(),
+            state: state.into(),
+            ..Default::default()
+        };
+        admin.reply(Action::ListEntries, &ListEntriesResponse { entries: vec![entry], ..Default::default() });
+        admin.reply(Action::ListAgents, &ListAgentsResponse { agents: Vec::from_iter(agent), ..Default::default() });
+        let html = admin.get("/console/identities/workload?workload=spiffe://example.org/ns/pay/api").await.html;
+        let reasons = cases.iter().filter_map(|(_, _, reason)| *reason).chain(["Not registered"]);
+        assert_eq!(reasons.filter(|reason| html.contains(reason)).collect::<Vec<_>>(), Vec::from_iter(expected));
+    }
+    let other = admin.get("/console/identities/workload?workload=spiffe://example.org/ns/pay/api/v2").await;
+    assert!(other.html.contains("Not registered"));
 }

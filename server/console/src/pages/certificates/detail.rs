@@ -55,9 +55,10 @@ pub(crate) async fn revoke(context: Context) -> Response {
         }
     }
     let names: Vec<String> = reasons().map(reason_name).collect();
-    let choices: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), name.as_str())).collect();
-    let reason = Field::select("reason", "Reason", context.param("reason"), &choices).hint("The CRL publishes it.");
-    let form = context.change_form("Revoke certificate", failure.as_ref()).field(reason).dangerous().cancel(&page);
+    let reason = Field::names("reason", "Reason", context.param("reason"), &names).hint("The CRL publishes it.");
+    let command = format!("chancery pki certificate revoke {serial} --namespace {}", context.param("ns"));
+    let form = context.change_form("Revoke certificate", &command, failure.as_ref());
+    let form = form.field(reason.flag("--reason")).dangerous().cancel(&page);
     let text = "Clients that check the CRL reject the certificate once they fetch a new CRL. Other clients accept it \
                 until it expires.";
     let mut parts = vec![Part::notice(Tone::Warning, "A revocation cannot be undone", text)];

@@ -1,6 +1,7 @@
 //! A namespace's certificate inventory, and what the pages about certificates share.
 
 pub(crate) mod detail;
+pub(crate) mod issue;
 pub(crate) mod issuers;
 pub(crate) mod profiles;
 
@@ -58,6 +59,7 @@ pub(crate) async fn list(context: Context) -> Response {
     Page::main(CERTIFICATES, "Certificates from the certificate issuers. Those that expire first are at the top.")
         .actions(link("Profiles", profiles::PROFILES_PATH, Action::ListCertificateProfiles))
         .actions(link("ACME accounts", profiles::ACCOUNTS_PATH, Action::ListAcmeAccounts))
+        .actions(link("Issue certificate", issue::PATH, Action::CreateCertificate).map(Link::primary))
         .filters(form.field(Field::select("show", "Show", show, &SELECTIONS)))
         .section(Section::new(&format!("In {namespace}"), parts).live_if(is_unfiltered))
         .render(context)

@@ -5,14 +5,14 @@ use proto::compliance::v1::{
     CreateExceptionRequest, DeleteExceptionRequest, DeleteExceptionResponse, Exception, ListExceptionsRequest,
     ListExceptionsResponse,
 };
-use types::{Action, Millis};
+use types::Action;
 
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
 use crate::pages::navigation::COMPLIANCE;
 use crate::pages::paging::{Listing, PAGE_SIZE};
-use crate::pages::view::{Cell, Field, Link, Part, Section, Tone, short_name};
+use crate::pages::view::{Cell, Link, Part, Section, Tone, short_name};
 
 pub(super) const CREATE_PATH: &str = "/console/compliance/exceptions/new";
 
@@ -26,15 +26,16 @@ pub(crate) async fn create(context: Context) -> Response {
             Err(error) => failure = Some(error),
         }
     }
-    let field = |name: &'static str, label: &'static str| Field::text(name, label, context.param(name));
+    let required = |name: &'static str, label: &'static str| context.field(name, label).required();
+    let resource = context.field("resource", "Resource").flag("--resource");
     let form = context
-        .change_form("Create exception", failure.as_ref())
-        .field(field("name", "Name").hint("Lowercase letters, digits and hyphens.").required())
-        .field(field("check_id", "Check").hint("The check's ID.").required())
-        .field(field("resource", "Resource").hint("As the evidence names it. If empty, all resources are covered."))
-        .field(field("owner", "Owner").hint("The person or team that is accountable.").required())
-        .field(field("reason", "Reason").required())
-        .field(field("duration", "Duration").placeholder("90d").hint("At most 365d.").required())
+        .change_form("Create exception", "chancery security compliance exception create", failure.as_ref())
+        .field(required("name", "Name").argument().hint("Lowercase letters, digits and hyphens."))
+        .field(required("check_id", "Check").flag("--check").hint("The check's ID."))
+        .field(resource.hint("As the evidence names it. If empty, all resources are covered."))
+        .field(required("owner", "Owner").flag("--owner").hint("The person or team that is accountable."))
+        .field(required("reason", "Reason").flag("--reason"))
+        .field(required("duration", "Duration").flag("--duration").placeholder("90d").hint("At most 365d."))
         .cancel(COMPLIANCE.path);
     let text =
         "Until the exception expires, the failure raises no finding and does not fail CI. Reports still list it.";
@@ -58,7 +59,8 @@ pub(crate) async fn delete(context: Context) -> Response {
         }
     }
     let text = "If the check still fails, it raises a finding and fails CI.";
-    let form = context.change_form("Delete exception", failure.as_ref()).dangerous().cancel(COMPLIANCE.path);
+    let command = format!("chancery security compliance exception delete {name}");
+    let form = context.change_form("Delete exception", &command, failure.as_ref()).dangerous().cancel(COMPLIANCE.path);
     Page::detail(COMPLIANCE, &format!("Delete exception {name}?"), "")
         .change(vec![Part::notice(Tone::Warning, "The failure counts again", text)], form, failure.as_ref())
         .render(&context)
@@ -85,15 +87,13 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
 }
 
 async fn submit(context: &Context) -> Result<Exception, Failure> {
-    let duration = context.param("duration").parse::<Millis>();
-    let duration = duration.map_err(|error| Failure::invalid(Action::CreateException, error.to_string()))?;
     let request = CreateExceptionRequest {
         name: format!("exceptions/{}", context.param("name")),
         check: context.param("check_id").to_owned(),
         resource: context.param("resource").to_owned(),
         owner: context.param("owner").to_owned(),
         reason: context.param("reason").to_owned(),
-        duration: prost_types::Duration::try_from(duration.to_std()).ok(),
+        duration: context.duration("duration", Action::CreateException)?,
         request_id: context.request_id(),
         validate_only: false,
     };

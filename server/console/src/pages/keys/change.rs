@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use proto::kms::v1::{Algorithm, CreateKeyRequest, DisableKeyRequest, EnableKeyRequest, Key, RotateKeyRequest};
-use types::{Action, Millis};
+use types::Action;
 
 use super::{algorithm_name, href, requested_name};
 use crate::pages::context::Context;
@@ -22,17 +22,17 @@ pub(crate) async fn create(context: Context) -> Response {
         }
     }
     let names: Vec<String> = algorithms().map(algorithm_name).collect();
-    let choices: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), name.as_str())).collect();
-    let name = Field::text("name", "Name", context.param("name"));
-    let period = Field::text("rotation_period", "Rotation period", context.param("rotation_period"));
+    let (name, period) = (context.field("name", "Name"), context.field("rotation_period", "Rotation period"));
+    let period = period.hint("Optional, for example 90d. Without it, the key does not rotate on a schedule.");
+    let algorithm = Field::names("algorithm", "Algorithm", context.param("algorithm"), &names);
     let labels = Field::lines("labels", "Labels", context.param("labels"));
     let form = context
-        .change_form("Create key", failure.as_ref())
+        .change_form("Create key", &format!("chancery key create --namespace {namespace}"), failure.as_ref())
         .hidden("ns", &namespace)
-        .field(name.required().hint("Lowercase letters, digits and hyphens, starting with a letter."))
-        .field(Field::select("algorithm", "Algorithm", context.param("algorithm"), &choices))
-        .field(period.hint("Optional, for example 90d. Without it, the key does not rotate on a schedule."))
-        .field(labels.hint("Optional. One name=value pair on each line."))
+        .field(name.argument().hint("Lowercase letters, digits and hyphens, starting with a letter."))
+        .field(algorithm.flag("--algorithm").hint("To encrypt, keep aes-256-gcm. To sign, select ed25519."))
+        .field(period.flag("--rotation-period"))
+        .field(labels.flag("--label").hint("Optional. One name=value pair on each line."))
         .cancel(&KEYS.href(&context));
     Page::detail(KEYS, "Create key", &format!("In namespace {namespace}."))
         .change(Vec::new(), form, failure.as_ref())
@@ -71,38 +71,34 @@ pub(crate) async fn confirm(context: Context) -> Response {
             Err(error) => failure = Some(error),
         }
     }
-    let form = context.change_form(submit, failure.as_ref()).cancel(&href(&name));
+    let [change, key, namespace] = ["change", "key", "ns"].map(|name| context.param(name));
+    let command = format!("chancery key {change} {key} --namespace {namespace}");
+    let form = context.change_form(submit, &command, failure.as_ref()).cancel(&href(&name));
     let form = if action == Action::DisableKey { form.dangerous() } else { form };
-    Page::detail(KEYS, &format!("{submit} {}?", context.param("key")), &name)
+    Page::detail(KEYS, &format!("{submit} {key}?"), &name)
         .change(vec![consequence], form, failure.as_ref())
         .render(&context)
 }
 
 async fn create_key(context: &Context, namespace: &str) -> Result<Key, Failure> {
-    let request = create_request(context, namespace).map_err(|text| Failure::invalid(Action::CreateKey, text))?;
-    context.call(Action::CreateKey, request).await
-}
-
-fn create_request(context: &Context, namespace: &str) -> Result<CreateKeyRequest, String> {
+    let invalid = |text: String| Failure::invalid(Action::CreateKey, text);
     let algorithm = algorithms().find(|algorithm| algorithm_name(*algorithm) == context.param("algorithm"));
     let mut request = CreateKeyRequest {
         parent: parent(namespace),
         key_id: context.param("name").to_owned(),
-        algorithm: algorithm.ok_or("select an algorithm")?.into(),
+        algorithm: algorithm.ok_or_else(|| invalid("select an algorithm".to_owned()))?.into(),
+        rotation_period: context.duration("rotation_period", Action::CreateKey)?,
         request_id: context.request_id(),
         ..Default::default()
     };
-    if !context.param("rotation_period").is_empty() {
-        let period = context.param("rotation_period").parse::<Millis>().map_err(|error| error.to_string())?;
-        request.rotation_period = Some(period.to_std().try_into().map_err(|_| "the rotation period is too long")?);
-    }
-    for label in context.param("labels").lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (name, value) = label.split_once('=').ok_or_else(|| format!("`{label}` is not a label: use name=value"))?;
+    for label in context.lines("labels") {
+        let pair = label.split_once('=');
+        let (name, value) = pair.ok_or_else(|| invalid(format!("`{label}` is not a label: use name=value")))?;
         if request.labels.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(format!("the label `{name}` is given twice"));
+            return Err(invalid(format!("the label `{name}` is given twice")));
         }
     }
-    Ok(request)
+    context.call(Action::CreateKey, request).await
 }
 
 /// Executes the change, and returns its result in words.

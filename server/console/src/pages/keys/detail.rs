@@ -7,7 +7,7 @@ use proto::kms::v1::{
 };
 use types::Action;
 
-use super::{algorithm_name, href, requested_name, state};
+use super::{algorithm_name, href, requested_name, state, trial};
 use crate::pages::context::{Context, url};
 use crate::pages::layout::Page;
 use crate::pages::navigation::{AUDIT, KEYS};
@@ -28,7 +28,9 @@ pub(crate) async fn show(context: Context) -> Response {
         (key.destroy_time.is_none() && allows(action)).then(|| Link::new(label, format!("{}/{path}", href(&name))))
     };
     let audit = Link::new("View audit records", url(AUDIT.path, &[("ns", namespace), ("resource", name.as_str())]));
+    let may_try = key.enabled && trial::actions(&key).is_some_and(|actions| actions.into_iter().any(allows));
     let page = Page::detail(KEYS, title, &name)
+        .actions(may_try.then(|| Link::new("Try it", format!("{}/try", href(&name)))))
         .actions(context.access.allows(Action::SearchRecords, namespace).then_some(audit))
         .actions(change(Action::DisableKey, "Disable", "disable").filter(|_| key.enabled))
         .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled))

@@ -2,6 +2,7 @@
 
 pub(crate) mod change;
 pub(crate) mod detail;
+pub(crate) mod trial;
 
 use axum::response::Response;
 use proto::kms::v1::{Algorithm, Key, ListKeysRequest, ListKeysResponse, VersionState};

@@ -2,6 +2,7 @@
 
 mod expiry;
 mod external_authorities;
+mod first_steps;
 mod metrics;
 
 use std::cmp::Reverse;
@@ -24,7 +25,8 @@ const NAMESPACES_MAX: usize = 5;
 const FINDINGS_SHOWN: usize = 5;
 
 pub(crate) async fn show(context: Context) -> Response {
-    let (status, security, findings, expiring) = futures::join!(
+    let (first_steps, status, security, findings, expiring) = futures::join!(
+        first_steps::section(&context),
         cluster_status(&context),
         metrics::sections(&context),
         open_findings(&context),
@@ -38,6 +40,7 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     Page::main(OVERVIEW, &description)
         .sections(status.as_ref().map(health))
+        .sections(first_steps)
         .sections(security.details)
         .sections(findings)
         .sections(status.is_none().then(|| roles(&context)))

@@ -183,6 +183,7 @@ fn node(name: &str, is_contained: bool, x: usize, y: usize) -> Node {
         ["spiffe:", "", domain, "ns", path @ ..] | ["spiffe:", "", domain, path @ ..] => {
             (path.join("/"), (*domain).to_owned(), "service")
         }
+        ["unknown keys"] => ("Unknown keys".to_owned(), "No key has these names".to_owned(), "other"),
         [_] => (name.to_owned(), "No identity".to_owned(), "other"),
         _ => (name.to_owned(), "Principal".to_owned(), "other"),
     };

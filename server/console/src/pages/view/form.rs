@@ -1,6 +1,6 @@
-//! Forms and their fields.
+//! Forms, their fields, and the commands that do the same.
 
-/// A form. A page has at most one, so the fields' names are unique within it.
+/// A form. The names of the fields must be unique within the page.
 pub(crate) struct Form {
     pub(crate) method: &'static str,
     pub(crate) action: String,
@@ -14,6 +14,8 @@ pub(crate) struct Form {
     pub(crate) submit_class: &'static str,
     /// Where the Cancel link leads. Empty if there is none.
     pub(crate) cancel: String,
+    /// The equivalent command without the fields' arguments, already quoted for a shell. Empty if there is none.
+    pub(crate) command: String,
 }
 
 impl Form {
@@ -28,6 +30,7 @@ impl Form {
             submit: submit.to_owned(),
             submit_class: "button primary",
             cancel: String::new(),
+            command: String::new(),
         }
     }
 
@@ -59,6 +62,17 @@ impl Form {
     pub(crate) fn dangerous(self) -> Self {
         Self { submit_class: "button danger", ..self }
     }
+
+    /// Returns the command with the fields' values. `setUpCommands` in the script does the same while the user types.
+    pub(crate) fn command_line(&self) -> String {
+        let arguments = self.fields.iter().flat_map(Field::arguments);
+        [self.command.clone()].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns whether the command depends on the fields.
+    pub(crate) fn has_arguments(&self) -> bool {
+        self.fields.iter().any(|field| field.flag.is_some())
+    }
 }
 
 /// A labeled input.
@@ -70,6 +84,8 @@ pub(crate) struct Field {
     pub(crate) placeholder: String,
     pub(crate) hint: &'static str,
     pub(crate) is_required: bool,
+    /// The option that passes the value to the form's command. It is empty for a positional argument.
+    pub(crate) flag: Option<&'static str>,
 }
 
 /// The HTML element of a field.
@@ -89,7 +105,7 @@ pub(crate) struct Choice {
 impl Field {
     pub(crate) fn text(name: &'static str, label: &'static str, value: &str) -> Self {
         let (value, control) = (value.to_owned(), Control::Input("text"));
-        Self { name, label, value, control, placeholder: String::new(), hint: "", is_required: false }
+        Self { name, label, value, control, placeholder: String::new(), hint: "", is_required: false, flag: None }
     }
 
     /// Creates the field that the `/` key focuses.
@@ -105,8 +121,16 @@ impl Field {
         Self { control: Control::Lines, ..Self::text(name, label, value) }
     }
 
-    /// Creates a drop-down list. Each choice is a value and its label.
+    /// Creates a drop-down list of names.
+    pub(crate) fn names(name: &'static str, label: &'static str, selected: &str, names: &[impl AsRef<str>]) -> Self {
+        let choices: Vec<_> = names.iter().map(|name| (name.as_ref(), name.as_ref())).collect();
+        Self::select(name, label, selected, &choices)
+    }
+
+    /// Creates a drop-down list. Each choice is a value and its label. The first is the default.
     pub(crate) fn select(name: &'static str, label: &'static str, selected: &str, choices: &[(&str, &str)]) -> Self {
+        let selected = choices.iter().find(|(value, _)| *value == selected).or(choices.first());
+        let selected = selected.map_or("", |(value, _)| value);
         let choices = choices.iter().map(|&(value, label)| Choice {
             value: value.to_owned(),
             label: label.to_owned(),
@@ -126,4 +150,40 @@ impl Field {
     pub(crate) fn required(self) -> Self {
         Self { is_required: true, ..self }
     }
+
+    /// Passes each line of the value to the form's command with this option. Never use it for a secret.
+    pub(crate) fn flag(self, flag: &'static str) -> Self {
+        Self { flag: Some(flag), ..self }
+    }
+
+    /// Passes the value to the form's command as its next positional argument.
+    pub(crate) fn argument(self) -> Self {
+        self.flag("").required()
+    }
+
+    /// Returns the field's part of the command. A link can set the value, so it must not be able to add an option or
+    /// to control a terminal. The field's name replaces such a value, and a required one that is missing.
+    fn arguments(&self) -> Vec<String> {
+        let Some(flag) = self.flag else { return Vec::new() };
+        let mut values: Vec<&str> = self.value.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        if !matches!(self.control, Control::Lines) {
+            values.truncate(1);
+        }
+        if values.is_empty() && self.is_required {
+            values.push("");
+        }
+        let argument = |value: &str| {
+            let is_option = value.starts_with('-');
+            let is_usable = !(value.is_empty() || value.contains(char::is_control) || (is_option && flag.is_empty()));
+            let word = if is_usable { shell_word(value) } else { self.name.to_uppercase() };
+            format!("{flag}{}{word}", if is_option && is_usable { '=' } else { ' ' }).trim_start().to_owned()
+        };
+        values.into_iter().map(argument).collect()
+    }
+}
+
+/// Quotes `text` for a POSIX shell, if it needs quotes.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "@+=:,./_-".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -8,7 +8,7 @@ mod timeline;
 
 pub(crate) use cell::{Cell, Kind, Tone, budget, capitalize, duration, enum_name, grouped, short_name, time};
 pub(crate) use chart::Chart;
-pub(crate) use form::{Control, Field, Form};
+pub(crate) use form::{Control, Field, Form, shell_word};
 pub(crate) use timeline::Timeline;
 
 use self::diagram::Diagram;
@@ -82,7 +82,7 @@ pub(crate) enum Part {
     Text(String),
     /// Preformatted text.
     Code(String),
-    /// A command line with a copy button.
+    /// A command line or a PEM text, with a copy button.
     Command(String),
     Form(Form),
     Pager(Pager),

@@ -1,4 +1,7 @@
-//! The pages of workload identities and of agents.
+//! The lists of workload identities and of agents.
+
+pub(crate) mod register;
+pub(crate) mod workload;
 
 use axum::response::Response;
 use proto::ca::v1::{
@@ -8,11 +11,11 @@ use proto::ca::v1::{
 use proto::cluster::v1::{GetNamespaceRequest, Namespace};
 use types::{Action, Time};
 
-use super::context::Context;
+use super::context::{Context, url};
 use super::layout::Page;
 use super::navigation::{AGENTS, IDENTITIES, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
-use super::view::{Cell, Field, Form, Part, Section, Tone, duration, short_name, time};
+use super::view::{Cell, Field, Form, Link, Part, Section, Tone, duration, short_name, time};
 
 pub(crate) async fn list_entries(context: Context) -> Response {
     let context = &context;
@@ -39,9 +42,13 @@ pub(crate) async fn list_entries(context: Context) -> Response {
     } else {
         no_matches()
     };
-    let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, entry_table, empty));
+    let table = |entries: &[Entry]| entry_table(entries, |entry| workload::href(&namespace, &entry.spiffe_id));
+    let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, table, empty));
+    let register = Link::new("Register workload", url(register::PATH, &[("ns", namespace.as_str())])).primary();
     let search_field = Field::search("q", "Search", search).placeholder("Part of a SPIFFE ID, or a filter");
     Page::main(IDENTITIES, "The SPIFFE IDs that agents deliver to workloads.")
+        .actions([Link::new("Check a workload", workload::href(&namespace, ""))])
+        .actions(context.access.allows(Action::CreateEntry, &namespace).then_some(register))
         .filters(Form::filters(IDENTITIES.path, "Apply").field(switcher).field(search_field))
         .section(Section::new("Registration entries", parts).live_if(search.is_empty()))
         .sections(revocations.map(|section| section.live_if(search.is_empty())))
@@ -131,16 +138,18 @@ fn revocation_row(revocation: &Revocation) -> [Cell; 5] {
     ]
 }
 
-fn entry_table(entries: &[Entry]) -> Part {
+fn entry_table(entries: &[Entry], href: impl Fn(&Entry) -> String) -> Part {
     let rows = entries.iter().map(|entry| {
         let state = match entry.state() {
             EntryState::Active => Cell::badge(Tone::Good, "active"),
             EntryState::Orphaned => Cell::badge(Tone::Warning, "orphaned").note("No agent serves it"),
             EntryState::Expired => Cell::badge(Tone::Neutral, "expired"),
+            EntryState::Quarantined => Cell::badge(Tone::Bad, "quarantined"),
+            EntryState::Contained => Cell::badge(Tone::Bad, "contained"),
             EntryState::Unspecified => Cell::badge(Tone::Neutral, "unknown"),
         };
         [
-            Cell::name(&entry.spiffe_id).note(short_name(&entry.name)),
+            Cell::name(&entry.spiffe_id).link(href(entry)).note(short_name(&entry.name)),
             state,
             Cell::text(if entry.parent_agent == "agents/-" { "Any" } else { short_name(&entry.parent_agent) }),
             Cell::tags(&entry.selectors).note(&entry.hint),
@@ -151,23 +160,27 @@ fn entry_table(entries: &[Entry]) -> Part {
     Part::table("Registration entries", ["SPIFFE ID", "State", "Agent", "Selectors", "SVID lifetime", "Labels"], rows)
 }
 
+fn agent_state(agent: &Agent, now: Time) -> (Tone, &'static str) {
+    if agent.banned {
+        (Tone::Bad, "banned")
+    } else if agent.revoked {
+        (Tone::Warning, "evicted")
+    } else if agent.expire_time.is_some_and(|expires| time(expires) <= now) {
+        (Tone::Neutral, "expired")
+    } else {
+        (Tone::Good, "enrolled")
+    }
+}
+
 fn agent_table(agents: &[Agent], now: Time) -> Part {
     let rows = agents.iter().map(|agent| {
-        let state = if agent.banned {
-            Cell::badge(Tone::Bad, "banned")
-        } else if agent.revoked {
-            Cell::badge(Tone::Warning, "evicted")
-        } else if agent.expire_time.is_some_and(|expires| time(expires) <= now) {
-            Cell::badge(Tone::Neutral, "expired")
-        } else {
-            Cell::badge(Tone::Good, "enrolled")
-        };
+        let (tone, state) = agent_state(agent, now);
         let host = agent.posture.as_ref().map_or(Cell::text(""), |posture| {
             Cell::text(format!("{} {}", posture.os, posture.os_version)).note(&posture.kernel_version)
         });
         [
             Cell::text(short_name(&agent.name)),
-            state,
+            Cell::badge(tone, state),
             Cell::text(if agent.attestor.is_empty() { "Join token" } else { agent.attestor.as_str() }),
             host,
             Cell::time(agent.acknowledge_time),

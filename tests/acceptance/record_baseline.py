@@ -1,4 +1,4 @@
-"""Records the data directory, backup and ciphertexts in tests/baseline. Run it with `make baseline`.
+"""Adds a data directory, backup and ciphertexts to the new baseline in tests/baseline. Run it with `make baseline`.
 
 The node runs with its clock set back, so every credential and authority in the baseline has already expired. The
 test that opens the baseline therefore behaves the same today as it will in ten years.
@@ -17,7 +17,6 @@ from harness.cluster import DAY, Cluster
 from harness.mesh import Issuer
 from harness.process import run, step, wait_for
 
-BASELINE = tools.REPOSITORY / "tests/baseline"
 AGE = 2 * 365 * DAY
 MESSAGE = "Every later build must be able to read this.\n"
 # Keys are named after their algorithms, in these directories of the baseline.
@@ -124,6 +123,7 @@ def record_audit_files(cluster, node, out):
 
 
 def record(cluster, out):
+    """Returns the cluster version."""
     archive = cluster.directory / "archive"
     cluster.config = '[audit]\nmax_size = "4MiB"\n' + audit.archive_config(archive, interval="20s")
     (out / "message.txt").write_text(MESSAGE)
@@ -149,6 +149,7 @@ def record(cluster, out):
     add_access_rows(cluster, node, "b")
     record_audit_files(cluster, node, out)
     cluster.cli("backup", "create", "--out", out / "backup.chybackup")
+    version = cluster.json("cluster", "status")["state_version"]
     # Killed, as in a crash, so that it cannot compact its log on the way out.
     node.process.child.kill()
     node.process.child.wait()
@@ -158,6 +159,7 @@ def record(cluster, out):
     for segment in out.glob("data/audit/*/*.log"):
         # Drop the preallocated space, but not the zeros that the last record may end with.
         segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(64))
+    return version
 
 
 def record_actions(out):
@@ -170,12 +172,13 @@ def main():
     with Cluster(clock_offset=-AGE) as cluster:
         out = Path(cluster.directory, "baseline")
         out.mkdir()
-        record(cluster, out)
+        version = record(cluster, out)
         record_actions(out)
-        for path in out.iterdir():
-            shutil.rmtree(BASELINE / path.name, ignore_errors=True)
-        shutil.copytree(out, BASELINE, dirs_exist_ok=True)
-    (BASELINE / "COMMIT").write_text(run("git", "rev-parse", "HEAD", cwd=tools.REPOSITORY))
+        (out / "COMMIT").write_text(run("git", "rev-parse", "HEAD", cwd=tools.REPOSITORY))
+        baseline = tools.BASELINES / f"v{version}"
+        # `make baseline` has just created the directory, with the simulation's log.
+        assert [path.name for path in baseline.iterdir()] == ["entries.msgpack"], f"{baseline} is already recorded"
+        shutil.copytree(out, baseline, dirs_exist_ok=True)
 
 
 if __name__ == "__main__":

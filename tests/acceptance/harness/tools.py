@@ -15,6 +15,7 @@ from .process import run
 REPOSITORY = Path(__file__).resolve().parents[3]
 TARGET = REPOSITORY / "target/acceptance"
 WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
+BASELINES = REPOSITORY / "tests/baseline"
 
 GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
@@ -68,12 +69,14 @@ def bench():
     return require(os.environ["CHANCERY_BENCH_BIN"])
 
 
-@functools.cache
-def baseline_chancery():
-    """The program built from the commit in tests/baseline/COMMIT, or CHANCERY_BASELINE_BIN if that is set."""
+def baseline_programs():
+    """The program of each baseline in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
     if "CHANCERY_BASELINE_BIN" in os.environ:
-        return require(os.environ["CHANCERY_BASELINE_BIN"])
-    commit = (REPOSITORY / "tests/baseline/COMMIT").read_text().strip()
+        return [require(os.environ["CHANCERY_BASELINE_BIN"])]
+    return [_build_commit((baseline / "COMMIT").read_text().strip()) for baseline in sorted(BASELINES.iterdir())]
+
+
+def _build_commit(commit):
     profile = os.environ.get("CHANCERY_PROFILE", "release")
     directory = TARGET / f"baseline-{commit}-{profile}"
     if not (directory / "chancery").exists():
@@ -88,7 +91,7 @@ def baseline_chancery():
                 run("cp", "-a", "--reflink=auto", compiled, source / "target" / built, timeout=INSTALL_TIMEOUT)
         run("tar", "-xmf", directory / "source.tar", "-C", source)
         # The same selection as in the Makefile, so that the dependencies have the same features.
-        targets = ["--workspace", "--test", "harness"] if profile == "dev" else []
+        targets = ["--workspace", "--example", "values"] if profile == "dev" else []
         build = ["build", "--locked", "--profile", profile, *targets, "--bin", "chancery", "--target-dir", "target"]
         run("cargo", *build, cwd=source, timeout=2 * INSTALL_TIMEOUT)
         (source / "target" / built / "chancery").rename(directory / "chancery")
@@ -453,19 +456,14 @@ def rsyslog():
 
 
 @functools.cache
-def java_with_stubs():
-    """The `java` command with the class path of sdk/examples/java: java-spiffe, the gRPC stubs and the example."""
-    architecture = platform.machine().replace("aarch64", "aarch_64")
-    options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-Dprotoc.platform=linux-{architecture}"]
-    options += [f"-Doutput.directory={TARGET / 'java'}", "--file", REPOSITORY / "sdk/examples/java"]
-    run(require("mvn"), "--batch-mode", "--quiet", *options, "compile", timeout=INSTALL_TIMEOUT)
-    classpath = f"{TARGET / 'java/classes'}:{(TARGET / 'java/classpath').read_text()}"
-    return [require("java"), "-XX:TieredStopAtLevel=1", "-cp", classpath]
-
-
 def java_workload():
     """The command that starts the java-spiffe workload."""
-    return [*java_with_stubs(), WORKLOADS / "java/Workload.java"]
+    architecture = platform.machine().replace("aarch64", "aarch_64")
+    options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-Dprotoc.platform=linux-{architecture}"]
+    options += [f"-Doutput.directory={TARGET / 'java'}", "--file", WORKLOADS / "java"]
+    run(require("mvn"), "--batch-mode", "--quiet", *options, "compile", timeout=INSTALL_TIMEOUT)
+    classpath = f"{TARGET / 'java/classes'}:{(TARGET / 'java/classpath').read_text()}"
+    return [require("java"), "-XX:TieredStopAtLevel=1", "-cp", classpath, WORKLOADS / "java/Workload.java"]
 
 
 @functools.cache

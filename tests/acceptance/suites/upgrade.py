@@ -1,4 +1,4 @@
-"""A rolling upgrade from the baseline commit to the program under test, with a rollback, under load.
+"""A rolling upgrade from each baseline commit to the program under test, with a rollback, under load.
 
 docs/spec/compatibility.md describes the rules that make this work.
 """
@@ -67,8 +67,12 @@ class Load:
 
 class RollingUpgrade(unittest.TestCase):
     def test_upgrade_rollback_and_cluster_upgrade(self):
-        step("build the baseline")
-        old, new = tools.baseline_chancery(), tools.chancery()
+        step("build the baselines")
+        for old in tools.baseline_programs():
+            step(f"start from {old}")
+            self.upgrade(old, tools.chancery())
+
+    def upgrade(self, old, new):
         with Cluster() as cluster:
             # The harness uses the current command line syntax, so only the nodes run the baseline.
             cluster.server_program = old

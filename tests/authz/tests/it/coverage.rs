@@ -40,14 +40,17 @@ fn every_mutation_has_a_cli_command() {
     .assert_eq(&rpcs_unused_in("cli/src/commands", is_mutation));
 }
 
-/// A node of the baseline build cannot decode an audit record with an action that it does not know.
+/// A node of a baseline build cannot decode an audit record with an action that it does not know.
 #[test]
 fn new_actions_name_their_cluster_version() {
-    let baseline = std::fs::read_to_string(repository().join("tests/baseline/actions.txt"));
-    let baseline = baseline.expect("`make baseline` should have recorded the actions");
-    let ungated = Action::ALL.iter().filter(|action| action.since_version().is_none()).map(|action| action.as_str());
-    let new: Vec<&str> = ungated.filter(|name| !baseline.lines().any(|line| line == *name)).collect();
-    assert!(new.is_empty(), "give these actions `since = N` in their feature's actions.toml: {new:?}");
+    for entry in repository().join("tests/baseline").read_dir().unwrap().map(Result::unwrap) {
+        let version: u32 = entry.file_name().to_str().unwrap().strip_prefix('v').unwrap().parse().unwrap();
+        let known = std::fs::read_to_string(entry.path().join("actions.txt")).unwrap();
+        let allowed = Action::ALL.iter().filter(|action| action.since_version().is_none_or(|since| since <= version));
+        let mut new: Vec<&str> = allowed.map(|action| action.as_str()).collect();
+        new.retain(|name| !known.lines().any(|line| line == *name));
+        assert!(new.is_empty(), "give these actions a `since` above {version} in their actions.toml: {new:?}");
+    }
 }
 
 /// Lists the selected public RPCs whose request message is not named by the code in `dir`. Each RPC has its own request

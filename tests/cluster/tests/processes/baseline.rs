@@ -1,5 +1,5 @@
-//! Every build must open the data directory, backup, ciphertexts and audit files in `tests/baseline`, which an earlier
-//! build wrote. A failure means that existing clusters could not upgrade to this build.
+//! Every build must open the data directory, backup, ciphertexts and audit files in `tests/baseline`, which earlier
+//! builds wrote. A failure means that existing clusters could not upgrade to this build.
 //! See `docs/spec/compatibility.md`.
 
 use std::fs::{DirBuilder, Permissions};
@@ -9,26 +9,34 @@ use std::process::Stdio;
 
 use crate::support::{ClusterSpec, Node, command, files_under, wait_until};
 
-/// A private copy of the baseline, and a node to open it with.
+/// A private copy of a baseline, and a node to open it with.
 struct Baseline {
+    /// The cluster version of its data.
+    version: u32,
     node: Node,
     dir: tempfile::TempDir,
 }
 
 impl Baseline {
-    /// Copies the baseline, and restores the private file modes that Git does not keep.
-    fn copy() -> Self {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../baseline");
-        assert!(source.join("data").exists(), "the baseline has not been recorded: run `make baseline`");
+    /// Returns a copy of each baseline in turn.
+    fn all() -> impl Iterator<Item = Self> {
+        let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join("../baseline").read_dir().expect("lists");
+        entries.map(|entry| Self::copy(&entry.expect("lists").path()))
+    }
+
+    /// Copies a baseline, and restores the private file modes that Git does not keep.
+    fn copy(source: &Path) -> Self {
+        let version = source.file_name().and_then(|name| name.to_str()?.strip_prefix('v')?.parse().ok());
+        let version = version.expect("a baseline should be named after its cluster version");
         let dir = tempfile::tempdir().expect("creates a directory");
-        for file in files_under(&source) {
-            let copy = dir.path().join(file.strip_prefix(&source).expect("is in the baseline"));
+        for file in files_under(source) {
+            let copy = dir.path().join(file.strip_prefix(source).expect("is in the baseline"));
             let parent = copy.parent().expect("has a parent");
             DirBuilder::new().recursive(true).mode(0o700).create(parent).expect("creates a directory");
             std::fs::copy(&file, &copy).expect("copies");
             std::fs::set_permissions(&copy, Permissions::from_mode(0o600)).expect("sets the mode");
         }
-        Self { node: Node::new(dir.path(), 1, ClusterSpec::with_nodes(1)), dir }
+        Self { version, node: Node::new(dir.path(), 1, ClusterSpec::with_nodes(1)), dir }
     }
 
     /// Runs a command line in the copy, and returns its standard output.
@@ -43,7 +51,7 @@ impl Baseline {
             .output()
             .expect("runs");
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "`{line}` failed: {stdout}{stderr}\n{}", self.node.log());
+        assert!(output.status.success(), "v{}: `{line}` failed: {stdout}{stderr}\n{}", self.version, self.node.log());
         stdout.into_owned()
     }
 
@@ -105,14 +113,20 @@ impl Baseline {
 
 #[tokio::test]
 async fn data_directory_opens() {
-    let mut baseline = Baseline::copy();
+    for baseline in Baseline::all() {
+        check_data_directory(baseline).await;
+    }
+}
+
+async fn check_data_directory(mut baseline: Baseline) {
     std::fs::rename(baseline.dir.path().join("data"), baseline.node.dir()).expect("renames");
     baseline.start().await;
     baseline.assert_intact();
     // Until the cluster is upgraded, nodes of the earlier build must be able to decrypt what this one encrypts.
     baseline.run("encrypt aes-256-gcm --in message.txt --out new.enc");
     let ciphertext = std::fs::read(baseline.dir.path().join("new.enc")).expect("reads");
-    assert!(!ciphertext.windows(8).any(|bytes| bytes == b"KC-XAES1"), "version 1 has no XAES derivation");
+    let is_xaes = ciphertext.windows(8).any(|bytes| bytes == b"KC-XAES1");
+    assert_eq!(is_xaes, baseline.version >= 7, "the XAES derivation starts at cluster version 7");
     baseline.run("audit verify --checkpoint audit-checkpoint.txt");
     for dir in ["audit-export", "audit-archive"] {
         baseline.run(&format!("audit verify --dir {dir} --key audit-key.txt --checkpoint audit-checkpoint.txt"));
@@ -125,7 +139,12 @@ async fn data_directory_opens() {
 
 #[tokio::test]
 async fn backup_verifies_and_restores() {
-    let mut baseline = Baseline::copy();
+    for baseline in Baseline::all() {
+        check_backup(baseline).await;
+    }
+}
+
+async fn check_backup(mut baseline: Baseline) {
     let keys = format!("--age-identity backup-identity.txt --cluster-key {}", baseline.read("cluster-key.txt"));
     baseline.run(&format!("backup verify backup.chybackup {keys}"));
     let node = format!("--data-dir node-1 --seal file {}", baseline.node.listen_flags().join(" "));

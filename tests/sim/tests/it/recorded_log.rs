@@ -1,12 +1,10 @@
-//! Replays log entries that the baseline build applied. During a rolling upgrade both builds apply the same entries, so
+//! Replays log entries that the baseline builds applied. During a rolling upgrade two builds apply the same entries, so
 //! any difference in the result would fork the cluster audit log or the state. See `docs/spec/compatibility.md`.
 
 use state::{Entry, State, codec};
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline/entries.msgpack");
-
-/// The newest cluster version that the baseline build supports.
-const BASELINE_VERSION: u32 = 1;
+/// Has one directory for each baseline, named after the newest cluster version that its build supports.
+const BASELINES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline");
 
 /// Commands that are rare in the simulation. The recording must not miss them.
 const RARE_COMMANDS: &str = "Policy.Apply Group.Create Group.Update Group.Delete Role.GrantUntil Role.Prune Issuer.Set \
@@ -29,27 +27,35 @@ fn apply(state: &mut State, entry: &Entry) -> Vec<u8> {
 
 #[test]
 fn baseline_entries_have_the_same_results() {
-    let bytes = std::fs::read(PATH).expect("the baseline should be recorded with `make baseline`");
-    let steps: Vec<Step> = codec::decode(&bytes).expect("the baseline's entries should decode");
+    for entry in std::fs::read_dir(BASELINES).expect("lists") {
+        let dir = entry.expect("lists").path();
+        let version = dir.file_name().and_then(|name| name.to_str()?.strip_prefix('v')?.parse().ok());
+        let bytes = std::fs::read(dir.join("entries.msgpack")).expect("reads");
+        let steps = codec::decode(&bytes).expect("the baseline's entries should decode");
+        replay(steps, version.expect("a baseline should be named after its cluster version"));
+    }
+}
+
+fn replay(steps: Vec<Step>, version: u32) {
     let mut state = State::new();
     for (entry, record, hash) in steps {
         let leaf = apply(&mut state, &entry);
         assert_eq!(
             fingerprint(&leaf),
             record,
-            "the audit record changed: {}\n{entry:?}",
+            "v{version}: the audit record changed: {}\n{entry:?}",
             String::from_utf8_lossy(&leaf)
         );
-        assert_eq!(fingerprint(&state.replica_hash().hash), hash, "the resulting state changed: {entry:?}");
+        assert_eq!(fingerprint(&state.replica_hash().hash), hash, "v{version}: the state changed: {entry:?}");
         // A baseline node stops at a version that it does not support. The recording continued, with the old rules.
-        if state.version() > BASELINE_VERSION {
+        if state.version() > version {
             break;
         }
     }
 }
 
 #[test]
-#[ignore = "overwrites the baseline; run by `make baseline`"]
+#[ignore = "adds a baseline; run by `make baseline`"]
 fn regenerate_recorded_log() {
     let mut state = State::new();
     let step = |entry: Entry| {
@@ -61,7 +67,9 @@ fn regenerate_recorded_log() {
     for name in RARE_COMMANDS.split_whitespace() {
         assert!(names.iter().any(|other| other == name), "no `{name}` was generated: use another seed or more steps");
     }
-    std::fs::write(PATH, codec::encode(&steps)).expect("writes");
+    let dir = format!("{BASELINES}/v{}", state::VERSION_NEWEST);
+    std::fs::create_dir(&dir).expect("this cluster version should not have a baseline yet");
+    std::fs::write(format!("{dir}/entries.msgpack"), codec::encode(&steps)).expect("writes");
 }
 
 /// Finds a new command that changes a setting but does not record it (docs/spec/audit.md §2.3).

@@ -51,7 +51,7 @@ console:
   url: ""
 
 vault:
-  # Serves the Vault-compatible API on port 8200 of the Service (docs/operate/vault.md).
+  # Serves the Vault-compatible API on port 8200 of the Service (docs/operate/vault-migration.md).
   enabled: false
 
 aws:

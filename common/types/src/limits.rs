@@ -179,6 +179,8 @@ pub const BUDGET_PERIOD_MIN: Millis = Millis::from_secs(60);
 pub const BUDGET_PERIOD_MAX: Millis = Millis::from_days(30);
 /// How long after the end of a budget's period the leader removes its count.
 pub const BUDGET_PRUNE_DELAY: Millis = Millis::from_secs(60);
+/// Maximum number of budgets that cover one call. Each can cost the call a log entry.
+pub const BUDGETS_PER_CALL_MAX: usize = 8;
 /// Maximum number of budget periods that one log entry removes.
 pub const BUDGET_PRUNE_ROWS_MAX: usize = 2_048;
 /// Maximum number of key versions in one usage report.
@@ -1015,6 +1017,9 @@ pub const FINDING_RETENTION: Millis = Millis::from_days(90);
 pub const FINDING_QUIET_PERIOD: Millis = Millis::from_hours(24);
 /// For this long after a finding is resolved as benign, the same alert does not start a new one.
 pub const BENIGN_QUIET_PERIOD: Millis = Millis::from_hours(1);
+/// In that period, a volume is the same behavior if it is at most this many times that of the finding. A job that was
+/// throttled has not shown its full speed.
+pub const BENIGN_VOLUME_FACTOR: u64 = 10;
 /// How often one source's alerts update a finding, unless they add steps or raise its severity.
 pub const ALERT_MERGE_INTERVAL: Millis = Millis::from_secs(60);
 /// Maximum number of indicators in one list.

@@ -41,9 +41,27 @@ detection:
     outcome: allow
   filter_replacement:
     api.operation: [DetectionService.SetRule, DetectionService.SetIndicatorList]
-  condition: change and not filter_replacement
+  filter_budget:
+    weakened: budget
+  condition: change and not 1 of filter_*
 level: high
 chancery.summary: '{subject} called {method} on {target}, which weakens a security control ({weakened}).'
+---
+# An innocent bulk job also starts with this change, so its level is too low to be a second signal.
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f0b
+description: A budget is raised or removed, or a version is imported into a key that one may cover.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+logsource:
+  product: chancery
+detection:
+  change:
+    weakened: budget
+    outcome: allow
+  condition: change
+level: medium
+chancery.summary: '{subject} called {method} on {target}, which weakens a security control (budget).'
 ---
 title: Tampering with controls
 id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f03

@@ -242,6 +242,14 @@ mod tests {
     }
 
     #[test]
+    fn unreported_burst_at_most_doubles_the_rate_of_a_throttle() {
+        let encrypt =
+            |second, items| record(second, WEB, "CryptoService.BatchEncrypt", KEY, "", json!({"items": items}));
+        let events = [encrypt(300, 60_000), encrypt(450, 1), encrypt(600, 1), theft(700)];
+        assert_eq!(last_alert(events), "bulk-decryption: raise-risk throttle Some(20)");
+    }
+
+    #[test]
     fn drill_is_no_second_signal_for_a_real_alert() {
         let run = |end| {
             let (kind, subject, reason) = (WindowKind::Drill, WEB.to_owned(), String::new());
@@ -276,6 +284,10 @@ mod tests {
         assert_eq!(last_alert(probes(300).chain(signatures)), "new-keys: raise-risk Some(10)", "its role came late");
         assert_eq!(last_alert(probes(300).chain([theft(4_000)])), format!("bulk-decryption: {throttled}"));
         assert_eq!(last_alert([weakening(300), theft(400)]), format!("bulk-decryption: {quarantined}"));
+        assert_eq!(last_alert([weakening(370), theft(375)]), format!("bulk-decryption: {quarantined}"));
+        let raise = record(300, WEB, "KeyService.UpdateKey", KEY, "", json!({"weakened": "budget"}));
+        assert_eq!(last_alert([raise.clone()]), "tampering:  None");
+        assert_eq!(last_alert([raise, theft(400)]), format!("bulk-decryption: {throttled}"));
         assert_eq!(last_alert([theft(300), weakening(330), theft(400)]), format!("bulk-decryption: {throttled}"));
     }
 

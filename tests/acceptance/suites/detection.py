@@ -460,7 +460,9 @@ def rewrap_files(job, to_another_key):
     for number, record in enumerate(job.records(2000, contexts=1)):
         (directory / f"{number}.chy").write_bytes(b64decode(record["ciphertext"]))
     job.cli("key", "rotate", job.key)
-    job.cli("crypto", "rewrap", "--context", "row=0", *(["--to", *job.new_keys(1)] if to_another_key else []), directory)
+    job.cli(
+        "crypto", "rewrap", "--context", "row=0", *(["--to", *job.new_keys(1)] if to_another_key else []), directory
+    )
 
 
 def change_keys(caller, count, *operations, creator=None):
@@ -609,9 +611,15 @@ def steal_without_the_rule(thief):
 def add_backdoors(thief):
     # Only a break-glass admin can create another.
     shop.cluster.cli("role", "grant", thief.principal, "admin", "--cluster-wide")
-    public_key = shop.cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="backdoor")
-    thief.cli("auth", "operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None)
-    thief.cli("auth", "issuer", "create", "backdoor", "--url", "https://127.0.0.1:1", "--client-id", "any", namespace=None)
+    public_key = shop.cluster.cli(
+        "auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="backdoor"
+    )
+    thief.cli(
+        "auth", "operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None
+    )
+    thief.cli(
+        "auth", "issuer", "create", "backdoor", "--url", "https://127.0.0.1:1", "--client-id", "any", namespace=None
+    )
     thief.cli("entry", "create", "backdoor", "--parent", f"agents/{actor.HOST}", "--selector", "unix:uid:4242")
     export_keys(thief, 20)
 
@@ -955,10 +963,13 @@ class Visibility(DetectionTest):
         events = [event for event in self.exported_events() if event["class_uid"] == 2004]
         self.assertEqual(int(run(*tools.ocsf_validator(), input="\n".join(map(json.dumps, events)))), len(events))
         created = {event["metadata"]["uid"]: event["finding_info"] for event in events if event["activity_id"] == 1}
-        self.assertCountEqual(
-            [(info["uid"].partition("/")[2], technique_of(info)) for info in created.values()],
-            [(finding["name"], finding.get("technique", "").partition(".")[0]) for finding in findings],
-        )
+        names = [info["uid"].partition("/")[2] for info in created.values()]
+        self.assertCountEqual(names, [finding["name"] for finding in findings])
+        # A later alert can change a finding's technique.
+        infos = [event["finding_info"] for event in events]
+        exported = {(info["uid"].partition("/")[2], technique_of(info)) for info in infos}
+        for finding in findings:
+            self.assertIn((finding["name"], finding.get("technique", "").partition(".")[0]), exported)
 
     def test_metrics_have_values(self):
         status, text = shop.cluster.json("security", "status"), shop.cluster.cli("security", "status")
@@ -1102,7 +1113,9 @@ class Budgets(ClusterCase):
         self.assertGreaterEqual(suggested["budget"]["items"], 3 * suggested["peak_items"])
         cluster.cli("key", "update", "cards", "--budget", f"{2 * budget}/1h")
         self.assertEqual(over_json(leader), size)
-        wait_for("a finding about the raise", lambda: "(budget)" in cluster.cli("security", "finding", "list", "-o", "json"))
+        wait_for(
+            "a finding about the raise", lambda: "(budget)" in cluster.cli("security", "finding", "list", "-o", "json")
+        )
 
     def test_all_apis_share_the_budget_of_a_grant(self):
         cluster, (first, second, third) = self.cluster, self.cluster.nodes

@@ -37,10 +37,9 @@ struct RuleView {
 
 pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure> {
     let (mut table, mut views) = (Table::new(["VALID RULE", "SEVERITY", "STEPS", "TITLE"]), Vec::new());
-    for (file, CheckedRule { info, warnings, can_match }) in check_files(&args.paths)? {
+    for CheckedRule { info, warnings, can_match } in check_files(&args.paths)? {
         let RuleInfo { name, title, severity, technique, steps, .. } = info;
         let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-        warnings.iter().for_each(|warning| note(&printable(&format!("warning: {}: {warning}", file.display()))));
         let step_names = steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(",");
         let step_names = if steps.is_empty() { "-".to_owned() } else { step_names };
         table.row([name.to_string(), severity.to_string(), step_names, title.clone()]);
@@ -53,7 +52,7 @@ pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure>
 /// Reads the given files, and the Sigma files directly in the given directories. Fails with one line for each invalid
 /// file.
 pub(super) fn read_rules(paths: &[PathBuf]) -> Result<Vec<RuleInfo>, Failure> {
-    Ok(check_files(paths)?.into_iter().map(|(_, rule)| rule.info).collect())
+    Ok(check_files(paths)?.into_iter().map(|rule| rule.info).collect())
 }
 
 /// Names a rule after its file. Sigma's own convention for file names has `_`, and allows longer names.
@@ -70,15 +69,21 @@ pub(super) fn name_of(path: &Path) -> Result<RuleName, NameError> {
     RuleName::parse(&name)
 }
 
-fn check_files(paths: &[PathBuf]) -> Result<Vec<(PathBuf, CheckedRule)>, Failure> {
-    let (mut rules, mut errors) = (Vec::<(PathBuf, CheckedRule)>::new(), Vec::new());
+/// Also prints the warnings of each rule.
+fn check_files(paths: &[PathBuf]) -> Result<Vec<CheckedRule>, Failure> {
+    let (mut rules, mut errors) = (Vec::<CheckedRule>::new(), Vec::new());
     for path in paths {
         for file in list_files(path)? {
             match read_rule(&file) {
-                Ok(CheckedRule { info, .. }) if rules.iter().any(|(_, other)| other.info.name == info.name) => {
+                Ok(CheckedRule { info, .. }) if rules.iter().any(|other| other.info.name == info.name) => {
                     errors.push(printable(&format!("{}: another file is also named `{}`", file.display(), info.name)));
                 }
-                Ok(rule) => rules.push((file, rule)),
+                Ok(rule) => {
+                    for warning in &rule.warnings {
+                        note(&printable(&format!("warning: {}: {warning}", file.display())));
+                    }
+                    rules.push(rule);
+                }
                 Err(error) => errors.push(printable(&error)),
             }
         }

@@ -47,7 +47,7 @@ pub(super) enum Scope {
     Caller,
     /// A new caller, compared with the history of the key.
     NewCallerOfKey,
-    /// All callers of the key, none of which took most of the items. The key is the subject.
+    /// All callers of the key, none of which is blamed. The key is the subject.
     Key,
 }
 
@@ -81,7 +81,7 @@ pub(super) fn report(
                 format!("is new, and is the main caller of {}, which {what}; {usual}", event.resource),
                 event.to_evidence(),
             ),
-            Scope::Key => (format!("{what} for several callers; {usual}"), event.to_evidence_with_subject()),
+            Scope::Key => (format!("{what} for all callers together; {usual}"), event.to_evidence_with_subject()),
         };
         (text, vec![evidence], chart(excess))
     });

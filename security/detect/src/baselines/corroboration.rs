@@ -7,6 +7,7 @@ use types::detection::ResponseStep::{EndLogins, Quarantine, Throttle};
 use types::detection::{Alert, EvidenceSource, Severity};
 use types::{Millis, RuleName, Time};
 
+use super::MINUTE;
 use super::table::hash;
 use crate::{Event, Outcome};
 
@@ -49,11 +50,15 @@ impl Corroboration {
         let Some(signal) = Signal::of(alert) else { return };
         let at = alert.last_event;
         let is_recent = |time: Time| time.0.abs_diff(at.0) <= WINDOW.0;
+        // An admin whose job was throttled may well change a setting in reaction, so only an earlier change counts.
+        if signal == Signal::Tampering && self.0.get(&Signal::Volume).is_some_and(|(_, time)| is_recent(*time)) {
+            return;
+        }
         self.0.insert(signal, (alert.rule.clone(), at));
         let counts = |signal: Signal| signal != Signal::Denials || operations.are_new();
-        // An admin whose job was throttled may well change a setting in reaction, so only an earlier change counts.
         let confirms = |(other, (_, time)): &(&Signal, &(RuleName, Time))| {
-            let is_earlier = **other != Signal::Tampering || *time <= alert.first_event;
+            // An alert about volume starts with its clock minute.
+            let is_earlier = **other != Signal::Tampering || *time <= alert.first_event.after(MINUTE);
             **other != signal && counts(**other) && is_recent(*time) && is_earlier
         };
         if let Some((_, (rule, _))) =

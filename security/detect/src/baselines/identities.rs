@@ -14,7 +14,7 @@ use super::peak::Peak;
 use super::rate::{ForestSlot, Forests};
 use super::stolen_credential::Places;
 use super::table::{Limits, Table, hash, tenant};
-use super::volume::Volume;
+use super::volume::{FLOORS, Volume};
 use super::{Benign, Context, DAY, HOUR, MINUTE, slow_exfiltration};
 use crate::{Config, Event, Outcome};
 
@@ -89,6 +89,10 @@ impl Identities {
         identity.places.observe(event, is_learning, is_away, context);
         if event.outcome == Outcome::Allow {
             identity.calls.add(event.at, event.count, MINUTE, if is_learning { Millis::ZERO } else { period.min(DAY) });
+            // Repeating one item raises no alert, and a thief could use that to raise the rate of its later throttle.
+            if !is_learning {
+                identity.calls.limit_growth(FLOORS.unusual);
+            }
         }
         let Some(kind) = Kind::of(event) else { return };
         let Some(volume) = Volume::find_or_add(&mut identity.volumes, kind, first_seen) else { return };

@@ -178,10 +178,15 @@ impl Keys {
         if let Some(excess) = measurement.excess {
             let chart = |excess| volume.chart(excess, event.at);
             // An established caller is judged by its own history, because one of its many keys may well be busier.
-            if share > FLOORS.unusual.max(measurement.distinct / 2) && caller.is_learning && !measurement.is_learning {
+            let is_main = share > FLOORS.unusual.max(measurement.distinct / 2);
+            let is_new_caller = is_main && caller.is_learning && !measurement.is_learning;
+            // A key's history must neither harm another namespace's workload, nor be shown to that namespace.
+            let home = crate::tenant::of_workload(&event.subject, &context.config.path_prefixes);
+            let is_foreign = home.is_some_and(|home| hash(&[home]) != owner);
+            if is_new_caller && !is_foreign {
                 let (scope, steps) = (Scope::NewCallerOfKey, bulk_decryption::steps(excess));
                 bulk_decryption::report(event, (kind, scope), &measurement, steps, chart, context);
-            } else if row.largest_share.1 <= measurement.distinct / 2 && !is_explained(HOUR) {
+            } else if (is_new_caller || row.largest_share.1 <= measurement.distinct / 2) && !is_explained(HOUR) {
                 bulk_decryption::report(event, (kind, Scope::Key), &measurement, &[], chart, context);
             }
         }

@@ -229,13 +229,13 @@ impl Rate {
         levels.for_each(|level| *level = to_level(value).max(*level));
     }
 
-    /// Accepts the latest excess as normal, if it overlaps the period.
-    pub(super) fn accept(&mut self, period: &RangeInclusive<Time>) {
+    /// Accepts the latest excess as normal, if it overlaps the period. Returns its peak then.
+    pub(super) fn accept(&mut self, period: &RangeInclusive<Time>) -> Option<u64> {
         let overlaps =
             |episode: &mut Episode| episode.since <= *period.end() && episode.last.after(MINUTE) >= *period.start();
-        if let Some(episode) = self.episode.take_if(overlaps) {
-            self.learn_for_all_hours(episode.peak);
-        }
+        let peak = self.episode.take_if(overlaps)?.peak;
+        self.learn_for_all_hours(peak);
+        Some(peak)
     }
 
     /// Sets the value of the minute in progress, and compares it with the baseline.

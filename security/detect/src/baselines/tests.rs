@@ -236,6 +236,18 @@ fn benign_verdict_teaches_the_baseline_unless_it_is_the_subjects_own() {
 }
 
 #[test]
+fn benign_verdict_lets_the_job_finish_but_not_a_far_larger_one() {
+    let run = |rows| {
+        let mut harness = with_routine();
+        assert_ne!(harness.feed([decrypt(3 * M, 0..300)]).take(), NONE);
+        harness.resolve(ANN, "benign", "bulk-decryption", 3 * M..3 * M);
+        harness.feed([decrypt(5 * M, 0..rows)]).take()
+    };
+    assert_eq!(run(2_000), NONE);
+    assert_eq!(run(9_000), [THROTTLED]);
+}
+
+#[test]
 fn benign_verdict_teaches_networks_and_traffic() {
     let places = |start| {
         let uses = (0..).zip(["10.0.0.1", "10.9.0.1", "10.0.0.1"]);
@@ -333,6 +345,11 @@ fn new_identities_cannot_escape_the_baseline_of_the_key() {
     harness.feed((1..20_000).map(|n| call(2 * M, &format!("{WEB}-{n}"))));
     harness.feed([thief(0, 700)]);
     assert_eq!(harness.alerts[0].subject, "namespaces/shop/keys/cards", "the thief has no row of its own");
+
+    let mut harness = with_routine();
+    harness.feed([by("spiffe://td/ns/other/web", decrypt(3 * M, 1_000..1_700))]);
+    assert_eq!(harness.alerts.last().unwrap().subject, "namespaces/shop/keys/cards", "another tenant is not blamed");
+    assert_eq!(harness.take(), ["bulk-decryption"]);
 
     // A replacement that takes over the routine, and planned work.
     assert_eq!(with_routine().feed([thief(0, 20)]).take(), NONE);

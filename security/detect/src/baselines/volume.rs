@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use types::detection::Chart;
-use types::limits::BENIGN_QUIET_PERIOD;
+use types::limits::{BENIGN_QUIET_PERIOD, BENIGN_VOLUME_FACTOR};
 use types::{Millis, Time};
 
 use super::kind::Kind;
@@ -26,9 +26,11 @@ pub(super) struct Volume {
     minute: Sketch,
     /// The busiest minute before it.
     peak_before: u64,
-    /// All behavior until this time is learned, because a person has called it benign.
+    /// Until this time, minutes with up to `accepted_max` items are learned, because a person has called them benign.
     accepted_until: Time,
     history: History,
+    #[serde(default)]
+    accepted_max: u64,
 }
 
 /// What one event means for a [`Volume`].
@@ -48,7 +50,8 @@ impl Volume {
         if volumes.iter().all(|volume| volume.kind != kind) {
             let (rate, minute, history) = (Rate::new(first_seen), Sketch::default(), History::default());
             volumes.reserve_exact(1);
-            volumes.push(Self { kind, first_seen, rate, minute, peak_before: 0, accepted_until: Time::EPOCH, history });
+            let (peak_before, accepted_until, accepted_max) = (0, Time::EPOCH, 0);
+            volumes.push(Self { kind, first_seen, rate, minute, peak_before, accepted_until, history, accepted_max });
         }
         volumes.iter_mut().find(|volume| volume.kind == kind)
     }
@@ -70,7 +73,7 @@ impl Volume {
         let distinct = self.minute.distinct();
         let added = distinct.saturating_sub(self.rate.value());
         let is_learning = event.at.since(self.first_seen) < context.config.learning_period;
-        let is_accepted = event.at < self.accepted_until;
+        let is_accepted = event.at < self.accepted_until && distinct <= self.accepted_max;
         let excess = if is_learning || is_accepted {
             self.rate.learn(distinct);
             Excess::if_extreme(distinct, self.peak_before, newcomer_floor, self.rate.opened()).filter(|_| !is_accepted)
@@ -87,11 +90,13 @@ impl Volume {
     }
 
     /// Learns the behavior of a finding. Its job may have been throttled and may now continue, so what follows is
-    /// learned too, for as long as the cluster ignores the same alert.
+    /// learned too, as far as the cluster ignores the same alert.
     pub(super) fn accept(&mut self, benign: &Benign<'_>) {
         if benign.rule == self.kind.bulk_rule() {
-            self.rate.accept(&benign.period);
-            if benign.at.since(*benign.period.end()) < Millis::from_days(1) {
+            if let Some(peak) = self.rate.accept(&benign.period)
+                && benign.at.since(*benign.period.end()) < Millis::from_days(1)
+            {
+                self.accepted_max = peak.saturating_mul(BENIGN_VOLUME_FACTOR);
                 self.accepted_until = benign.at.after(BENIGN_QUIET_PERIOD);
             }
         } else if benign.rule != super::slow_exfiltration::RULE.name {

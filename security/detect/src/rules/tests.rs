@@ -283,6 +283,10 @@ fn privilege_escalation_needs_an_own_grant_before_the_use() {
     ] {
         assert_eq!(run(events.clone()).iter().map(|alert| alert.severity).max(), expected, "{events:?}");
     }
+    let uses = |seconds: std::ops::Range<u64>| seconds.map(|second| decrypt(second, "roles/key-user"));
+    let found = run(uses(0..20).chain([grant(20, ADMIN)]).chain(uses(21..22)));
+    let alert = found.iter().find(|alert| alert.severity == Severity::High).unwrap();
+    assert_eq!((alert.first_event, alert.evidence.len()), (at(20), 2), "earlier uses are no evidence");
 }
 
 #[test]

@@ -105,6 +105,23 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn call_under_too_many_budgets_is_refused() {
+    let cluster = Cluster::form(1).await;
+    let admin = JsonClient::admin(&cluster);
+    let labels = Value::from_iter((0..9).map(|n| (format!("l{n}"), "x")));
+    admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "orders", "labels": labels})).await;
+    let decrypt = json!({"parent": NAMESPACE, "ciphertext": admin.ciphertexts(ORDERS).await.0});
+    let app = admin.enroll_operator("app").await;
+    for n in 0..9 {
+        let scope = format!("{NAMESPACE}/labels/l{n}=x");
+        let binding = json!({"principal": "operators/app", "role": "key-user", "scope": scope, "budget": hourly(100)});
+        admin.must("OperatorService.GrantRole", &json!({"binding": binding})).await;
+        assert_eq!(refusal(&app, "CryptoService.Decrypt", &decrypt).await, (n == 8).then_some(Reason::LimitExceeded));
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn only_plaintext_that_is_returned_is_charged() {
     let cluster = Cluster::form(1).await;
     let admin = JsonClient::admin(&cluster);

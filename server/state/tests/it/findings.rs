@@ -201,6 +201,29 @@ fn benign_verdict_undoes_the_response_and_mutes_the_same_alert_for_an_hour() {
 }
 
 #[test]
+fn benign_verdict_does_not_mute_a_far_larger_volume() {
+    let charted = |seconds, peak| {
+        let (unit, interval) = ("items".to_owned(), Millis::from_secs(60));
+        Alert {
+            chart: Some(Chart { unit, interval, end: at(seconds), values: vec![peak], usual: 1 }),
+            ..alert(seconds)
+        }
+    };
+    let (mut cluster, id) = started(charted(0, 300));
+    resolve(&mut cluster, id, 10, Verdict::Benign);
+    assert_eq!(report(&mut cluster, charted(20, 3_000)), None);
+    assert!(report(&mut cluster, charted(30, 3_001)).is_some_and(|new| new > id));
+}
+
+#[test]
+fn benign_verdict_of_the_subject_mutes_nothing() {
+    let about_admin = |seconds| Alert { subject: root().to_string(), ..alert(seconds) };
+    let (mut cluster, id) = started(about_admin(0));
+    resolve(&mut cluster, id, 10, Verdict::Benign);
+    assert!(report(&mut cluster, about_admin(20)).is_some_and(|new| new > id));
+}
+
+#[test]
 fn benign_verdict_does_not_mute_the_next_change() {
     for rule in ["tampering", "key-exfiltration", "persistence"] {
         let change = |seconds| Alert { rule: RuleName::parse(rule).expect("valid name"), ..alert(seconds) };

@@ -7,7 +7,8 @@ use state::rows::{MountKind, MountSettings};
 use state::{ImportedMaterial, KeyCommand, MountCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
 use types::{KeyId, Millis, NodeId, Principal, Reason, Refusal, Time};
 
-use crate::common::{Cluster, INIT_TIME, default_ns, key, ns, proposal, refusal_reason, snapshot_bytes};
+use crate::common::{Cluster, INIT_TIME, default_ns, key, ns, proposal, refusal_reason, root, snapshot_bytes};
+use crate::detection::{detail, record};
 
 fn mount(path: &str) -> MountCommand {
     let (kind, settings) = (MountKind::Transit, MountSettings::default());
@@ -108,6 +109,21 @@ fn imports_keep_version_numbers_and_are_atomic() {
     let numbers: Vec<_> = cluster.state.all_versions(&KeyId([b'a'; 16])).map(|(number, _)| number).collect();
     assert_eq!((numbers, named(&cluster)), (vec![3, 4, 6, 7], Some("a".to_owned())));
     assert_eq!(refusal_reason(import(&mut cluster, "b", &[1])), Some(Reason::AlreadyExists));
+}
+
+#[test]
+fn import_into_a_key_with_a_budget_is_marked_as_weakened() {
+    let mut cluster = with_mount();
+    import(&mut cluster, "a", &[1]).expect("imports");
+    let is_weakened = |cluster: &mut Cluster, number| {
+        let command =
+            KeyCommand::ImportVersions { namespace: default_ns(), name: key("a"), versions: versions(&[number]) };
+        detail(&record(cluster.execute_as(root(), command)), "weakened").is_some()
+    };
+    assert!(!is_weakened(&mut cluster, 2));
+    let change = KeyChange { budget: Some("5/1d".parse().ok()), ..KeyChange::default() };
+    cluster.execute(KeyCommand::Update { namespace: default_ns(), name: key("a"), change }).expect("updates");
+    assert!(is_weakened(&mut cluster, 3));
 }
 
 #[test]

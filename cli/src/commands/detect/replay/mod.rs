@@ -63,25 +63,31 @@ struct Setup {
 }
 
 pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), Failure> {
-    let (replay, errors) = match &args.file {
+    let (replay, learning_period, errors) = match &args.file {
         Some(file) => {
-            let mut replay = start(Setup::default(), args, context)?;
+            let (mut replay, learning_period) = start(Setup::default(), args, context)?;
             let read = if file.as_os_str() == "-" {
                 read_lines(std::io::stdin().lock(), &mut replay)
             } else {
                 std::fs::File::open(file).and_then(|file| read_lines(BufReader::new(file), &mut replay))
             };
-            (replay, read.map_err(|error| Failure::from_file_error("read", file, &error))?)
+            (replay, learning_period, read.map_err(|error| Failure::from_file_error("read", file, &error))?)
         }
         None => {
             let client = context.client().await?;
-            let mut replay = start(cluster::fetch_setup(&client).await?, args, context)?;
+            let (mut replay, learning_period) = start(cluster::fetch_setup(&client).await?, args, context)?;
             cluster::read_logs(&client, args.since.unwrap_or_default(), &mut replay).await?;
-            (replay, Vec::new())
+            (replay, learning_period, Vec::new())
         }
     };
     let (collector, lines) = replay.finish();
+    let is_learning = collector.period.is_some_and(|(first, last)| last.since(first) < learning_period);
     context.print(&collector.into_view(lines, args.file.is_some()))?;
+    if is_learning {
+        note(&format!(
+            "warning: the events span less than the learning period of {learning_period}, so no baseline was applied"
+        ));
+    }
     if lines.late > 0 {
         let advice = if args.file.is_some() { ": sort the file by `time` for exact results" } else { "" };
         note(&format!("warning: {} came too late to be put in order{advice}", counted(lines.late, "event")));
@@ -94,8 +100,8 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), Fail
         .hint("write one OCSF event on each line; `jq -c '.[]'` converts a JSON array"))
 }
 
-/// Adds the flags to `setup`, and starts a replay.
-fn start(setup: Setup, args: &ReplayArgs, context: &Context) -> Result<Replay<Collector>, Failure> {
+/// Adds the flags to `setup`, and starts a replay. Also returns its learning period.
+fn start(setup: Setup, args: &ReplayArgs, context: &Context) -> Result<(Replay<Collector>, Millis), Failure> {
     let Setup { mut config, windows, mut cluster } = setup;
     config.rules.extend(read_rules(&args.rules)?.into_iter().map(|rule| (rule.name, rule.text)));
     for path in &args.indicators {
@@ -106,7 +112,8 @@ fn start(setup: Setup, args: &ReplayArgs, context: &Context) -> Result<Replay<Co
         let is_foreign = key.contains([':', '/']) && !key.starts_with("namespaces/") && !key.starts_with("alias/");
         config.canaries.insert(if is_foreign { key.clone() } else { context.key_name(key)? });
     }
-    config.learning_period = args.learning_period.unwrap_or(config.learning_period);
+    let learning_period = args.learning_period.unwrap_or(config.learning_period);
+    config.learning_period = learning_period;
     if let Some(name) = &args.trust_domain {
         (config.trust_domain, cluster.trust_domain) = (Some(name.to_string()), Some(name.clone()));
     }
@@ -114,7 +121,7 @@ fn start(setup: Setup, args: &ReplayArgs, context: &Context) -> Result<Replay<Co
     for (name, error) in invalid {
         note(&printable(&format!("warning: rule `{name}` does not run: {error}")));
     }
-    Ok(replay)
+    Ok((replay, learning_period))
 }
 
 /// Reads an indicator list. It is named after the file, if that gives a valid name.

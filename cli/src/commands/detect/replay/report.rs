@@ -30,7 +30,7 @@ pub(super) struct Collector {
     /// The successful calls, batch items and requests of each response's subject while it was active.
     calls: BTreeMap<FindingId, u64>,
     /// The times of the first and the last event.
-    period: Option<(Time, Time)>,
+    pub(super) period: Option<(Time, Time)>,
 }
 
 /// The output of `security replay`.

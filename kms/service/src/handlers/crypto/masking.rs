@@ -95,7 +95,10 @@ impl Query<KmsFeature> for wire::UnmaskRequest {
             Ok(if view == wire::UnmaskView::Clear { clear } else { settings.partial(&Zeroizing::new(clear)) })
         };
         let fingerprint_of = kernel::pipeline::pseudonym::fingerprinter(context)?;
-        let fingerprints: Vec<u64> = self.values.iter().map(|masked| fingerprint_of(masked.as_bytes())).collect();
+        // A masked value is also valid under a thief's own key, whose audit records must not reveal its fingerprint.
+        let of_key = fingerprint_of(&target_key(context)?.id.0);
+        let fingerprint = |masked: &String| fingerprint_of(&(fingerprint_of(masked.as_bytes()) ^ of_key).to_le_bytes());
+        let fingerprints: Vec<u64> = self.values.iter().map(fingerprint).collect();
         let unmasked = map_items(items(self.values), unmask).await;
         let (results, detail) = into_results(unmasked, self.version, None, &fingerprints);
         Ok((wire::UnmaskResponse { results, view: view.into() }, detail.text("view", name)))

@@ -204,7 +204,10 @@ impl Group {
         let is_distinct = matches!(correlation.measure, Measure::DistinctValues(_));
         let oldest = at.before(timespan);
         self.items.retain(|item| item.last >= oldest);
-        self.evidence.retain(|item| item.at >= oldest);
+        // What happened before the first step of a sequence is no evidence for it.
+        let is_ordered = matches!(correlation.measure, Measure::OrderedInputs);
+        let is_start = is_ordered && new.input == 0 && self.items.iter().all(|item| item.input != 0);
+        self.evidence.retain(|item| item.at >= if is_start { at } else { oldest });
         match self.items.iter_mut().find(|item| (item.key, item.input) == (new.key, new.input)) {
             // A repeated value matches again only once in each timespan, so retries do not prolong an alert.
             Some(item) if is_distinct && item.first >= oldest => {
@@ -234,7 +237,8 @@ impl Group {
         if total < correlation.threshold {
             return None;
         }
-        let first = items.iter().map(|item| item.first.max(*span.start())).min()?;
+        let starts = items.iter().filter(|item| !is_ordered || item.input == 0);
+        let first = starts.map(|item| item.first.max(*span.start())).min()?;
         let evidence = self.evidence.iter().filter(|item| span.contains(&item.at)).cloned().collect();
         Some(Window { subject: String::new(), total, first, last, evidence })
     }

@@ -147,7 +147,7 @@ impl ConditionCompiler<'_> {
         self.size += parts.iter().map(Expression::size).sum::<usize>();
         if self.size > COMPARISONS_MAX {
             return Err(format!(
-                "the condition makes more than {COMPARISONS_MAX} comparisons: name each selection once"
+                "the condition makes more than {COMPARISONS_MAX} comparisons: use fewer values, and name each selection once"
             ));
         }
         // `all of` such a pattern would match every event.

@@ -95,12 +95,14 @@ impl Expression {
         }
     }
 
-    /// Returns the number of comparisons.
+    /// Returns the number of comparisons with a value. A keyword is compared with every field, and counts as ten.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::AtLeast(_, parts) => parts.iter().map(Self::size).sum(),
             Self::Not(inner) => inner.size(),
-            Self::Comparison(_) => 1,
+            Self::Comparison(comparison) => {
+                comparison.matchers.len().max(1) * if comparison.field.is_some() { 1 } else { 10 }
+            }
         }
     }
 }

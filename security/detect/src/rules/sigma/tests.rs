@@ -145,7 +145,7 @@ fn bad_rules_are_rejected_with_their_line() {
         line 6: a field's name must be text: put it in quotes
         line 7: a keyword cannot be null or missing
         line 7: the number in `2 of them` must be between 1 and 1
-        line 7: the condition makes more than 10000 comparisons: name each selection once
+        line 7: the condition makes more than 10000 comparisons: use fewer values, and name each selection once
         line 7: the condition is invalid at character 6: join selections with and, or, not, `1 of` or `all of`
         line 7: no selection matches `b`: check the condition
         line 7: no selection matches `b*`: check the condition
@@ -498,4 +498,16 @@ fn changing_a_rule_resets_its_counts() {
         }
         assert_eq!(found.len(), expected);
     }
+}
+
+#[test]
+fn every_value_counts_as_a_comparison() {
+    let values = Vec::from_iter((0..2_000).map(|n| format!("k{n}"))).join(",");
+    let is_valid = |uses| {
+        let condition = vec!["a"; uses].join(" or ");
+        let detection = format!("detection:\n  a:\n    target: [{values}]\n  condition: {condition}");
+        let text = format!("title: T\nlogsource:\n  product: chancery\n{detection}");
+        validate(&"test".parse().unwrap(), &text).is_ok()
+    };
+    assert_eq!([is_valid(5), is_valid(6)], [true, false]);
 }

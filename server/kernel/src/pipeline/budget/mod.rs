@@ -8,6 +8,7 @@ mod blocks;
 use audit::Detail;
 use state::{BudgetLease, Command, Reply, State, UsageCommand};
 use types::budget::Disclosure;
+use types::limits::BUDGETS_PER_CALL_MAX;
 use types::{Action, Reason, Refusal};
 
 pub(super) use self::blocks::Reservation;
@@ -46,6 +47,12 @@ pub(super) async fn try_reserve<'a>(
     let (namespace, key) = (target.namespace()?, target.key().ok().map(|(_, key)| key));
     let who = (&caller.principal, &caller.authentication.external_groups);
     let budgets = state.budgets_of_call(who, disclosure, (namespace, key.as_ref()));
+    if budgets.len() > BUDGETS_PER_CALL_MAX {
+        let text = format!(
+            "more than {BUDGETS_PER_CALL_MAX} budgets cover this call: ask an admin to merge the role bindings that have one"
+        );
+        return Err(Refusal::new(Reason::LimitExceeded, text));
+    }
     let blocks = unsealed.local::<BudgetBlocks>();
     let Shortfall { account, budget, lease_lock } = match blocks.reserve(budgets, items, state.time()) {
         Ok(reservation) => return Ok(Some(reservation)),

@@ -70,7 +70,7 @@ pub(crate) fn import_versions(
 ) -> HandlerResult {
     let key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
-    check_origin(ctx, name, &key, first_material(versions)?)?;
+    check_origin(ctx, (namespace, name), &key, first_material(versions)?)?;
     add_imported(ctx, namespace, name, key, versions)
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn add_version(
     }
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(ctx, name, &key, material)?;
+    check_origin(ctx, (namespace, name), &key, material)?;
     checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
     if !cause.is_automatic() {
         checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
@@ -230,7 +230,7 @@ pub(crate) fn add_pre_active(
     let mut key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(ctx, name, &key, material)?;
+    check_origin(ctx, (namespace, name), &key, material)?;
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
@@ -242,10 +242,23 @@ pub(crate) fn add_pre_active(
 
 /// Refuses imported material for a key that the cluster generated. A key's origin is that of its first version, whose
 /// row is kept even after that version is destroyed.
-fn check_origin(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
+///
+/// Budgets do not count rewraps, which disclose the data to the importer of the new version. An import that is accepted
+/// therefore weakens them.
+fn check_origin(
+    ctx: &mut ApplyContext<'_>,
+    (namespace, name): (&NamespaceName, &KeyName),
+    key: &Key,
+    material: &WrappedMaterial,
+) -> Result<(), Refusal> {
     let is_imported = |origin: Origin| matches!(origin, Origin::Imported { .. });
-    let first = ctx.state.all_versions(&key.id).next();
-    if !is_imported(material.origin) || first.is_some_and(|(_, first)| is_imported(first.origin)) {
+    if !is_imported(material.origin) {
+        return Ok(());
+    }
+    if ctx.state.all_versions(&key.id).next().is_some_and(|(_, first)| is_imported(first.origin)) {
+        if key.budget.is_some() || ctx.state.indexes().budgets.has_grant_budgets(namespace) {
+            ctx.audit_text("weakened", "budget");
+        }
         return Ok(());
     }
     let message = format!(

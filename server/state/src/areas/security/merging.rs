@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::detection::{Alert, Chart, Evidence, EvidenceSource, Verdict, WindowKind};
 use types::limits::{
-    ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, CHART_UNIT_BYTES_MAX, CHART_VALUES_MAX,
-    EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX, FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
+    ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, BENIGN_VOLUME_FACTOR, CHART_UNIT_BYTES_MAX,
+    CHART_VALUES_MAX, EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX, FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
 };
 use types::{NamespaceName, Principal, Time, WindowName};
 
@@ -46,7 +46,7 @@ pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
                 return None;
             }
             current = Some((id, row));
-        } else if is_latest && !is_about_change(state, alert) && repeats_false_positive(row, alert) {
+        } else if is_latest && !is_about_change(state, alert) && repeats_false_positive(state, row, alert) {
             return None;
         }
         is_latest = false;
@@ -138,13 +138,16 @@ fn is_about_change(state: &State, alert: &Alert) -> bool {
     }
 }
 
-/// Returns whether a person has just resolved the same alert as benign.
-fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
+/// Returns whether a person has just resolved the same alert as benign. The subject's own verdict mutes nothing.
+fn repeats_false_positive(state: &State, row: &Finding, alert: &Alert) -> bool {
     let is_recent = row.resolution.as_ref().is_some_and(|resolution| {
-        resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
+        let is_own = state.version() >= 8 && resolution.actor.to_string().eq_ignore_ascii_case(&row.subject);
+        !is_own && resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
     });
     let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
-    is_recent && is_same
+    let peak = |chart: &Option<Chart>| chart.as_ref()?.values.iter().max().copied();
+    let peaks = peak(&row.chart).zip(peak(&alert.chart));
+    is_recent && is_same && peaks.is_none_or(|(old, new)| new <= old.saturating_mul(BENIGN_VOLUME_FACTOR))
 }
 
 fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) -> Finding {

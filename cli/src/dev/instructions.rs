@@ -8,7 +8,7 @@ use types::limits::ACCESS_TOKEN_TTL_MAX;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
-use super::report::{AwsEnvironment, Environment, VaultEnvironment};
+use super::report::{AwsEnvironment, Environment, Variables};
 use super::step_error::StepError;
 use super::steps::KEY;
 use crate::input::values;
@@ -24,8 +24,19 @@ pub(super) async fn prepare(cluster: &DevCluster) -> Result<Environment, StepErr
     write_tls_files(cluster).await?;
     let ttl = Some(values::to_wire_duration(ACCESS_TOKEN_TTL_MAX));
     let (tokens, ca_file) = (cluster.client()?.tokens(), cluster.layout.path(CA_FILE).display().to_string());
-    let vault_token = tokens.create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?.token;
-    let vault = VaultEnvironment { vault_addr: cluster.vault_url()?, vault_cacert: ca_file.clone(), vault_token };
+    let token = tokens.create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?.token;
+    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
+    let variables = Variables {
+        chancery_addr: nodes.join(","),
+        chancery_identity: cluster.layout.path(DevPrincipal::Operator.dir_name()).display().to_string(),
+        chancery_cluster_key: cluster.cluster_key_hash()?.to_hex(),
+        chancery_url: format!("https://{}", cluster.first_node_address()?),
+        chancery_cacert: ca_file.clone(),
+        spiffe_endpoint_socket: format!("unix://{}", cluster.agent_socket().display()),
+        vault_addr: cluster.vault_url()?,
+        vault_cacert: ca_file.clone(),
+        vault_token: token.clone(),
+    };
     let request = CreateAwsCredentialsRequest { ttl, namespace: String::new() };
     let credentials = tokens.create_aws_credentials(request).await?;
     let aws = AwsEnvironment {
@@ -38,12 +49,22 @@ pub(super) async fn prepare(cluster: &DevCluster) -> Result<Environment, StepErr
         aws_secret_access_key: credentials.secret_access_key,
         aws_session_token: credentials.session_token,
     };
-    Ok(Environment { vault, aws })
+    Ok(Environment { variables, token, aws })
 }
 
 /// Returns the shell commands to print.
-pub(super) fn commands(cluster: &DevCluster, Environment { vault, aws }: &Environment) -> String {
-    let VaultEnvironment { vault_addr, vault_cacert, vault_token } = vault;
+pub(super) fn commands(cluster: &DevCluster, Environment { variables, aws, .. }: &Environment) -> String {
+    let Variables {
+        chancery_addr,
+        chancery_identity,
+        chancery_cluster_key,
+        chancery_url,
+        chancery_cacert,
+        spiffe_endpoint_socket,
+        vault_addr,
+        vault_cacert,
+        vault_token,
+    } = variables;
     let AwsEnvironment {
         aws_endpoint_url_kms,
         aws_endpoint_url_sts,
@@ -55,14 +76,13 @@ pub(super) fn commands(cluster: &DevCluster, Environment { vault, aws }: &Enviro
         aws_session_token,
     } = aws;
     let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
-    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
-    let path = |name: &str| cluster.layout.path(name).display().to_string();
     format!(
         r#"In another terminal:
   export PATH="{bin}:$PATH"
-  export CHANCERY_ADDR={addresses} CHANCERY_IDENTITY={admin}
-  export SPIFFE_ENDPOINT_SOCKET=unix://{socket}
-  export CHANCERY_URL=https://{first} CHANCERY_CACERT={ca_file}
+  export CHANCERY_ADDR={chancery_addr} CHANCERY_IDENTITY={chancery_identity}
+  export CHANCERY_CLUSTER_KEY={chancery_cluster_key}
+  export SPIFFE_ENDPOINT_SOCKET={spiffe_endpoint_socket}
+  export CHANCERY_URL={chancery_url} CHANCERY_CACERT={chancery_cacert}
   export VAULT_ADDR={vault_addr} VAULT_CACERT={vault_cacert}
   export VAULT_TOKEN={vault_token}
   export AWS_ENDPOINT_URL_KMS={aws_endpoint_url_kms} AWS_ENDPOINT_URL_STS={aws_endpoint_url_sts}
@@ -74,13 +94,8 @@ pub(super) fn commands(cluster: &DevCluster, Environment { vault, aws }: &Enviro
   aws kms encrypt --key-id {key_id} --plaintext aGVsbG8=
 Ctrl-C stops everything. The tokens last {ACCESS_TOKEN_TTL_MAX}; for others, run `chancery auth token create` or
 `chancery auth aws credentials`."#,
-        addresses = nodes.join(","),
-        admin = path(DevPrincipal::Operator.dir_name()),
-        socket = cluster.agent_socket().display(),
-        first = nodes.first().map_or("", String::as_str),
         key_id = values::short_name(KEY),
-        ca_file = path(CA_FILE),
-        client_file = path(CLIENT_FILE),
+        client_file = cluster.layout.path(CLIENT_FILE).display(),
     )
 }
 

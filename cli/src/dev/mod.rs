@@ -55,7 +55,14 @@ pub(crate) struct DevArgs {
     /// Exit after the tour; the exit code is 0 only if no step failed
     #[arg(long)]
     once: bool,
-    /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3]
+    /// Skip the tour, for an application's tests; with `-o json`, one line on stdout says that the cluster is ready,
+    /// and has its address, CA file and a token
+    #[arg(long, conflicts_with_all = ["once", "file"])]
+    no_tour: bool,
+    /// API port of the first node; 0 selects a free port [default: 7443 if it is free]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3, or 1 with --no-tour]
     #[arg(long, value_name = "N", value_parser = parse_node_count)]
     nodes: Option<u8>,
     /// File to encrypt during the tour [default: README.md]
@@ -77,23 +84,37 @@ pub(crate) async fn run(args: DevArgs, format: Format) -> Result<(), Failure> {
         print_banner(&cluster, &args);
     }
     let mut reporter = Reporter::new(report_format);
-    let finished = tokio::select! {
-        () = tour::run(&mut cluster, &mut reporter, args.file.as_deref()) => true,
-        () = &mut shutdown => false,
+    let start = async {
+        if args.no_tour {
+            return tour::skip(&mut cluster, &mut reporter).await;
+        }
+        tour::run(&mut cluster, &mut reporter, args.file.as_deref()).await;
+        !args.once && cluster.client().is_ok()
     };
-    let outcome = match (finished, args.once) {
-        (false, _) => Err(Failure::new(Exit::Failed, "interrupted before the tour finished")),
-        (true, false) if cluster.client().is_ok() => {
+    let stays_up = tokio::select! {
+        stays_up = start => Some(stays_up),
+        () = &mut shutdown => None,
+    };
+    let outcome = match stays_up {
+        None => Err(Failure::new(Exit::Failed, "interrupted before the tour finished")),
+        Some(true) => {
             let environment = instructions::prepare(&cluster).await;
             let tour = reporter.finish(environment.as_ref().ok());
             match environment {
-                Ok(environment) => run_until_shutdown(&mut cluster, &environment, report_format, &mut shutdown)
-                    .await
-                    .and_then(|()| check_tour(&tour, &cluster)),
+                Ok(environment) => {
+                    if !args.no_tour
+                        && let Err(error) = traffic::start(&mut cluster).await
+                    {
+                        note(&format!("warning: cannot start the background traffic: {error}"));
+                    }
+                    run_until_shutdown(&mut cluster, &environment, report_format, &mut shutdown)
+                        .await
+                        .and_then(|()| check_tour(&tour, &cluster))
+                }
                 Err(error) => Err(Failure::new(Exit::Failed, error.to_string())),
             }
         }
-        (true, _) => check_tour(&reporter.finish(None), &cluster),
+        Some(false) => check_tour(&reporter.finish(None), &cluster),
     };
     cluster.stop().await;
     outcome
@@ -122,10 +143,13 @@ fn check_readable(file: &Path) -> Result<(), Failure> {
 fn open_cluster(args: &DevArgs) -> Result<DevCluster, Failure> {
     let layout = Layout::open(args.data_dir.as_deref(), args.keep)?;
     let saved_state = match layout.load_state()? {
-        Some(saved_state) => check_node_count(saved_state, args.nodes)?,
+        Some(saved_state) => check_port(check_node_count(saved_state, args.nodes)?, args.port)?,
         None => {
-            let ports = Ports::choose(args.nodes.unwrap_or(DEFAULT_NODES))
-                .map_err(|error| Failure::new(Exit::Failed, format!("cannot find free ports: {error}")))?;
+            let count = args.nodes.unwrap_or(if args.no_tour { 1 } else { DEFAULT_NODES });
+            let ports = args.port.map_or_else(|| Ports::choose(count), |port| Ports::with_api_port(port, count));
+            let ports = ports.map_err(|error| {
+                Failure::new(Exit::Failed, format!("cannot reserve the ports: {error}")).hint("--port 0")
+            })?;
             let saved_state = SavedState::new(ports);
             layout.save_state(&saved_state)?;
             saved_state
@@ -143,6 +167,16 @@ fn check_node_count(saved_state: SavedState, requested: Option<u8>) -> Result<Sa
         Some(requested) if usize::from(requested) != existing => {
             let message = format!("the cluster in this directory has {existing} nodes, not {requested}");
             Err(Failure::new(Exit::Conflict, message).hint("omit `--nodes`, or use another --data-dir"))
+        }
+        _ => Ok(saved_state),
+    }
+}
+
+fn check_port(saved_state: SavedState, requested: Option<u16>) -> Result<SavedState, Failure> {
+    match (saved_state.ports.first().map(|ports| ports.api.port()), requested) {
+        (Some(existing), Some(requested)) if requested != 0 && requested != existing => {
+            let message = format!("the cluster in this directory has port {existing}, not {requested}");
+            Err(Failure::new(Exit::Conflict, message).hint("omit `--port`, or use another --data-dir"))
         }
         _ => Ok(saved_state),
     }
@@ -174,7 +208,7 @@ fn check_tour(tour: &TourReport, cluster: &DevCluster) -> Result<(), Failure> {
     Err(Failure::new(Exit::Failed, message).hint(hint))
 }
 
-/// Keeps the cluster and its traffic running until a signal arrives or a child process exits unexpectedly.
+/// Keeps the cluster running until a signal arrives or a child process exits unexpectedly.
 async fn run_until_shutdown(
     cluster: &mut DevCluster,
     environment: &report::Environment,
@@ -182,9 +216,6 @@ async fn run_until_shutdown(
     shutdown: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<(), Failure> {
     let commands = instructions::commands(cluster, environment);
-    if let Err(error) = traffic::start(cluster).await {
-        note(&format!("warning: cannot start the background traffic: {error}"));
-    }
     let text = format!("\n{}\n\n{commands}", console::invitation(cluster).await);
     match report_format {
         ReportFormat::Lines => print_line(&text),

@@ -34,6 +34,20 @@ impl Ports {
         Self::choose_from(FIRST_PORT, count)
     }
 
+    /// Chooses ports for `count` nodes, of which the first has the API port `port`, or any free port for 0.
+    pub(crate) fn with_api_port(port: u16, count: u8) -> io::Result<Vec<Self>> {
+        let api = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .map_err(|error| io::Error::new(error.kind(), format!("port {port}: {error}")))?;
+        let port = api.local_addr()?.port();
+        let bind = |offset: u16| {
+            let preferred = TcpListener::bind((Ipv4Addr::LOCALHOST, port.saturating_add(offset)));
+            preferred.or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
+        };
+        let first = Reservation([api, bind(1)?, bind(2)?, bind(3)?]);
+        let others = Self::choose_from(port.saturating_add(PORT_STRIDE), count.saturating_sub(1))?;
+        Ok(std::iter::once(first.ports()?).chain(others).collect())
+    }
+
     fn choose_from(first: u16, count: u8) -> io::Result<Vec<Self>> {
         let bases = (0..u16::from(count)).map(|n| first.saturating_add(n.saturating_mul(PORT_STRIDE)));
         let reservations = bases.map(Reservation::bind_preferred).collect::<io::Result<Vec<_>>>()?;
@@ -114,6 +128,13 @@ mod tests {
             ports.iter().flat_map(|ports| [ports.api, ports.peer, ports.health].into_iter().chain(ports.web)).collect();
         assert_eq!(all.len(), 20);
         assert!(!all.contains(&address));
+    }
+
+    #[test]
+    fn requested_port_is_never_replaced() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("binds");
+        let port = listener.local_addr().expect("bound").port();
+        assert_eq!(Ports::with_api_port(port, 1).expect_err("in use").kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]

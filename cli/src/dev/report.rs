@@ -9,11 +9,13 @@ use serde::Serialize;
 /// Width of the lines below a step's first line.
 const DETAIL_WIDTH: usize = 70;
 
-/// The variables that point other products' clients at the cluster. It has secrets, so it is not `Debug`.
+/// The variables that point clients at the cluster. It has secrets, so it is not `Debug`.
 #[derive(Serialize)]
 pub(super) struct Environment {
     #[serde(rename = "environment")]
-    pub(super) vault: VaultEnvironment,
+    pub(super) variables: Variables,
+    /// The admin's access token. It is not `CHANCERY_TOKEN`, which would replace the CLI's admin key.
+    pub(super) token: String,
     pub(super) aws: AwsEnvironment,
 }
 
@@ -32,11 +34,16 @@ pub(super) struct AwsEnvironment {
     pub(super) aws_session_token: String,
 }
 
-/// The environment variables for Vault's clients.
+/// The environment variables for the clients of Chancery and Vault.
 #[derive(Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
-pub(super) struct VaultEnvironment {
+pub(super) struct Variables {
+    pub(super) chancery_addr: String,
+    pub(super) chancery_identity: String,
+    pub(super) chancery_cluster_key: String,
+    pub(super) chancery_url: String,
+    pub(super) chancery_cacert: String,
+    pub(super) spiffe_endpoint_socket: String,
     pub(super) vault_addr: String,
     pub(super) vault_cacert: String,
     pub(super) vault_token: String,

@@ -3,11 +3,25 @@
 use std::path::Path;
 
 use super::dev_cluster::DevCluster;
-use super::report::Reporter;
+use super::report::{Reporter, StepOutcome};
+use super::step_error::StepError;
 use super::steps::{
-    audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, pki, refuse,
-    register, rewrap, rotate, schedule, unseal, vault,
+    audit, cluster, comply, create, decrypt, drill, encrypt, ensure_key, erase, failover, grant, mask, mesh, mtls, pki,
+    refuse, register, rewrap, rotate, schedule, unseal, vault,
 };
+
+/// Starts the cluster, and creates only what the printed example commands use. Returns false if that failed.
+pub(crate) async fn skip(cluster: &mut DevCluster, reporter: &mut Reporter) -> bool {
+    if !reporter.step("cluster", cluster::run(cluster)).await {
+        return false;
+    }
+    let create = async {
+        ensure_key(cluster, "orders").await?;
+        vault::mount_transit(cluster).await?;
+        Ok::<_, StepError>(StepOutcome::Passed("keys/orders, and the Vault mount transit".to_owned()))
+    };
+    reporter.step("create", create).await
+}
 
 /// Runs every step. Stops early if one of the first four fails, because the others depend on them. A later failure does
 /// not stop the tour.

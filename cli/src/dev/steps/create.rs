@@ -22,7 +22,11 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     lower_min_rotation_period(cluster).await?;
     let is_first_run = cluster.saved_state.key_id.is_none();
     match cluster.client()?.keys().get(GetKeyRequest { name: KEY.to_owned() }).await {
-        Ok(key) if is_first_run => save_key(cluster, key).await, // the first run was interrupted after creating the key
+        // An earlier run skipped the tour, or was interrupted after creating the key.
+        Ok(key) if is_first_run => {
+            let key = set_period(cluster, key).await?;
+            save_key(cluster, key).await
+        }
         Ok(key) => verify_existing_key(cluster, key).await,
         Err(error) if is_first_run && error.reason() == Some(Reason::NotFound) => create_key(cluster).await,
         Err(error) => Err(error.into()),
@@ -80,17 +84,7 @@ async fn verify_existing_key(cluster: &DevCluster, key: Key) -> Result<StepOutco
     StepError::ensure(saved_id == Some(&key.key_id), || {
         format!("keys/orders has ID {}, but the previous run saved ID {}", key.key_id, saved_id.unwrap_or("none"))
     })?;
-    let key = if key.rotation_period == period() {
-        key
-    } else {
-        let request = UpdateKeyRequest {
-            name: KEY.to_owned(),
-            rotation_period: period(),
-            update_mask: Some(prost_types::FieldMask { paths: vec!["rotation_period".to_owned()] }),
-            ..UpdateKeyRequest::default()
-        };
-        cluster.client()?.keys().update(request).await?
-    };
+    let key = set_period(cluster, key).await?;
     check_settings(&key)?;
     let ciphertext = private_file::read(&canary_path(cluster))?;
     let request = DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..DecryptRequest::default() };
@@ -103,6 +97,19 @@ async fn verify_existing_key(cluster: &DevCluster, key: Key) -> Result<StepOutco
         "keys/orders exists at v{primary}; first run's ciphertext decrypts with v{}",
         decrypted.version
     )))
+}
+
+async fn set_period(cluster: &DevCluster, key: Key) -> Result<Key, StepError> {
+    if key.rotation_period == period() {
+        return Ok(key);
+    }
+    let request = UpdateKeyRequest {
+        name: KEY.to_owned(),
+        rotation_period: period(),
+        update_mask: Some(prost_types::FieldMask { paths: vec!["rotation_period".to_owned()] }),
+        ..UpdateKeyRequest::default()
+    };
+    Ok(cluster.client()?.keys().update(request).await?)
 }
 
 fn check_settings(key: &Key) -> Result<(), StepError> {

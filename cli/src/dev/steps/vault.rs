@@ -20,7 +20,8 @@ const PLAINTEXT: &[u8] = b"4111 1111 1111 1111";
 const RESPONSE_BYTES_MAX: usize = 64 * 1_024;
 
 pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {
-    create_mounts(cluster).await?;
+    mount_transit(cluster).await?;
+    mount_pki(cluster).await?;
     let token = cluster.client()?.tokens().create(CreateAccessTokenRequest::default()).await?.token;
     let node = cluster.first_node_client()?;
     let filter = format!(r#"vault_name = "transit/{KEY_NAME}""#);
@@ -44,7 +45,8 @@ pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> 
     Ok(StepOutcome::Passed(summary))
 }
 
-async fn create_mounts(cluster: &DevCluster) -> Result<(), StepError> {
+/// Mounts `transit`, unless it exists.
+pub(crate) async fn mount_transit(cluster: &DevCluster) -> Result<(), StepError> {
     let transit = Mount {
         path: "transit".to_owned(),
         r#type: MountType::Transit.into(),
@@ -52,6 +54,10 @@ async fn create_mounts(cluster: &DevCluster) -> Result<(), StepError> {
         create_on_encrypt: true,
         ..Mount::default()
     };
+    create_mount(cluster, transit).await
+}
+
+async fn mount_pki(cluster: &DevCluster) -> Result<(), StepError> {
     let pki = Mount {
         path: "pki".to_owned(),
         r#type: MountType::Pki.into(),
@@ -59,10 +65,12 @@ async fn create_mounts(cluster: &DevCluster) -> Result<(), StepError> {
         certificate_issuer: pki::ISSUER.to_owned(),
         ..Mount::default()
     };
-    for mount in [transit, pki] {
-        let request = CreateMountRequest { mount: Some(mount), ..Default::default() };
-        allow_existing(cluster.client()?.mounts().create(request).await)?;
-    }
+    create_mount(cluster, pki).await
+}
+
+async fn create_mount(cluster: &DevCluster, mount: Mount) -> Result<(), StepError> {
+    let request = CreateMountRequest { mount: Some(mount), ..Default::default() };
+    allow_existing(cluster.client()?.mounts().create(request).await)?;
     Ok(())
 }
 

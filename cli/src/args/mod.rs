@@ -43,6 +43,9 @@ pub(crate) enum Command {
     #[cfg(feature = "server")]
     Dev(dev::DevArgs),
     /// Create a cluster on its first node
+    ///
+    /// Without --data-dir, creates a node for the current user, with a passphrase and hourly backups; `chancery server`
+    /// then runs it. In a terminal, asks for what the flags do not give.
     Init(init::InitArgs),
     /// Run a node
     #[cfg(feature = "server")]
@@ -53,8 +56,8 @@ pub(crate) enum Command {
     Console(console::ConsoleArgs),
     /// Check the node on this host for problems
     ///
-    /// Checks the clock, limits, ports, disk, seals, backups and expiry. Reads /etc/chancery/chancery.toml unless
-    /// --config or --data-dir is given.
+    /// Checks the clock, limits, ports, disk, seals, backups and expiry. Without --config or --data-dir, reads the
+    /// settings that `chancery init` wrote, or else /etc/chancery/chancery.toml.
     #[cfg(feature = "server")]
     Doctor(doctor::DoctorArgs),
     /// Create, rotate, describe and destroy keys
@@ -140,6 +143,8 @@ impl Command {
             | Self::Kubernetes(KubernetesCommand::CsiDriver(_) | KubernetesCommand::KmsPlugin(_))
             | Self::Dev(_) => true,
             Self::Auth(groups::Auth::Aws(aws::AwsCommand::Exec { .. } | aws::AwsCommand::Serve { .. })) => true,
+            // A handler would keep Ctrl-C from interrupting a question.
+            Self::Init(_) => true,
             command => matches!(command, Self::Agent(groups::Agent::Svid(svid::SvidCommand::Exec(_)))),
         }
     }

@@ -5,11 +5,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use chancery_client::join_token::JoinToken;
-use chancery_client::private_file;
+use chancery_client::proto::cluster::v1::UnsealRequest;
+use chancery_client::proto::rpc::RpcChannel as _;
+use chancery_client::{Error, private_file};
 use clap::{Args, ValueEnum};
+use crypto::SecretBytes;
 use server::config::{
-    CompatSettings, Config, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind, SealSettings,
-    Settings, TlsSettings, WebSettings,
+    CompatSettings, Config, ConfigError, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind,
+    SealSettings, Settings, TlsSettings, WebSettings,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -17,8 +20,13 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use zeroize::Zeroizing;
 
+use super::init::new_node::BACKUP_KEY_FILE;
+use super::init::{POLL_INTERVAL, admin_channel, seal_status};
+use crate::context::named;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::passphrase;
+use crate::output::note;
 use crate::process::log_reload;
 use crate::process::log_reload::FilterHandle;
 use crate::process::{huge_pages, private_memory, stdin_closed};
@@ -36,8 +44,8 @@ pub(crate) struct ServerArgs {
     /// promote`
     #[arg(long, requires = "join")]
     learner: bool,
-    /// If the node belongs to no cluster, wait for `chancery kubernetes init` to pass it a join token
-    #[arg(long, conflicts_with = "join")]
+    /// If the node belongs to no cluster, accept a join token from `chancery init --join` or `chancery kubernetes init`
+    #[arg(long)]
     wait_for_token: bool,
     /// At startup, move a backup that was restored to this directory into the data directory, unless the node belongs
     /// to a cluster; both must be on one file system
@@ -63,7 +71,7 @@ pub(crate) struct ServerArgs {
 /// Options for a node's data directory, addresses and seal.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeArgs {
-    /// Configuration file (TOML)
+    /// Configuration file (TOML) [default: without a data directory, the one that `chancery init` wrote]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The node's data directory
@@ -76,7 +84,8 @@ pub(crate) struct NodeArgs {
     /// if named here
     #[arg(long, value_name = "TYPE")]
     seal: Option<SealArg>,
-    /// File (mode 0600) with the seal passphrase; if omitted, the node waits for `chancery seal unseal`
+    /// File (mode 0600) with the seal passphrase; if omitted, it is asked for in a terminal, or the node waits for
+    /// `chancery seal unseal`
     #[arg(long, value_name = "FILE")]
     seal_passphrase_file: Option<PathBuf>,
 }
@@ -167,7 +176,13 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     // A join token is single-use, so its file may be missing once the node has joined.
     let is_needed = |path: &&PathBuf| path.exists() || !server::belongs_to_a_cluster(&config.data_dir);
     let join = args.join.as_ref().filter(is_needed).map(|path| read_join_token(path)).transpose()?;
+    let is_member = server::belongs_to_a_cluster(&config.data_dir);
+    let passphrase = if is_member || join.is_some() { ask_for_passphrase(&config, !is_member)? } else { None };
+    let admin_socket = config.data_dir.join("admin.sock");
     let filter = start_logging(&config.log_level, config.log_format)?;
+    if let Some(key) = std::env::home_dir().map(|home| home.join(BACKUP_KEY_FILE)).filter(|key| key.exists()) {
+        tracing::warn!("move `{}` off this machine: with a backup, it reveals every key", key.display());
+    }
     if let Some(restored) = &args.restored_dir {
         server::restore::adopt(restored, &config.data_dir).map_err(|reason| Failure::new(Exit::Failed, reason))?;
     }
@@ -188,10 +203,56 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         Some(token) => Some(encode_join_token(&token)?),
         None => None,
     };
-    tokio::select! {
-        result = server::run(config, token, stop) => result.map_err(|error| Failure::new(Exit::Failed, error.to_string())),
+    let node = server::run(config, token, stop.clone());
+    tokio::pin!(node);
+    let result = tokio::select! {
+        result = &mut node => result,
+        Err(failure) = unseal(&admin_socket, passphrase) => {
+            stop.cancel();
+            let _stopped = node.await;
+            return Err(failure);
+        }
         never = reloading => match never {},
+    };
+    result.map_err(|error| Failure::new(Exit::Failed, error.to_string()))
+}
+
+/// Asks for the seal passphrase if the configuration needs one and names no file. Returns `None` without a terminal,
+/// and in a background job, which a prompt would suspend.
+pub(crate) fn ask_for_passphrase(config: &Config, is_new: bool) -> Result<Option<SecretBytes>, Failure> {
+    let is_foreground = rustix::termios::tcgetpgrp(std::io::stdin()).is_ok_and(|id| id == rustix::process::getpgrp());
+    if config.seal != Some(SealKind::Passphrase) || config.passphrase_file.is_some() || !is_foreground {
+        return Ok(None);
     }
+    let secret = if is_new {
+        passphrase::read_new(None, "new seal passphrase for this node: ", "--seal-passphrase-file")
+    } else {
+        passphrase::read_existing(None, "seal passphrase: ", "--seal-passphrase-file")
+    };
+    secret.map(|secret| (!secret.is_empty()).then_some(secret)).map_err(|reason| Failure::new(Exit::Denied, reason))
+}
+
+/// Unseals the node of this process with the passphrase, if there is one, once the node belongs to a cluster.
+async fn unseal(admin_socket: &Path, passphrase: Option<SecretBytes>) -> Result<(), Failure> {
+    let Some(passphrase) = passphrase else { return Ok(()) };
+    let channel = loop {
+        // Sleeping first lets this node lock the data directory, so that the socket is not another node's.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if let Ok(channel) = admin_channel(admin_socket).await
+            && seal_status(&channel).await.is_ok_and(|status| status.initialized)
+        {
+            break channel;
+        }
+    };
+    let request = UnsealRequest { passphrase: passphrase.expose().to_vec(), share: String::new() };
+    channel.unary(request).await.map_err(|status| Error::from_status(&status))?;
+    note("The node is unsealed, and Ctrl-C stops it. In another terminal, try `chancery console`.");
+    Ok(())
+}
+
+/// Returns the path of the settings that `chancery init` writes for the current user.
+pub(crate) fn user_config_file() -> Result<PathBuf, Failure> {
+    Ok(named::config_dir()?.join("chancery.toml"))
 }
 
 /// Encodes a join token for the node to redeem. The token is parsed first only to reject a corrupt one early.
@@ -239,9 +300,9 @@ impl From<LogFormatArg> for LogFormat {
 }
 
 impl NodeArgs {
-    /// Uses `file` as the configuration file, if it exists and neither a file nor a data directory was given.
+    /// Uses `file` as the configuration file, if it exists and there is no other file and no data directory.
     pub(crate) fn or_config_file(mut self, file: &Path) -> Self {
-        if self.config.is_none() && self.data_dir.is_none() && file.exists() {
+        if self.config_file().is_none() && self.data_dir.is_none() && file.exists() {
             self.config = Some(file.to_owned());
         }
         self
@@ -250,10 +311,20 @@ impl NodeArgs {
     /// Loads the configuration. Later sources override earlier ones: the file, the environment, these flags, then
     /// `overrides`.
     pub(crate) fn load(self, overrides: Settings) -> Result<Config, Failure> {
-        let file = self.config.clone();
+        let file = self.config_file();
         Config::load(file.as_deref(), self.into_settings().overridden_by(overrides)).map_err(|error| {
-            Failure::new(Exit::Usage, error.to_string()).hint("see deploy/conf for an example of every setting")
+            let hint = match error {
+                ConfigError::NoDataDir => "`chancery init` creates a node for this user",
+                _ => "see deploy/conf for an example of every setting",
+            };
+            Failure::new(Exit::Usage, error.to_string()).hint(hint)
         })
+    }
+
+    /// Returns `--config`, or else the user's file if it exists and no data directory was given.
+    fn config_file(&self) -> Option<PathBuf> {
+        let has_data_dir = self.data_dir.is_some() || std::env::var_os("CHANCERY_DATA_DIR").is_some();
+        self.config.clone().or_else(|| user_config_file().ok().filter(|file| !has_data_dir && file.exists()))
     }
 
     /// Converts the flags to settings, which override the file and the environment.

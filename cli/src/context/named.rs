@@ -1,4 +1,4 @@
-//! Named contexts: saved pairs of a credentials directory and a default namespace (docs/operate/laptops.md).
+//! Named contexts: saved pairs of a credentials directory and a default namespace (docs/operate/cli.md).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -62,7 +62,8 @@ fn read_first_line(path: &Path) -> Result<SecretBytes, String> {
 }
 
 fn from_prompt(prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
-    if !std::io::stdin().is_terminal() {
+    // The prompt uses /dev/tty, so it also works if stdin has the command's data.
+    if !std::io::stdin().is_terminal() && !std::io::stderr().is_terminal() {
         return Err(format!("no terminal to prompt on: set {file_option} to a file of mode 0600"));
     }
     let text = rpassword::prompt_password(prompt).map_err(|error| format!("cannot read the passphrase: {error}"))?;

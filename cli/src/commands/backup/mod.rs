@@ -113,6 +113,11 @@ pub(crate) async fn run(command: BackupCommand, context: &Context) -> Result<(),
 }
 
 fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
+    context.print(&KeygenView { recipient: write_key(out)?, identity: out.to_owned() })
+}
+
+/// Generates a backup key in the new file `out`, and returns its recipient.
+pub(super) fn write_key(out: &Path) -> Result<String, Failure> {
     let identity = Identity::generate();
     let recipient = identity.recipient().to_string();
     let line = identity.to_line();
@@ -121,7 +126,7 @@ fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
     file.extend_from_slice(line.expose());
     file.extend_from_slice(b"\n");
     private_file::write_new(out, file.expose()).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    context.print(&KeygenView { recipient, identity: out.to_owned() })
+    Ok(recipient)
 }
 
 /// Downloads a backup to a temporary file next to `out`, checks it, and then renames it to `out`.

@@ -157,10 +157,9 @@ impl Show for RestoredView {
             let dir = dir.display();
             lines.push(format!("seal shares → {dir}: give each to a different person, then delete the directory"));
         }
-        lines.push(format!(
-            "next: chancery server --data-dir {} …; then join the other nodes with new join tokens",
-            data_dir.display()
-        ));
+        lines.push(
+            "next: chancery server, with the same settings; then join any other nodes with new join tokens".to_owned(),
+        );
         if self.shares_dir.is_some() {
             lines.push(
                 "then unseal it: `chancery seal unseal --addr HOST:PORT --share-file FILE`, once for each share"

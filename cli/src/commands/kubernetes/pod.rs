@@ -3,18 +3,18 @@
 //! Each step reads stdin, calls a socket in the node's data directory and writes stdout, so secrets appear in no
 //! argument and on no disk.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest, SealServiceGetStatusRequest};
 use chancery_client::proto::rpc::RpcChannel as _;
 use clap::{Args, ValueEnum};
 use prost::Message as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
+use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 
 use crate::commands::init::admin_channel;
+use crate::commands::init::join::send_token;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::write_bytes;
@@ -62,28 +62,9 @@ pub(super) async fn run(PodArgs { step, data_dir }: PodArgs) -> Result<(), Failu
             let response = channel.unary(request).await;
             response.map(|response| response.into_inner().encode_to_vec())
         }
-        Step::Join => return join(&data_dir.join(server::JOIN_SOCKET)).await,
+        Step::Join => return send_token(&data_dir.join(server::JOIN_SOCKET), &read_input().await?).await,
     };
     write_bytes(&Zeroizing::new(response.map_err(|status| Error::from_status(&status))?))
-}
-
-async fn join(socket: &Path) -> Result<(), Failure> {
-    let token = read_input().await?;
-    let exchange = async {
-        let mut stream = UnixStream::connect(socket).await?;
-        stream.write_all(&token).await?;
-        stream.shutdown().await?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply).await.map(|_| reply)
-    };
-    match exchange.await {
-        Ok(reply) if reply == server::JOIN_ACCEPTED => Ok(()),
-        Ok(reply) => Err(Failure::new(Exit::Failed, format!("the node was not admitted: {reply}"))),
-        Err(error) => {
-            let message = format!("the node is not waiting for a join token at `{}`: {error}", socket.display());
-            Err(Failure::new(Exit::Unavailable, message))
-        }
-    }
 }
 
 async fn read_input() -> Result<Zeroizing<Vec<u8>>, Failure> {

@@ -358,7 +358,8 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
     )
 }
 
-fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
+/// Reads an operator's public key from a file or stdin, and returns its DER SubjectPublicKeyInfo.
+pub(super) fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
     let file = chancery_client::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
     let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
         Some(file.parse(crypto::pki_file::public_key)?)

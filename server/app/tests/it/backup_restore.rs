@@ -161,6 +161,7 @@ fn restore_options(config: Config, backup: PathBuf, identity: Identity, cluster_
         compromised: false,
         latest_generation: Generation::NONE,
         shares: None,
+        passphrase: None,
     }
 }
 

@@ -481,6 +481,7 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
         compromised: false,
         latest_generation,
         shares: None,
+        passphrase: None,
     }
 }
 

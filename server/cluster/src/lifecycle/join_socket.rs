@@ -36,7 +36,7 @@ pub(crate) async fn wait(node: &Arc<Node>) -> Result<bool, Refusal> {
     // This process holds the data directory lock, so any existing socket is stale.
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).map_err(failed)?;
-    tracing::info!("this node does not belong to a cluster yet: run `chancery kubernetes init`");
+    tracing::info!("this node does not belong to a cluster yet: run `chancery init`, or `chancery kubernetes init`");
     let mut is_admitted = false;
     while matches!(node.phase(), Phase::Empty) && !node.stop.is_cancelled() {
         let Ok(accepted) = tokio::time::timeout(POLL_INTERVAL, listener.accept()).await else { continue };

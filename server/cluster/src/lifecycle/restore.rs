@@ -58,6 +58,8 @@ pub struct RestoreOptions {
     pub latest_generation: Generation,
     /// The number of shares and the threshold for a Shamir seal.
     pub shares: Option<(u8, u8)>,
+    /// The passphrase for a passphrase seal, if the configuration names no file.
+    pub passphrase: Option<SecretBytes>,
 }
 
 /// The result of a restore. A node can now be started from the data directory.
@@ -156,7 +158,7 @@ pub(crate) fn restore_into(
     let RestoreOptions { config, backup, identities, pinned, .. } = options;
     let addresses = Addresses::from_config(config)?;
     let kind = seal_kind(options)?;
-    let passphrase = passphrase(config, kind, options.shares.is_some())?;
+    let passphrase = passphrase(options, kind)?;
     let mut progress_result = Ok(());
     let decrypted = decrypt_and_verify(backup, identities, pinned, &mut |bytes| {
         if progress_result.is_ok() {
@@ -270,9 +272,9 @@ fn seal_kind(options: &RestoreOptions) -> Result<SealKind, BackupError> {
 }
 
 /// Checks that the seal options are consistent, and reads the passphrase if the seal needs one.
-fn passphrase(config: &Config, kind: SealKind, has_shares: bool) -> Result<SecretBytes, BackupError> {
+fn passphrase(options: &RestoreOptions, kind: SealKind) -> Result<SecretBytes, BackupError> {
     let settings_error = |text: &str| BackupError::Settings(text.to_owned());
-    match (kind, &config.passphrase_file, has_shares) {
+    match (kind, &options.config.passphrase_file, options.shares.is_some()) {
         (SealKind::Shamir, _, false) => {
             Err(settings_error("the shamir seal needs a directory for its shares: pass --seal-shares-dir"))
         }
@@ -282,7 +284,10 @@ fn passphrase(config: &Config, kind: SealKind, has_shares: bool) -> Result<Secre
         (SealKind::File | SealKind::Passphrase | SealKind::Pkcs11, _, true) => {
             Err(settings_error("only the shamir and awskms seals have shares: pass --seal shamir"))
         }
-        (SealKind::Passphrase, None, _) => Err(settings_error("the passphrase seal needs --seal-passphrase-file")),
+        (SealKind::Passphrase, None, _) => match &options.passphrase {
+            Some(passphrase) => Ok(SecretBytes::from_vec(passphrase.expose().to_vec())),
+            None => Err(settings_error("the passphrase seal needs --seal-passphrase-file")),
+        },
         (SealKind::Passphrase, Some(path), _) => {
             seal::read_passphrase(path).map_err(|refusal| BackupError::Settings(refusal.message))
         }

@@ -1,5 +1,5 @@
 //! Tests that join tokens become invalid when their creator loses permission, and that joining and recovery accept only
-//! approved seal types.
+//! approved seal types. Also tests the first node that `init` creates.
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
@@ -123,6 +123,34 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
     assert!(expect_join_error(&mut node, &token, &["--learner"]).await.contains("TOKEN_REJECTED"));
     let creators: Vec<_> = list_tokens(&cluster).iter().map(|token| token["creator"].clone()).collect();
     assert_eq!(creators, ["operators/root"]);
+}
+
+#[test]
+fn init_creates_a_node_with_a_backup_or_leaves_nothing() {
+    let dir = tempfile::tempdir().expect("should create a temporary directory");
+    let home = dir.path().join("home");
+    std::fs::create_dir(&home).expect("should create the home directory");
+    let run = |arguments: &[&str]| {
+        let ports = ["API", "PEER", "HEALTH", "CONSOLE"].map(|port| (format!("CHANCERY_{port}_LISTEN"), "127.0.0.1:0"));
+        let mut command = command();
+        command.args(arguments).envs(ports).env("HOME", &home).stdin(Stdio::null());
+        command.env_remove("XDG_CONFIG_HOME").env_remove("XDG_DATA_HOME").output().expect("runs")
+    };
+    let init = |name: &str, passphrase: &str| {
+        let file = write_private_file(dir.path().join(name), passphrase);
+        run(&["init", "--trust-domain", "example.org", "--seal-passphrase-file", path_str(&file), "-o", "json"])
+    };
+    assert!(stderr(&run(&["init"])).contains("pass --trust-domain and --seal-passphrase-file"));
+    assert!(stderr(&init("short", "too short")).contains("at least 12 characters"));
+    assert_eq!(home.read_dir().expect("lists").count(), 0);
+
+    let created = parse_json(&init("long", "correct horse battery"));
+    assert!(stderr(&init("again", "correct horse battery")).contains("already has the files of a node"));
+    let path = |field: &str| created[field].as_str().expect("output should contain the path");
+    let mut files = std::fs::read_dir(path("backup_dir")).expect("lists").map(|entry| entry.expect("reads").path());
+    let backup = files.find(|file| file.extension().is_some_and(|extension| extension == "chybackup"));
+    let backup = backup.expect("init should have waited for a backup");
+    stdout(&run(&["backup", "verify", path_str(&backup), "--age-identity", path("backup_key_file")]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,79 @@
+//! `chancery init --join`: passes a join token to a running node that was started with `--wait-for-token`.
+
+use std::io::Read as _;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep};
+use zeroize::Zeroizing;
+
+use super::{POLL_INTERVAL, seal_status, wait_for_admin_socket};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::fields::NodeName;
+
+/// More than the size of any join token.
+const TOKEN_BYTES_MAX: usize = 16 * 1_024;
+/// Time that an admitted node has to get the root key.
+const UNSEAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Joins the node of `admin_socket`, and waits until it is unsealed unless it may need a passphrase.
+pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Context) -> Result<(), Failure> {
+    let token = read_token(token_file)?;
+    let channel = wait_for_admin_socket(admin_socket).await?;
+    if seal_status(&channel).await?.initialized {
+        return Err(Failure::new(Exit::Conflict, "this node already belongs to a cluster; the token was not used"));
+    }
+    send_token(&admin_socket.with_file_name(server::JOIN_SOCKET), &token).await?;
+    let deadline = Instant::now() + UNSEAL_TIMEOUT;
+    let status = loop {
+        let status = seal_status(&channel).await?;
+        if !status.sealed || status.seal_type == "passphrase" {
+            break status;
+        }
+        if Instant::now() > deadline {
+            return Err(Failure::new(Exit::Unavailable, "the node was admitted, but is still sealed")
+                .hint("read its log, and check that it can reach the peer ports of the other nodes"));
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let (node, socket) = (NodeName(status.node), admin_socket.display());
+    let next = format!("; unless it has a passphrase file, run `chancery seal unseal --socket {socket}`");
+    let text = format!("joined the cluster as {node}{}", if status.sealed { next.as_str() } else { "" });
+    context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)
+}
+
+/// Writes a join token to a node's join socket, and returns when the cluster has admitted the node.
+pub(crate) async fn send_token(socket: &Path, token: &[u8]) -> Result<(), Failure> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(token).await?;
+        stream.shutdown().await?;
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await.map(|_| reply)
+    };
+    match exchange.await {
+        Ok(reply) if reply == server::JOIN_ACCEPTED => Ok(()),
+        Ok(reply) => Err(Failure::new(Exit::Failed, format!("the node was not admitted: {reply}"))),
+        Err(error) => {
+            let message = format!("the node is not waiting for a join token at `{}`: {error}", socket.display());
+            Err(Failure::new(Exit::Unavailable, message).hint("start it with `chancery server --wait-for-token`"))
+        }
+    }
+}
+
+fn read_token(file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    if file != Path::new("-") {
+        return Ok(Zeroizing::new(chancery_client::private_file::read_secret(file)?));
+    }
+    let mut token = Zeroizing::new(Vec::with_capacity(TOKEN_BYTES_MAX));
+    match std::io::stdin().take(TOKEN_BYTES_MAX as u64).read_to_end(&mut token) {
+        Ok(0) => Err(Failure::new(Exit::Usage, "there is no join token on stdin")),
+        Ok(_) => Ok(token),
+        Err(error) => Err(Failure::new(Exit::Failed, format!("cannot read stdin: {error}"))),
+    }
+}

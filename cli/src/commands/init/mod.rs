@@ -1,0 +1,399 @@
+//! `chancery init`: initializes a cluster on its first node, through the admin socket in the node's data directory.
+//!
+//! `new_node` creates that node if there is none, and `join` adds a node to an existing cluster instead.
+
+mod created;
+#[cfg(feature = "server")]
+pub(crate) mod join;
+#[cfg(feature = "server")]
+pub(crate) mod new_node;
+mod questions;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chancery_client::credentials::{CredentialsDir, Profile, Protection};
+use chancery_client::private_file;
+use chancery_client::proto::cluster::v1::{
+    GetTrustDocumentRequest, InitRequest, InitResponse, SealServiceGetStatusRequest, SealStatus,
+};
+use chancery_client::proto::rpc::RpcChannel as _;
+use chancery_client::trust::TrustDocument;
+use chancery_client::{API_PORT, Address, Error, tls};
+use clap::{ArgGroup, Args};
+use crypto::SecretBytes;
+use crypto::password::Params;
+use crypto::sign::P256Signer;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
+use types::{ClusterId, OperatorName, Reason, SpkiHash, TrustDomain};
+
+use self::created::Created;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::passphrase;
+use crate::input::values::{format_date, from_wire_time};
+use crate::output::fields::rfc3339;
+use crate::output::{Show, note};
+
+/// Interval between checks of a node that is starting.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time that a node has to open its admin socket.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const RUNNING_NODE: &str = "Options for a node that is already running";
+
+/// Arguments of `init`.
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("running").args(["data_dir", "socket"])))]
+pub(crate) struct InitArgs {
+    /// SPIFFE trust domain, for example example.org; cannot be changed later
+    #[arg(long, value_name = "NAME", value_parser = TrustDomain::parse)]
+    trust_domain: Option<TrustDomain>,
+    /// Name at which other machines reach the new node [default: none, so it listens only on loopback]
+    #[arg(long, value_name = "HOST", conflicts_with = "running")]
+    hostname: Option<String>,
+    /// New directory for the new node's backups and revocation journal [default: ~/chancery-backups]
+    #[arg(long, value_name = "DIR", conflicts_with = "running")]
+    backup_dir: Option<PathBuf>,
+    /// File (mode 0600) with the seal passphrase. For a new node it also protects the operator's key, unless
+    /// --passphrase-file is given
+    #[arg(long, value_name = "FILE")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// Name of the first operator, who gets the admin role
+    #[arg(long, value_name = "NAME", default_value = "root")]
+    operator: OperatorName,
+    #[command(flatten)]
+    key: KeyProtectionArgs,
+    /// Data directory of the running node, which contains its admin.sock
+    #[arg(long, value_name = "DIR", help_heading = RUNNING_NODE)]
+    data_dir: Option<PathBuf>,
+    /// Path of the admin socket, instead of --data-dir
+    #[arg(long, value_name = "PATH", help_heading = RUNNING_NODE)]
+    socket: Option<PathBuf>,
+    /// File with the first operator's public key from `auth operator key create`, instead of generating a key here
+    #[arg(long, value_name = "FILE", help_heading = RUNNING_NODE)]
+    #[arg(requires = "running", conflicts_with = "dangerous_unencrypted_key")]
+    public_key_file: Option<PathBuf>,
+    /// Join an existing cluster instead, with the token in this file (mode 0600); `-` for stdin
+    #[arg(long, value_name = "FILE", help_heading = RUNNING_NODE, requires = "running")]
+    #[arg(conflicts_with_all = ["trust_domain", "operator", "public_key_file", "seal_passphrase_file", "seal_shares_dir", "dangerous_unencrypted_key"])]
+    join: Option<PathBuf>,
+    #[command(flatten, next_help_heading = RUNNING_NODE)]
+    shares: ShareArgs,
+}
+
+/// Options for generating the shares of a Shamir seal.
+#[derive(Args, Debug)]
+pub(crate) struct ShareArgs {
+    /// New directory for the Shamir shares, one per file; give each file to a different person, then delete the
+    /// directory
+    #[arg(long, value_name = "DIR")]
+    pub(crate) seal_shares_dir: Option<PathBuf>,
+    /// Number of shares to generate
+    #[arg(long, value_name = "N", default_value_t = 5, requires = "seal_shares_dir", value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
+    pub(crate) seal_shares: u8,
+    /// Number of shares needed to unseal a node
+    #[arg(long, value_name = "N", default_value_t = 3, requires = "seal_shares_dir", value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
+    pub(crate) seal_threshold: u8,
+}
+
+/// Options for protecting a new private key on disk.
+#[derive(Args, Debug)]
+pub(crate) struct KeyProtectionArgs {
+    /// Store the operator's key unencrypted, protected only by file permissions
+    #[arg(long)]
+    dangerous_unencrypted_key: bool,
+}
+
+#[derive(Serialize)]
+struct InitView {
+    cluster_id: String,
+    cluster_key_hash: String,
+    operator: String,
+    operator_expire_time: Option<String>,
+    /// `None` if the operator's key is on another machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credentials_dir: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seal_shares_dir: Option<PathBuf>,
+    #[serde(skip)]
+    expires: String,
+    /// The node's API address, if the operator has to pass it.
+    #[serde(skip)]
+    address: String,
+}
+
+impl Show for InitView {
+    fn text(&self) -> String {
+        let Self { cluster_id, cluster_key_hash, operator, expires, address, .. } = self;
+        let mut lines = vec![format!("initialized cluster {cluster_id}")];
+        lines.push(match &self.credentials_dir {
+            Some(dir) => format!("{operator} enrolled until {expires} → {}", dir.display()),
+            None => format!(
+                "{operator} enrolled until {expires}; on the operator's machine, run: chancery auth operator key join \
+                 {operator} --cluster {cluster_id} --cluster-key {cluster_key_hash} --addr {address}"
+            ),
+        });
+        lines.push(format!("save the cluster key hash, which a restore needs to verify backups: {cluster_key_hash}"));
+        lines.extend(self.seal_shares_dir.as_ref().map(|dir| {
+            format!("seal shares → {}: give each to a different person, then delete the directory", dir.display())
+        }));
+        lines.join("\n")
+    }
+}
+
+/// Runs `init`. Only the public half of the operator's key is sent to the node.
+pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure> {
+    let socket = args.socket.clone().or_else(|| args.data_dir.as_ref().map(|dir| dir.join("admin.sock")));
+    match (socket, args.join.clone()) {
+        (Some(socket), None) => initialize(args, &socket, context).await,
+        (None, _) if args.shares.seal_shares_dir.is_some() => {
+            Err(Failure::new(Exit::Usage, "`--seal-shares-dir` needs a running node").hint("--data-dir DIR"))
+        }
+        #[cfg(feature = "server")]
+        (Some(socket), Some(token_file)) => join::run(&token_file, &socket, context).await,
+        #[cfg(feature = "server")]
+        (None, _) => new_node::run(&args, context).await,
+        #[cfg(not(feature = "server"))]
+        _ => Err(Failure::new(Exit::Usage, "this client-only build cannot create or join a node")),
+    }
+}
+
+/// Initializes the cluster on a running node.
+async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Result<(), Failure> {
+    questions::require(&[("--trust-domain", args.trust_domain.is_some())])?;
+    let channel = wait_for_admin_socket(socket).await?;
+    let public_key = args.public_key_file.as_ref().map(|file| super::operator::public_key(Some(file))).transpose()?;
+    if public_key.is_none() {
+        check_no_cluster(context)?;
+    }
+    let status = seal_status(&channel).await?;
+    // An initialized node refuses the request, so asking about its seal would only waste the user's time.
+    let can_ask = questions::has_terminal() && !status.initialized;
+    let trust_domain = args.trust_domain()?;
+    if can_ask && matches!(status.seal_type.as_str(), "shamir" | "awskms") && args.shares.seal_shares_dir.is_none() {
+        args.shares.seal_shares_dir = Some(questions::ask_directory("new directory for the seal's shares", None)?);
+    }
+    let mut created = Created::default();
+    let (operator_spki, credentials_dir) = match public_key {
+        Some(public_key) => (public_key, None),
+        None => {
+            created.dir(&context.credentials_dir()?);
+            let dir = CredentialsDir::create(context.credentials_dir()?)?;
+            (args.key.load_or_generate_key(&dir, context)?.spki_der(), Some(dir))
+        }
+    };
+    let shares_dir = args.shares.seal_shares_dir.as_deref();
+    shares_dir.inspect(|dir| created.dir(dir));
+    args.shares.create_dir()?;
+    let request = |seal_passphrase: Option<SecretBytes>| InitRequest {
+        trust_domain: trust_domain.to_string(),
+        operator_name: args.operator.to_string(),
+        operator_spki: operator_spki.clone(),
+        seal_passphrase: seal_passphrase.map(|secret| secret.expose().to_vec()).unwrap_or_default(),
+        seal_shares: shares_dir.map_or(0, |_| args.shares.seal_shares.into()),
+        seal_threshold: shares_dir.map_or(0, |_| args.shares.seal_threshold.into()),
+    };
+    let read_passphrase = || args.seal_passphrase("new seal passphrase, of at least 12 characters: ");
+    let has_file = args.seal_passphrase_file.is_some();
+    let mut result = channel.unary(request(has_file.then(read_passphrase).transpose()?)).await;
+    // Only the node knows whether it has its own passphrase file, so ask after it has refused.
+    let may_need_passphrase = matches!(status.seal_type.as_str(), "passphrase" | "") && shares_dir.is_none();
+    if can_ask && may_need_passphrase && !has_file && result.as_ref().is_err_and(is_refused) {
+        result = channel.unary(request(Some(read_passphrase()?))).await;
+    }
+    // After any other error the cluster may exist, with this key as its only admin.
+    if !result.as_ref().is_err_and(is_refused) {
+        created.keep();
+    }
+    let mut response = result.map_err(|status| init_failure(&status, has_file))?.into_inner();
+    let shares = std::mem::take(&mut response.seal_shares);
+    save_shares(shares_dir, shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes())));
+    let view = InitView::save(response, credentials_dir.as_ref(), context, &channel).await?;
+    context.print(&InitView { seal_shares_dir: args.shares.seal_shares_dir, ..view })
+}
+
+impl InitView {
+    /// Saves the operator's profile if its key is on this machine, and describes the new cluster.
+    async fn save(
+        response: InitResponse,
+        credentials_dir: Option<&CredentialsDir>,
+        context: &Context,
+        node: &Channel,
+    ) -> Result<Self, Failure> {
+        let InitResponse { cluster_id, cluster_key_hash, operator, operator_expire_time, .. } = response;
+        let enrollment = Enrollment { cluster_id, cluster_key_hash, operator };
+        let mut address = None;
+        if let Some(dir) = credentials_dir {
+            save_profile(dir, &enrollment, context, node).await?;
+        } else if let Some(key) = SpkiHash::from_hex(&enrollment.cluster_key_hash)
+            && let Ok(document) = trust_document(node, key).await
+        {
+            address = document.statement().nodes.first().map(|node| node.api_address.to_string());
+        }
+        let Enrollment { cluster_id, cluster_key_hash, operator } = enrollment;
+        Ok(Self {
+            cluster_id,
+            cluster_key_hash,
+            operator,
+            operator_expire_time: rfc3339(operator_expire_time.as_ref()),
+            credentials_dir: credentials_dir.map(|dir| dir.path().to_owned()),
+            seal_shares_dir: None,
+            expires: operator_expire_time.as_ref().map(|time| format_date(from_wire_time(time))).unwrap_or_default(),
+            address: address.unwrap_or_else(|| "HOST:PORT".to_owned()),
+        })
+    }
+}
+
+/// Fails if the credentials directory is already in use for a cluster.
+fn check_no_cluster(context: &Context) -> Result<(), Failure> {
+    let Some((dir, profile)) = context.saved_cluster()? else { return Ok(()) };
+    let message =
+        format!("`{}` already holds the credentials of {} for another cluster", dir.path().display(), profile.name);
+    Err(Failure::new(Exit::Conflict, message).hint("unset CHANCERY_IDENTITY, or pass a new directory with --identity"))
+}
+
+/// Returns whether the node rejected an `InitRequest` without changing anything.
+fn is_refused(status: &tonic::Status) -> bool {
+    matches!(Error::from_status(status).reason(), Some(Reason::InvalidArgument | Reason::AlreadyInitialized))
+}
+
+/// Connects to the admin socket of a node that may have just been started.
+async fn wait_for_admin_socket(socket: &Path) -> Result<Channel, Failure> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    // Waiting does not help if the directory is wrong, or belongs to another user.
+    let is_starting = || socket.parent().is_some_and(Path::is_dir) && socket.try_exists().is_ok();
+    loop {
+        match admin_channel(socket).await {
+            Err(_) if is_starting() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// Asks a node for its seal status on its admin socket.
+pub(crate) async fn seal_status(node: &Channel) -> Result<SealStatus, Failure> {
+    let response = node.unary(SealServiceGetStatusRequest {}).await;
+    Ok(response.map_err(|status| Error::from_status(&status))?.into_inner())
+}
+
+async fn trust_document(node: &Channel, cluster_key_hash: SpkiHash) -> Result<TrustDocument, String> {
+    let wire = node.unary(GetTrustDocumentRequest::default()).await;
+    let wire = wire.map_err(|status| Error::from_status(&status).to_string())?;
+    TrustDocument::verify(wire.into_inner(), cluster_key_hash).map_err(|error| error.to_string())
+}
+
+impl ShareArgs {
+    /// Creates the share directory and checks that it is empty. Call this first, because the shares are returned only
+    /// once.
+    pub(crate) fn create_dir(&self) -> Result<(), Failure> {
+        let Some(dir) = &self.seal_shares_dir else { return Ok(()) };
+        let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
+        private_file::create_dir(dir).map_err(|error| denied(&error))?;
+        if dir.read_dir().map_err(|error| denied(&error))?.next().is_none() {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Conflict, format!("`{}` is not empty", dir.display()))
+            .hint("pass a new directory with --seal-shares-dir"))
+    }
+}
+
+/// Writes each share to its own file. A share that cannot be written is printed instead, because there is no other
+/// copy.
+pub(crate) fn save_shares(dir: Option<&Path>, shares: impl IntoIterator<Item = SecretBytes>) {
+    for (number, share) in (1..).zip(shares) {
+        let path = dir.unwrap_or_else(|| Path::new(".")).join(format!("share-{number}.txt"));
+        let line = SecretBytes::from_vec([share.expose(), b"\n"].concat());
+        if let Err(error) = private_file::write_new(&path, line.expose()) {
+            note(&format!("{error}; this is the only copy of share {number}:"));
+            note(&String::from_utf8_lossy(share.expose()));
+        }
+    }
+}
+
+/// Converts an init error to a failure, with a hint if a passphrase was given for a node that does not use one.
+fn init_failure(status: &tonic::Status, has_passphrase: bool) -> Failure {
+    let failure = Failure::from(Error::from_status(status));
+    if has_passphrase {
+        failure.hint_if_mentions(Reason::InvalidArgument, "file seal", "start the server with `--seal passphrase`")
+    } else {
+        failure
+    }
+}
+
+/// Connects to a node's admin socket, which only the node's user can open.
+pub(crate) async fn admin_channel(socket: &Path) -> Result<Channel, Failure> {
+    tls::unix_channel(socket).await.map_err(|error| {
+        Failure::new(Exit::Unavailable, format!("cannot connect to the admin socket `{}`: {error}", socket.display()))
+            .hint("check `--data-dir`, that `chancery server` is running, and that you are the user it runs as")
+    })
+}
+
+impl KeyProtectionArgs {
+    /// Reads the key in the credentials directory, or generates one if there is none.
+    pub(crate) fn load_or_generate_key(
+        &self,
+        credentials_dir: &CredentialsDir,
+        context: &Context,
+    ) -> Result<P256Signer, Failure> {
+        if credentials_dir.has_key() {
+            return Ok(credentials_dir.read_key(&|| context.key_passphrase())?);
+        }
+        if credentials_dir.has_login() {
+            let message = format!("`{}` holds a login, which a key would replace", credentials_dir.path().display());
+            return Err(Failure::new(Exit::Conflict, message).hint("--identity DIR, with a new directory for the key"));
+        }
+        if self.dangerous_unencrypted_key {
+            return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);
+        }
+        let passphrase = passphrase::read_new(
+            context.passphrase_file(),
+            "new passphrase for the operator's key: ",
+            "CHANCERY_PASSPHRASE_FILE",
+        )
+        .map_err(|reason| Failure::new(Exit::Denied, reason))?;
+        Ok(credentials_dir.create_key(&Protection::Encrypted(&passphrase, Params::RECOMMENDED))?)
+    }
+}
+
+/// The cluster and operator that a node reports after initialization or operator recovery.
+pub(crate) struct Enrollment {
+    pub(crate) cluster_id: String,
+    pub(crate) cluster_key_hash: String,
+    pub(crate) operator: String,
+}
+
+/// Saves the operator's profile and the cluster's trust document in the credentials directory.
+pub(crate) async fn save_profile(
+    credentials_dir: &CredentialsDir,
+    enrollment: &Enrollment,
+    context: &Context,
+    node: &Channel,
+) -> Result<Profile, Failure> {
+    let malformed = || Failure::new(Exit::Failed, "the node's response is malformed");
+    let cluster_id = ClusterId::from_hex(&enrollment.cluster_id).ok_or_else(malformed)?;
+    let cluster_key_hash = SpkiHash::from_hex(&enrollment.cluster_key_hash).ok_or_else(malformed)?;
+    // The trust document is optional here: it provides the node addresses and saves the next command a fetch.
+    let document = trust_document(node, cluster_key_hash).await;
+    if let Err(reason) = &document {
+        note(&format!(
+            "note: cannot get the node's address ({reason}); pass `--addr` if later commands cannot reach it"
+        ));
+    }
+    let mut endpoints = Vec::new();
+    if let Ok(document) = &document {
+        credentials_dir.trust_cache().store(document, cluster_key_hash).map_err(Error::from)?;
+        endpoints.extend(document.statement().nodes.iter().map(|node| node.api_address.clone()));
+    }
+    // Put the configured addresses last, because the environment may still point to another cluster.
+    endpoints
+        .extend(context.addresses().iter().filter(|address| !endpoints.contains(address)).cloned().collect::<Vec<_>>());
+    if endpoints.is_empty() {
+        endpoints.extend(Address::parse(&format!("127.0.0.1:{API_PORT}")));
+    }
+    let profile = Profile { name: enrollment.operator.clone(), cluster_id, cluster_key_hash, endpoints };
+    credentials_dir.write_profile(&profile)?;
+    Ok(profile)
+}

@@ -3,6 +3,7 @@ machine's. The hosts share a network that has no route outside. Requires root.""
 
 import contextlib
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -27,6 +28,26 @@ exec env -i container=acceptance setpriv --bounding-set=-sys_module,-sys_time,-s
     /usr/lib/systemd/systemd --unit=systemd-journald.service
 """
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+# Stand in for `ssh [USER@]HOST COMMAND` and its server, without authentication. The hosts' network is private.
+SSH = """#!/usr/bin/python3
+import getpass, json, socket, sys
+user, _, host = sys.argv[1].rpartition("@")
+with socket.create_connection((host, 22)).makefile("rw") as stream:
+    data = "" if sys.stdin.isatty() else sys.stdin.read()
+    print(json.dumps([user or getpass.getuser(), " ".join(sys.argv[2:]), data]), file=stream, flush=True)
+    status, output = json.load(stream)
+print(output, end="")
+sys.exit(status)
+"""
+SSHD = """
+import json, socket, subprocess
+server = socket.create_server(("", 22))
+while True:
+    with server.accept()[0] as client, client.makefile("rw") as stream:
+        user, command, data = json.loads(stream.readline())
+        done = subprocess.run(["runuser", "-l", user, "-c", command], input=data, capture_output=True, text=True)
+        json.dump([done.returncode, done.stdout + done.stderr], stream)
+"""
 
 
 class Host:
@@ -57,6 +78,18 @@ class Host:
         """The command line that runs a Bash script on this host."""
         enter = ["nsenter", "--target", self.pid, "--all", "--root", "--wdns=/root"]
         return [*map(str, enter), "env", "-i", f"PATH={PATH}", "HOME=/root", "bash", "-eo", "pipefail", "-c", script]
+
+    def enable_ssh(self):
+        """Lets `ssh` run commands from and on this host."""
+        self.run("install /dev/stdin /usr/local/bin/ssh", input=SSH)
+        self.path("/run/sshd.py").write_text(SSHD)
+        self.run("systemd-run --quiet /usr/bin/python3 /run/sshd.py")
+
+    def terminal(self, user, script, log):
+        """Starts a Bash script as `user` on a pseudoterminal. The process's stdin is the keyboard."""
+        shell = shlex.join(["exec", "bash", "-eo", "pipefail", "-c", script])
+        login = ["runuser", "-l", user, "-c", shlex.join(["script", "-qefc", shell, "/dev/null"])]
+        return Process(self.command(shlex.join(login)), log, stdin=subprocess.PIPE, bufsize=0)
 
     def path(self, path):
         """The path at which this machine sees a file of the host."""

@@ -1,6 +1,7 @@
-"""The book, and the commands of the tutorial, the production install and the restore runbook, as they are written."""
+"""The book, and the commands of the guides, as they are written."""
 
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -12,13 +13,13 @@ from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from harness import tools
-from harness.guide import Reader, blocks
+from harness import tools, vault_tools
+from harness.guide import Reader, Terminal, blocks
 from harness.hosts import hosts, replace_host
 from harness.process import CommandFailed, Process, run, step, wait_for
 
 DOCS, BOOK = tools.REPOSITORY / "docs", tools.REPOSITORY / "target/book"
-INSTALL, RESTORE = "install/production.md", "runbooks/restore.md"
+ONE_NODE, INSTALL, RESTORE = "install/one-node.md", "install/production.md", "runbooks/restore.md"
 NODES = ["kms-1", "kms-2", "kms-3"]
 PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "BACKUP_NAME", "REQUEST_NUMBER", "CHANGE_HASH"]
 # The prose before each block names in bold the machines that run it.
@@ -81,27 +82,182 @@ class Book(unittest.TestCase):
             self.assertEqual([setting for setting in settings if setting not in text], [])
 
 
-class Tutorial(unittest.TestCase):
-    def test_commands_run_as_written(self):
+class Guides(unittest.TestCase):
+    """Follows each guide in a copy of the SDKs, with the program under test in place of `cargo chancery`."""
+
+    def test_encrypt(self):
+        self.follow("start/encrypt.md")
+
+    def test_mutual_tls(self):
+        self.follow("start/mtls.md")
+
+    def test_rotate(self):
+        self.follow("start/rotate.md")
+
+    def test_move_from_vault(self):
+        self.follow("operate/vault-migration.md", "Rehearse it in ten minutes", vault_tools.programs() / "bin")
+
+    def test_code_is_from_the_linked_example(self):
+        lines = lambda text: "\n".join(line.strip() for line in text.splitlines())
+        excerpt = r"\]\(\.\./\.\./(sdk/\S+)\).*?```(?:python|go|java|js)\n(.*?)```"
+        pages = "".join(page.read_text() for page in DOCS.glob("start/*.md"))
+        excerpts = re.findall(excerpt, pages, re.DOTALL)
+        self.assertEqual(len(excerpts), len(re.findall(r"```(?!sh|text)\w+", pages)))
+        for path, code in excerpts:
+            self.assertIn(lines(code), lines((tools.REPOSITORY / path).read_text()))
+
+    def follow(self, page, section=None, *programs):
         directory = Path(tempfile.mkdtemp(prefix="chancery-docs-"))
         step(f"logs: {directory}")
+        shutil.copytree(tools.REPOSITORY / "sdk", directory / "sdk", ignore=shutil.ignore_patterns("node_modules"))
+        (directory / "target").mkdir()
         (directory / "chancery").symlink_to(tools.chancery())
-        options = {"env": {"PATH": f"{directory}:{os.environ['PATH']}", "HOME": directory}, "cwd": directory}
-        start, *others = blocks("tutorial.md")
-        dev = Process(["sh", "-c", f"exec {start.script}"], directory / "dev.log", stop_signal=signal.SIGINT, **options)
+        env = {"PATH": os.pathsep.join(map(str, [directory, *programs, os.environ["PATH"]])), "TMPDIR": directory}
+        env |= {"XDG_CONFIG_HOME": directory, "MAVEN_OPTS": f"-Dmaven.repo.local={tools.TARGET / 'maven'}"}
+        start, *others = blocks(page, section, ("cargo chancery", "chancery"))
+        command, options = ["sh", "-c", f"exec {start.script}"], {"env": env, "cwd": directory}
+        dev = Process(command, directory / "dev.log", stop_signal=signal.SIGINT, **options)
         try:
-            wait_for("the tour", lambda: dev.assert_running() or "CHANCERY_CACERT=" in dev.log.read_text(), timeout=600)
-            exports = "\n".join(re.findall(r"^ *export .*", dev.log.read_text(), re.MULTILINE))
-            shell = ["bash", "-eo", "pipefail", "-c"]
-            for block in others:
-                Reader().follow(block, lambda script: run(*shell, f"{PREFIX}{exports}\n{script}", **options))
+            wait_for("the cluster", lambda: dev.assert_running() or "Ctrl-C" in dev.log.read_text())
+            with Terminal(directory, env) as terminal:
+                terminal.run(PREFIX + "\n".join(re.findall(r"^ *export .*", dev.log.read_text(), re.MULTILINE)))
+                for block in others:
+                    Reader().follow(block, terminal.run)
         finally:
             dev.stop()
         shutil.rmtree(directory)
 
 
+class OneNode(unittest.TestCase):
+    """Runs each block as the user `alice`, in a terminal on the systemd host that it names, and types the answers."""
+
+    PASSPHRASE = "correct horse battery"
+    ANSWERS = {"trust domain": "example.org", "host name": "", "directory for": "", "new directory": "~/shares"}
+    QUESTION = re.compile(r"^(trust domain|host name|directory for|new directory|again|[\w ,]*passphrase).*: \Z", re.MULTILINE)
+
+    def test_install_restore_and_growth_run_as_written(self):
+        self.directory = Path(tempfile.mkdtemp(prefix="chancery-docs-"))
+        step(f"logs: {self.directory}")
+        self.reader, self.servers, self.numbers = Reader(), {}, itertools.count()
+        with hosts([f"{name}.example.org" for name in ["safe", *NODES]], self.directory) as (self.safe, *started):
+            self.hosts = dict(zip(NODES, started))
+            for host in started:
+                self.prepare(host)
+            self.fail_to_install()
+            self.initialize_running_nodes()
+            self.follow("Create the node", "Use it")
+            self.restart_as_a_service()
+            self.lose_the_machine()
+            self.follow("Restore it")
+            self.assertRaisesRegex(CommandFailed, "KEY_DISABLED", self.execute, "echo a | chancery encrypt leaked")
+            self.stop("kms-1")
+            self.follow("Grow to three nodes")
+            step("the new nodes serve without the first, and write their own backups and journals")
+            self.stop("kms-1")
+            wait_for("a failover", lambda: self.execute("chancery key disable notes && chancery key enable notes"))
+            self.assertIn("the keys work", self.execute("chancery decrypt < canary.chy"))
+            for name in NODES[1:]:
+                wait_for("a backup", lambda: self.execute("ls chancery-backups/*.chybackup", name))
+                self.stop(name)
+        self.assertEqual({block.script for block in blocks(ONE_NODE)} - self.reader.scripts_run, set())
+        shutil.rmtree(self.directory)
+
+    def test_development_cluster_is_ready_when_it_says_so(self):
+        (code,) = re.findall(r"```python\n(.*?)```", (DOCS / ONE_NODE).read_text(), re.DOTALL)
+        curl = """curl --fail-with-body --silent --cacert $CHANCERY_CACERT -H "Authorization: Bearer $0" --json $1"""
+        calls = f"""{curl} $CHANCERY_URL/v1/namespaces/default/keys/orders:encrypt
+            {curl} $VAULT_ADDR/v1/transit/encrypt/new; chancery agent health"""
+        test = f"""subprocess.run(["sh", "-ec", {calls!r}, token, '{{"plaintext":"aGk="}}'], check=True)"""
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "chancery").symlink_to(tools.chancery())
+            env = {"PATH": f"{directory}:{os.environ['PATH']}", "TMPDIR": directory}
+            output = run("python3", "-c", code.replace("# Run the tests here.", test), env=env)
+            self.assertEqual(output.count('"ciphertext"'), 2)
+            self.assertEqual(os.listdir(directory), ["chancery"])
+
+    def fail_to_install(self):
+        step("without a terminal, after Ctrl-C and after a failure, init leaves nothing")
+        host, files = self.hosts["kms-1"], "find /home/alice | sort"
+        before = host.run(files)
+        missing = "pass --trust-domain and --seal-passphrase-file"
+        self.assertRaisesRegex(CommandFailed, missing, host.run, "runuser -l alice -c 'chancery init'")
+        self.assertRaisesRegex(CommandFailed, "at least 12 characters \\(", self.execute, "chancery init", passphrase="short")
+        self.assertRaises(CommandFailed, self.execute, "chancery init", passphrase="\x03")
+        self.assertRaisesRegex(CommandFailed, "cannot run the node", self.execute, "CHANCERY_API_LISTEN=0.0.0.0:22 chancery init")
+        self.assertEqual(host.run(files), before)
+
+    def initialize_running_nodes(self):
+        step("init asks what the seal of a running node needs")
+        for seal, expected in {"shamir": "seal shares → /home/alice/shares", "passphrase": "new seal passphrase"}.items():
+            ports = "--api-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --health-listen 127.0.0.1:0"
+            script = f"""mkdir -m 700 {seal}; chancery server --data-dir {seal} --seal {seal} {ports} 2>{seal}.log &
+                chancery init --data-dir {seal} --identity {seal}-admin; kill $!; wait $!"""
+            self.assertIn(expected, self.execute(script, "kms-2"))
+
+    def restart_as_a_service(self):
+        step("a second init and a wrong passphrase are refused")
+        self.stop("kms-1")
+        self.assertRaisesRegex(CommandFailed, "already has the files of a node", self.execute, "chancery init")
+        self.assertRaisesRegex(CommandFailed, "UNSEAL_FAILED", self.execute, "chancery server", passphrase="wrong")
+        # The suite cannot wait an hour for a scheduled backup that has the first key.
+        self.hosts["kms-1"].run("systemctl set-environment CHANCERY_BACKUP_EVERY=1m")
+        self.follow("Run it as a service")
+
+    def lose_the_machine(self):
+        step("wait for a scheduled backup of two keys, then disable one")
+        host = self.hosts["kms-1"]
+        wait_for("the node", lambda: self.execute("chancery key create leaked"))
+        wait_for("the backup", lambda: re.search(r"^node-1 .* 2$", self.execute("chancery backup list"), re.M), 300)
+        self.execute("chancery key disable leaked && chancery doctor")
+        step("keep only what init named, and the ciphertext")
+        kept = re.findall(r"(?:move|copy) \w+ +(\S+)", blocks(ONE_NODE)[0].expected)
+        archive = host.run(f"tar --create {' '.join(kept)} /home/alice/canary.chy | base64")
+        replace_host(host, self.safe)
+        self.prepare(host)
+        host.run("base64 --decode | runuser -u alice -- tar --extract --directory /", input=archive)
+
+    def follow(self, *sections):
+        for block in (block for section in sections for block in blocks(ONE_NODE, section)):
+            names = MACHINE.findall(block.prose)
+            self.assertTrue(names, f"no machine is named in: {block.prose}")
+            for name in names:
+                as_root = "as root" in block.prose
+                self.reader.follow(block, self.hosts[name].run if as_root else lambda text: self.execute(text, name))
+
+    def execute(self, script, name="kms-1", passphrase=PASSPHRASE):
+        """Returns what the terminal shows when the script ends, or when it is a server that is ready."""
+        log = self.directory / f"{next(self.numbers)}-{name}.log"
+        process, answered = self.hosts[name].terminal("alice", PREFIX + script, log), set()
+
+        def is_done():
+            has_exited, screen = process.child.poll() is not None, log.read_text()
+            if (question := self.QUESTION.search(screen)) and len(screen) not in answered and not has_exited:
+                answered.add(len(screen))
+                process.child.stdin.write(f"{self.ANSWERS.get(question[1], passphrase)}\n".encode())
+            return has_exited or "Ctrl-C stops it" in screen
+
+        wait_for(f"`{script}`", is_done, timeout=300)
+        if process.child.returncode is None:
+            self.servers[name] = process
+        else:
+            process.stop()
+            if process.child.returncode != 0:
+                raise CommandFailed(f"`{script}` exited with {process.child.returncode}:\n{log.read_text()}")
+        return log.read_text()
+
+    def stop(self, name):
+        with self.servers.pop(name).child as server:
+            server.stdin.write(b"\x03")
+            self.assertEqual(server.wait(timeout=60), 0)
+
+    def prepare(self, host):
+        shutil.copy(tools.chancery(), host.path("/usr/bin/chancery"))
+        host.run("useradd --create-home --shell /bin/bash alice")
+        host.enable_ssh()
+
+
 class Production(unittest.TestCase):
-    """Runs each block on the systemd host that it names. The hosts have no SSH server, so the suite itself copies the
+    """Runs each block on the systemd host that it names. The suite itself copies Bob's public key, and the
     file of an `scp` line. It also supplies the admins' passphrases in a file, where a person would type them."""
 
     def test_install_and_restore_run_as_written(self):
@@ -127,12 +283,14 @@ class Production(unittest.TestCase):
         drop_in = self.hosts["kms-3"].path("/etc/systemd/system/chancery.service.d/backups.conf")
         drop_in.parent.mkdir()
         drop_in.write_text("[Service]\nEnvironment=CHANCERY_BACKUP_EVERY=1m\n")
-        self.follow(INSTALL, "Prepare the workstations", "Configure the nodes", "Initialize the first node")
+        self.follow(INSTALL, "Prepare the workstations")
+        shutil.copy(self.hosts["bob"].path("/root/admin.pub"), self.hosts["alice"].path("/root/bob.pub"))
+        self.follow(INSTALL, "Configure the nodes", "Initialize the first node")
         for node in NODES[1:]:
             self.follow(INSTALL, "Join the other nodes", node=node)
-        self.follow(INSTALL, "Require approvals", "Check the cluster", "Add the first workload")
+        self.follow(INSTALL, "Protect and check the cluster", "Add the first workload")
 
-        step("the temporary admin is gone, and one admin cannot add a node")
+        step("there are only two admins, and one admin cannot add a node")
         operators = self.execute("alice", "chancery auth operator list")
         self.assertEqual(re.findall(r"^(\w+) +enrolled", operators, re.MULTILINE), ["alice", "bob"])
         self.assert_refused("bob", "chancery cluster token create --for node", "APPROVAL_REQUIRED")
@@ -194,6 +352,7 @@ class Production(unittest.TestCase):
         """Gives a machine what the guide assumes: the package, trust in the bucket's certificate, and a passphrase."""
         host = self.hosts[name]
         shutil.copy(tools.package("*.deb"), host.path("/root"))
+        host.enable_ssh()
         host.run("cat >>/etc/ssl/certs/ca-certificates.crt", input=(self.directory / "s3.pem").read_text())
         host.run("openssl rand -hex 16 | install -m 600 /dev/stdin /run/passphrase")
 

@@ -43,7 +43,7 @@ impl DevCluster {
         dev
     }
 
-    /// Starts a second cluster with one node and one agent, as described in docs/operate/getting-started.md. `chancery
+    /// Starts a second cluster with one node and one agent. `chancery
     /// dev` cannot be used, because its trust domain is fixed.
     pub async fn start_second_cluster(&self, trust_domain: &str) -> Self {
         let (dir, program) = (tempfile::tempdir().expect("failed to create temp dir"), self.program.clone());

@@ -95,7 +95,8 @@ function setUpCommands() {
     const code = form?.querySelector("[data-command]");
     if (!code) return;
     const fields = [...form.querySelectorAll("[data-flag]")];
-    code.textContent = [code.dataset.command, ...fields.flatMap(argumentsOf)].join(" ");
+    const [name, ...options] = code.dataset.command.split(/ (?=--)/);
+    code.textContent = [name, ...fields.flatMap(argumentsOf), ...options].join(" ");
   });
 }
 

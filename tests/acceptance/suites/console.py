@@ -318,7 +318,6 @@ class Changes(ConsoleTest):
 
     def test_commands_of_the_forms_pass_a_dry_run(self):
         tab, serial = self.new_tab(), shop.issue("spare")
-        exception = {"Name": "a", "Check": "key-rotation", "Owner": "-", "Reason": HOSTILE, "Duration": "1d"}
         for path, fields in (
             ("keys/shop/cards/rotate", {}),
             ("keys/shop/cards/disable", {}),
@@ -329,12 +328,14 @@ class Changes(ConsoleTest):
             (f"responses/{incident}/undo", {"Reason": HOSTILE}),
             ("responses/mode", {"Mode": "monitor"}),
             ("roles/grant?scope=cluster", {"Principal": "operators/bob", "Role": "key-user"}),
-            ("compliance/exceptions/new", exception),
         ):
             with self.subTest(path=path):
                 tab.open(path)
                 tab.fill(fields)
                 shell(cluster, f"{command(tab)} --dry-run")
+        tab.open("compliance/exceptions/new")
+        tab.fill({"Name": "a", "Check": "key-rotation", "Owner": "-", "Reason": HOSTILE, "Duration": "1d"})
+        self.assertRaisesRegex(CommandFailed, "APPROVAL_REQUIRED", shell, cluster, f"{command(tab)} --dry-run")
 
     def test_grant_that_needs_approval(self):
         user, tab = self.add_operator("heir", "shop", "auditor"), self.new_tab()
@@ -723,7 +724,7 @@ class Interaction(ConsoleTest):
         tab.submit("Log in", {"Login code": tab.create_link("root").partition("#")[2]})
         tab.open("keys/new")
         tab.submit("Update command", {"Name": name})
-        self.assert_shows(tab, f"chancery key create --namespace default {name} ")
+        self.assert_shows(tab, f"chancery key create {name} --algorithm aes-256-gcm --namespace default")
         tab.submit("Create key")
         self.assert_shows(tab, f"Created key {name}.")
         tab.click("Try it")

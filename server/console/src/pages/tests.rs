@@ -392,7 +392,7 @@ async fn link_cannot_inject_into_a_command() {
         ("name=--addr=evil&agent=--addr=evil&selector=%1B[201~", "NAME --parent=--addr=evil --selector SELECTOR"),
     ] {
         let html = admin.get(&format!("/console/identities/new?ns=pay&{query}")).await.html.replace("&#39;", "'");
-        assert!(html.contains(&format!(">chancery entry create --namespace pay {arguments}<")), "{html}");
+        assert!(html.contains(&format!(">chancery entry create {arguments} --namespace pay<")), "{html}");
     }
 }
 

@@ -25,8 +25,8 @@ pub(crate) async fn show(context: Context) -> Response {
         }
     }
     let lines = |name: &'static str, label: &'static str| Field::lines(name, label, context.param(name));
-    let agents = "The agent on the workload's host, such as agents/web-1. agents/- means every agent that serves the \
-                  namespace.";
+    let agents = "The agent on the workload's host, such as agents/web-1, or agents/- for all that serve the \
+                  namespace. The Agents page shows how to enroll the first one.";
     let selectors = "One on each line, such as unix:uid:1000 or k8s:sa:billing. Every process that matches all of \
                      them gets the identity.";
     let form = context

@@ -63,10 +63,12 @@ impl Form {
         Self { submit_class: "button danger", ..self }
     }
 
-    /// Returns the command with the fields' values. `setUpCommands` in the script does the same while the user types.
+    /// Returns the command with the fields' values before its own options. The script's `setUpCommands` does the same.
     pub(crate) fn command_line(&self) -> String {
-        let arguments = self.fields.iter().flat_map(Field::arguments);
-        [self.command.clone()].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
+        let (name, options) = self.command.split_at(self.command.find(" --").unwrap_or(self.command.len()));
+        let words: Vec<_> =
+            [name.to_owned()].into_iter().chain(self.fields.iter().flat_map(Field::arguments)).collect();
+        words.join(" ") + options
     }
 
     /// Returns whether the command depends on the fields.

@@ -298,7 +298,7 @@ class Production(unittest.TestCase):
     def lose_the_cluster(self):
         step("wait for a scheduled backup of two keys, then disable one and create a third")
         self.execute("alice", "chancery key create leaked")
-        listing = "chancery backup list | grep -E '^node-3 .* 2$'"
+        listing = "chancery backup list | grep -E 'node-3.chybackup .* 2$'"
         wait_for("the backup", lambda: self.execute("alice", listing), timeout=300)
         self.hosts["kms-3"].run("systemctl stop chancery")
         self.execute("alice", "chancery key disable leaked && chancery key create too-late")

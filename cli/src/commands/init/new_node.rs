@@ -15,7 +15,7 @@ use crypto::password::Params;
 use etcetera::BaseStrategy as _;
 use serde::Serialize;
 use server::config::{Config, Settings, is_host_and_port};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
@@ -80,7 +80,7 @@ next: chancery server"
     }
 }
 
-/// Creates the node. After a failure, SIGINT or SIGTERM, it removes everything that it created.
+/// Creates the node. If it fails or a signal interrupts it, it removes everything that it created.
 pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failure> {
     private_memory::protect()?;
     let mut paths = Paths::find()?;
@@ -100,8 +100,7 @@ pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failur
     let work = async {
         let _stop_node = stop.clone().drop_guard();
         tokio::select! {
-            result = initialize(args, &answers, &paths, context) => Some(result),
-            () = interrupted => Some(Err(Failure::new(Exit::Failed, "interrupted"))),
+            result = initialize(args, &answers, &paths, interrupted, context) => Some(result),
             () = stop.cancelled() => None,
         }
     };
@@ -159,7 +158,13 @@ fn parse_hostname(text: &str) -> Result<Option<String>, String> {
 }
 
 /// Initializes the running node, waits for its first backup, and saves the admin's credentials.
-async fn initialize(args: &InitArgs, answers: &Answers, paths: &Paths, context: &Context) -> Result<InitView, Failure> {
+async fn initialize(
+    args: &InitArgs,
+    answers: &Answers,
+    paths: &Paths,
+    interrupted: impl Future<Output = ()>,
+    context: &Context,
+) -> Result<InitView, Failure> {
     let credentials_dir = chancery_client::credentials::CredentialsDir::create(context.credentials_dir()?)?;
     let has_own_protection = args.key.dangerous_unencrypted_key || context.passphrase_file().is_some();
     let signer = if has_own_protection || credentials_dir.has_key() {
@@ -176,13 +181,17 @@ async fn initialize(args: &InitArgs, answers: &Answers, paths: &Paths, context: 
         ..InitRequest::default()
     };
     let response = channel.unary(request).await.map_err(|status| chancery_client::Error::from_status(&status))?;
+    // Act on a signal only now. The node finishes `Init` even if it is stopped, and would recreate removed files.
+    tokio::pin!(interrupted);
     let deadline = Instant::now() + FIRST_BACKUP_TIMEOUT;
     while server::backup::list(&paths.backup_dir)?.is_empty() {
         if Instant::now() > deadline {
             let message = format!("the node wrote no backup to `{}`", paths.backup_dir.display());
             return Err(Failure::new(Exit::Failed, message).hint("check its free space, or pass another --backup-dir"));
         }
-        sleep(POLL_INTERVAL).await;
+        if timeout(POLL_INTERVAL, &mut interrupted).await.is_ok() {
+            return Err(Failure::new(Exit::Failed, "interrupted"));
+        }
     }
     InitView::save(response.into_inner(), Some(&credentials_dir), context, &channel).await
 }

@@ -33,6 +33,10 @@ fn code(page: &str) -> Vec<String> {
 fn unknown_word(root: &Command, line: &str) -> Option<String> {
     let line = line.replace("$(", " $ ").replace(')', " ; ").replace("; ", " ; ");
     let words: Vec<&str> = std::iter::once("").chain(line.split_whitespace()).collect();
+    // The formats have labels such as `chancery root v1`.
+    if words.contains(&"v1") {
+        return None;
+    }
     let mut starts = (1..words.len()).filter(|at| {
         let (before, is_user) = (words[at - 1], words.get(at + 1) == Some(&"chancery"));
         words[*at] == "chancery" && !is_user && (BEFORE_PROGRAM.contains(&before) || is_assignment(before))
@@ -45,7 +49,7 @@ fn is_assignment(word: &str) -> bool {
 }
 
 fn check<'a>(mut command: &Command, words: &[&'a str]) -> Option<&'a str> {
-    let mut words = words.iter().take_while(|word| !["|", "&&", "||", ";", "--", "#"].contains(*word));
+    let mut words = words.iter().take_while(|word| !["|", "&&", "||", ";", "--", "#", "$"].contains(*word));
     while let Some(&word) = words.next() {
         if let Some(flag) = word.trim_matches(['[', ']']).strip_prefix("--") {
             let name = flag.split('=').next();

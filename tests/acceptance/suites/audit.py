@@ -87,7 +87,9 @@ class Sinks(AuditTest):
             start(cluster, sink.config())
             socket = cluster.add_agent("edge")
             cluster.cli("entry", "create", "web", "--parent", "agents/edge", "--selector", f"unix:uid:{os.getuid()}")
-            wait_for("a JWT-SVID", lambda: cluster.cli("agent", "svid", "token", "--socket", socket, "--audience", "api"))
+            wait_for(
+                "a JWT-SVID", lambda: cluster.cli("agent", "svid", "token", "--socket", socket, "--audience", "api")
+            )
             cluster.cli("security", "identity", "quarantine", "web")
             with self.assertRaises(CommandFailed):
                 cluster.cli("key", "create", "denied", identity="tenant")

@@ -125,7 +125,9 @@ class S3Storage(unittest.TestCase):
             for key in (keys[0], keys[-1]):
                 with self.assertRaisesRegex(CommandFailed, "disabled"):
                     cluster.cli("encrypt", key, input="secret")
-            wait_for("the next generation", lambda: cluster.json("backup", "journal", "verify", journal)["generation"] == 2)
+            wait_for(
+                "the next generation", lambda: cluster.json("backup", "journal", "verify", journal)["generation"] == 2
+            )
 
 
 @contextlib.contextmanager

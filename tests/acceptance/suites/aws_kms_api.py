@@ -157,7 +157,9 @@ class Clients(AwsTest):
     @classmethod
     def setUpClass(cls):
         token = cluster.write("ci.jwt", service_account_jwt(cluster, "ci", audience, "ci/deploy"))
-        cluster.cli("auth", "issuer", "update", "ci", "--accept-bearer-jwts", "--require-claim=sub=system:serviceaccount:ci:*")
+        cluster.cli(
+            "auth", "issuer", "update", "ci", "--accept-bearer-jwts", "--require-claim=sub=system:serviceaccount:ci:*"
+        )
         env = as_workload | {"CHANCERY_SVID": "false", "CHANCERY_TOKEN_FILE": token}
         grant(json.loads(run(tools.chancery(), "auth", "whoami", "-o", "json", env=env))["principal"])
 

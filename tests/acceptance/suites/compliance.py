@@ -338,7 +338,9 @@ class DataSets(SharedClusterTest):
             output = cluster.cli("privacy", "unmask", *key, "--allow-redaction", input=masked, identity=name)
             self.assertEqual(output.strip(), view)
         self.assert_exits(DENIED, cluster.cli, "privacy", "unmask", *key, input=masked, identity="support")
-        self.assert_exits(DENIED, cluster.cli, "privacy", "unmask", *key, "--allow-redaction", input=masked, identity="loader")
+        self.assert_exits(
+            DENIED, cluster.cli, "privacy", "unmask", *key, "--allow-redaction", input=masked, identity="loader"
+        )
 
     def test_memory_does_not_grow_with_the_file(self):
         def peak_bytes(rows):
@@ -535,7 +537,9 @@ class Findings(SharedClusterTest):
         exception = ["--check", "detection-rules", "--owner", "soc", "--reason", "noisy", "--duration", "1d"]
         cluster.cli("security", "compliance", "exception", "create", "probing", *exception)
         wait_for_leader_status("excepted")
-        output = wait_for("exit code 0", lambda: cluster.cli("security", "compliance", "check", "--check", "detection-rules"))
+        output = wait_for(
+            "exit code 0", lambda: cluster.cli("security", "compliance", "check", "--check", "detection-rules")
+        )
         self.assertIn("fail (excepted)", output)
 
 

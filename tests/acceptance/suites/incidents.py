@@ -419,7 +419,9 @@ class Services(IncidentCase):
 
     def stopped_sync(self):
         """A sync never reports, while the only external root is about to expire."""
-        self.cluster.cli("ca", "bundle", "external", "set", "--bundle", "-", input=spiffe_bundle(self.cluster, 1, hours=2))
+        self.cluster.cli(
+            "ca", "bundle", "external", "set", "--bundle", "-", input=spiffe_bundle(self.cluster, 1, hours=2)
+        )
         self.assertEqual(self.curl("/v1/externalAuthorities:set", {"synchronize": True})[0], 200)
         # It counts as stopped after three minutes, so this starts first and lets the others take their turn.
         yield
@@ -439,7 +441,9 @@ class Services(IncidentCase):
         self.cluster.cli("encrypt", "capped", "-o", "json", input="an order")
 
     def expiring_operator(self):
-        public_key = self.cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="alice")
+        public_key = self.cluster.cli(
+            "auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="alice"
+        )
         self.cluster.cli("auth", "operator", "enroll", "alice", "--ttl", "10d", input=public_key)
         yield
         runbook = self.alert("ExpiresSoon", None, "alice +enrolled", labels={"kind": "operator"})

@@ -177,7 +177,9 @@ class CompromisedNode(unittest.TestCase):
         self.lost_version = self.encrypt("new.bin")
         self.assertGreater(self.lost_version, 1)
         cli("entry", "create", "later", "--parent", "agents/web", "--selector", f"unix:path:{tools.chancery()}")
-        wait_for("the agent to serve a new entry", lambda: "/later" in cli("agent", "svid", "fetch", "--socket", self.socket))
+        wait_for(
+            "the agent to serve a new entry", lambda: "/later" in cli("agent", "svid", "fetch", "--socket", self.socket)
+        )
         cli("key", "disable", "disabled-late")
 
     def attack_with_removed_node(self):
@@ -190,7 +192,9 @@ class CompromisedNode(unittest.TestCase):
         wait_for("its trust document", lambda: self.pin(self.old, "--dry-run", **options))
         with self.assertRaisesRegex(CommandFailed, f"signed by key {self.old['cluster_key_hash']}"):
             self.pin(self.new, **options)
-        self.assertRaisesRegex(CommandFailed, "signed by key|not pinned", self.cluster.cli, "auth", "whoami", node=self.stolen)
+        self.assertRaisesRegex(
+            CommandFailed, "signed by key|not pinned", self.cluster.cli, "auth", "whoami", node=self.stolen
+        )
         self.stolen.process.stop()
 
     def verify_earlier_files(self):
@@ -203,7 +207,9 @@ class CompromisedNode(unittest.TestCase):
         cli("backup", "journal", "verify", self.path("earlier.journal"), *old)
         replaced = self.cluster.json("backup", "journal", "verify", self.journal, *old, *new)["replaced_cluster_key_hashes"]
         self.assertEqual(replaced[0], self.old["cluster_key_hash"])
-        self.assertRaisesRegex(CommandFailed, "under another cluster key", cli, "backup", "journal", "verify", self.journal, *old)
+        self.assertRaisesRegex(
+            CommandFailed, "under another cluster key", cli, "backup", "journal", "verify", self.journal, *old
+        )
         self.verify_audit(self.old, self.interim, self.new)
 
     def restore_earlier_backup(self):

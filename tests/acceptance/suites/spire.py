@@ -109,7 +109,9 @@ class SpireImport(unittest.TestCase):
             jwt_svid = self.workload("agent", "svid", "token", "--audience", audience)
             tokens = [jwt_svid, self.workload("--svid", "auth", "token", "create")]
             for token in tokens:
-                self.assertEqual(json.loads(self.workload("auth", "whoami", "-o", "json", token=token))["principal"], ID)
+                self.assertEqual(
+                    json.loads(self.workload("auth", "whoami", "-o", "json", token=token))["principal"], ID
+                )
                 self.encrypt(token=token)
 
             step("its namespace's policy applies to it")

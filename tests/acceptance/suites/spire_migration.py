@@ -124,7 +124,9 @@ class LiveMove(unittest.TestCase):
         for kind in ("x509", "jwt"):
             count = len(cluster.json("ca", "bundle", "external", "describe")["authorities"])
             prepared = self.spire.json("localauthority", kind, "prepare")["prepared_authority"]["authority_id"]
-            wait_for("the sync", lambda: len(cluster.json("ca", "bundle", "external", "describe")["authorities"]) > count)
+            wait_for(
+                "the sync", lambda: len(cluster.json("ca", "bundle", "external", "describe")["authorities"]) > count
+            )
             sequence = cluster.json("ca", "bundle", "show")["sequence"]
             acknowledged = lambda: min(int(agent["acknowledged_sequence"]) for agent in cluster.json("agent", "list"))
             wait_for("the agents", lambda: acknowledged() >= sequence)
@@ -198,7 +200,9 @@ class SideBySide(ClusterCase):
         spire.create_entry("/ns/shop/signed", host.id, selectors=[USER, "k8s:image-signature:verified"])
         cls.migrate("apply")
         machines = ["--roots", spire.directory / "machines.pem", "--condition", "cn={host}.dc.example"]
-        cluster.cli("agent", "attestor", "set", "machines", *machines, "--agent", "{host}", "--allowed-namespace", "shop")
+        cluster.cli(
+            "agent", "attestor", "set", "machines", *machines, "--agent", "{host}", "--allowed-namespace", "shop"
+        )
         evidence = ["--evidence-cert", host.directory / "cert.pem", "--evidence-key", host.directory / "key.pem"]
         join = [*cluster._join_flags, "--addr", cluster.nodes[0].address]
         mesh = f'[mesh]\nenabled = true\nforward_auth_socket = "{host.directory}/forward-auth.sock"'

@@ -188,7 +188,9 @@ class User:
 
     def login(self, *flags):
         """Runs `chancery auth login` against a follower. Returns the fields that the user filled in at Keycloak."""
-        login = self.start("auth", "login", "--issuer", self.realm.name, "--cluster-key", cluster_key, "--no-browser", *flags)
+        login = self.start(
+            "auth", "login", "--issuer", self.realm.name, "--cluster-key", cluster_key, "--no-browser", *flags
+        )
         url = re.compile("(https://.*)\n")
         self.login_url = wait_for("the URL", lambda: login.assert_running() or url.search(login.log.read_text()))[1]
         filled = self.browser.visit(self.login_url)

@@ -320,7 +320,9 @@ class Logins(VaultTest):
         run("openssl", "req", "-x509", *P256, "-nodes", "-subj", "/CN=script", "-keyout", key, "-out", certificate)
         self.assertEqual(admin.using(certificate=(certificate, key)).send("POST", "auth/cert/login")[0], 400)
         public_key = x509(certificate, "-pubkey")
-        cluster.cli("auth", "operator", "enroll", "script", "--role", "key-user", "--namespace", "default", input=public_key)
+        cluster.cli(
+            "auth", "operator", "enroll", "script", "--role", "key-user", "--namespace", "default", input=public_key
+        )
         flags = ["-method=cert", "-token-only", f"-client-cert={certificate}", f"-client-key={key}"]
         self.login(admin.using(), "login", *flags)
         # Java's vault-java-driver offers only this version.
@@ -464,7 +466,9 @@ class LiveMove(VaultTest):
         self.assertFalse(vault.read("legacy/keys/orders")["exportable"])
         self.assertNotIn("legacy/", admin.read("sys/mounts"))
         moved = migrate(vault, "apply", "--namespace", "moved", "--yes")
-        cluster.cli("auth", "login-role", "create-secret-id", moved["auth/approle/orders"]["target"], "--import", secret_id)
+        cluster.cli(
+            "auth", "login-role", "create-secret-id", moved["auth/approle/orders"]["target"], "--import", secret_id
+        )
         vault.write("legacy/keys/orders/rotate")
         self.wait_for_jobs(application, "Vault")
         self.assertRaisesRegex(CommandFailed, "exited with 7", migrate, vault, "verify", "legacy/orders")

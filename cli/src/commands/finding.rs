@@ -118,7 +118,8 @@ async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
         text += &format!("\nresponse: {}", response_text(response));
     }
     if finding.verdict == "benign" && finding.rule.contains("bulk-") {
-        text += "\nfor the next hour, up to ten times this volume is learned as normal, on any key; budgets still apply";
+        text +=
+            "\nfor the next hour, up to ten times this volume is learned as normal, on any key; budgets still apply";
     }
     context.print_message_as(&finding, &text)
 }

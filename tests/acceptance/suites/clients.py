@@ -1,6 +1,6 @@
 """Unmodified go-spiffe, java-spiffe, grpcurl, OpenSSL and PostgreSQL against a cluster with a history.
 
-docs/operate/clients.md describes the same setup for users.
+docs/start/mtls.md and docs/operate/api-tls.md describe the same setup for users.
 """
 
 import json

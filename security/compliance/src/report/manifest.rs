@@ -22,9 +22,7 @@ pub struct Manifest {
 
 /// The text is not the manifest of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "not a report manifest: expected the line `chancery compliance report v1`, then cluster, time and file lines"
-)]
+#[error("not a report manifest: expected the line `chancery compliance report v1`, then cluster, time and file lines")]
 pub struct ManifestError;
 
 impl Manifest {

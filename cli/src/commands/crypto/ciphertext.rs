@@ -17,18 +17,18 @@ use crate::input::values::{decode_base64, namespace_of, short_name};
 use crate::input::{armor, vault_text};
 use crate::output::write_bytes;
 
-/// How much of the input is read to tell its form. It holds the JSON for the longest ciphertext that a node returns.
-const START_BYTES: u64 = 256 * 1_024;
+/// How much of the input is read to tell its form and find its header.
+const START_BYTES: u64 = 4_096;
 /// How much of a ciphertext is encoded at a time.
 const CHUNK_BYTES: usize = 1_024 * armor::LINE_BYTES;
 
-/// An input that should be a ciphertext: its bytes, their base64, or a JSON object with that in `ciphertext`.
+/// An input that should be a ciphertext: its bytes, or their base64.
 pub(crate) struct Ciphertext {
     /// The bytes of the ciphertext.
     pub(crate) reader: Box<dyn AsyncRead + Unpin + Send>,
     /// Their approximate number, if it is known.
     pub(crate) size: Option<u64>,
-    /// Whether the input is base64 or JSON.
+    /// Whether the input is base64.
     pub(crate) is_text: bool,
     /// The first bytes that `reader` returns.
     start: Vec<u8>,
@@ -41,7 +41,6 @@ impl Ciphertext {
         let mut start = Vec::new();
         let read = (&mut rest).take(START_BYTES).read_to_end(&mut start).await;
         read.map_err(|error| read_failure(files.input.as_deref(), &error))?;
-        let start = json_field(&start).unwrap_or(start);
         let input = Cursor::new(start.clone()).chain(rest);
         if !armor::is_text(&start) {
             return Ok(Self { reader: Box::new(input), size, is_text: false, start });
@@ -61,6 +60,9 @@ impl Ciphertext {
             Some(Ok(header)) => Ok(header),
             _ if self.start.is_empty() => {
                 Err(invalid("the input is empty").hint("pass the ciphertext on stdin or with --in"))
+            }
+            _ if self.start.starts_with(b"{") => {
+                Err(invalid("the input is JSON, not a ciphertext").hint("extract it with `jq -r .ciphertext`"))
             }
             _ if !self.start.starts_with(armor::MAGIC) => Err(invalid("the input is not a Chancery ciphertext")
                 .hint("pass the output of `encrypt`; ciphertexts of RSA and Vault keys do not name their key")),
@@ -171,9 +173,4 @@ pub(crate) fn damaged() -> Failure {
 
 fn invalid(message: &str) -> Failure {
     EnvelopeError::Refused(Refusal::new(Reason::InvalidCiphertext, message)).into()
-}
-
-fn json_field(input: &[u8]) -> Option<Vec<u8>> {
-    let document: serde_json::Value = serde_json::from_slice(input).ok()?;
-    Some(document.get("ciphertext")?.as_str()?.into())
 }

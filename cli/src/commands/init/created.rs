@@ -1,7 +1,7 @@
 //! Removes the files of an `init` that did not finish.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// The paths that a command is about to fill. Dropping this removes their content, unless [`Created::keep`] was called.
 #[derive(Debug, Default)]
@@ -20,6 +20,7 @@ impl Created {
     }
 
     /// Records a directory before it is created or filled. What it holds is left alone if it is not empty now.
+    #[cfg(feature = "server")]
     pub(super) fn dir(&mut self, path: &Path) {
         if is_missing_or_empty(path) {
             self.filled.push(path.to_owned());
@@ -29,7 +30,8 @@ impl Created {
 
     /// Records the missing directories of `path`, including itself.
     pub(super) fn parents(&mut self, path: &Path) {
-        self.missing.extend(path.ancestors().take_while(|dir| !dir.exists()).map(Path::to_owned));
+        self.missing
+            .extend(path.ancestors().filter(|dir| !dir.exists() && !leaves_missing_dir(dir)).map(Path::to_owned));
         self.missing.sort_by(|a, b| b.cmp(a));
     }
 
@@ -58,15 +60,22 @@ impl Drop for Created {
     }
 }
 
-/// Returns false for a file, and for a directory that has entries or cannot be read.
+/// Returns false for a file, and for a directory that has entries or cannot be read. Also for `missing/../used`, which
+/// is not found only until `missing` is created.
+#[cfg(feature = "server")]
 pub(super) fn is_missing_or_empty(dir: &Path) -> bool {
     match fs::read_dir(dir) {
         Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound && !dir.is_symlink(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound && !dir.is_symlink() && !leaves_missing_dir(dir),
     }
 }
 
-#[cfg(test)]
+/// Returns whether `..` follows a directory that does not exist.
+fn leaves_missing_dir(path: &Path) -> bool {
+    path.ancestors().any(|dir| dir.ends_with(Component::ParentDir) && !dir.exists())
+}
+
+#[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
 
@@ -77,7 +86,7 @@ mod tests {
         fs::create_dir(&empty).expect("creates");
         fs::create_dir_all(used.join("old")).expect("creates");
         let mut created = Created::default();
-        for dir in [&new, &empty, &used] {
+        for dir in [&new, &empty, &base.path().join("missing/../used")] {
             created.dir(dir);
             fs::create_dir_all(dir.join("raft/log")).expect("creates");
         }

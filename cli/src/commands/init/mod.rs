@@ -180,13 +180,14 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
     let (operator_spki, credentials_dir) = match public_key {
         Some(public_key) => (public_key, None),
         None => {
-            created.dir(&context.credentials_dir()?);
+            // The key is never removed: a concurrent `init` may have enrolled it, and a second attempt reuses it.
+            created.parents(&context.credentials_dir()?);
             let dir = CredentialsDir::create(context.credentials_dir()?)?;
             (args.key.load_or_generate_key(&dir, context)?.spki_der(), Some(dir))
         }
     };
     let shares_dir = args.shares.seal_shares_dir.as_deref();
-    shares_dir.inspect(|dir| created.dir(dir));
+    shares_dir.inspect(|dir| created.parents(dir));
     args.shares.create_dir()?;
     let request = |seal_passphrase: Option<SecretBytes>| InitRequest {
         trust_domain: trust_domain.to_string(),
@@ -204,11 +205,8 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
     if can_ask && may_need_passphrase && !has_file && result.as_ref().is_err_and(is_refused) {
         result = channel.unary(request(Some(read_passphrase()?))).await;
     }
-    // After any other error the cluster may exist, with this key as its only admin.
-    if !result.as_ref().is_err_and(is_refused) {
-        created.keep();
-    }
     let mut response = result.map_err(|status| init_failure(&status, has_file))?.into_inner();
+    created.keep();
     let shares = std::mem::take(&mut response.seal_shares);
     save_shares(shares_dir, shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes())));
     let view = InitView::save(response, credentials_dir.as_ref(), context, &channel).await?;

@@ -257,8 +257,7 @@ fn benign_verdict_teaches_networks_and_traffic() {
         let routine = every(10, start - 2 * M..start).map(|at| traffic(at, "a", "api", 20));
         routine.chain([traffic(start, "a", "api", 50_000), traffic(start + 10, "a", "api", 50_000)]).collect()
     };
-    let cases: [(&str, &dyn Fn(u64) -> Vec<Event>); 2] = [("stolen-credential", &places), ("traffic-spike", &spike)];
-    for (rule, events) in cases {
+    for (rule, events) in [("stolen-credential", places as fn(u64) -> Vec<Event>), ("traffic-spike", spike)] {
         let is_reported_again = |verdict| {
             let mut harness = Harness::new(M);
             assert_ne!(harness.feed([from(0, WEB, "token:0", "10.0.0.1")]).feed(events(H)).take(), NONE, "{rule}");

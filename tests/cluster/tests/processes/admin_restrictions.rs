@@ -400,9 +400,10 @@ async fn permission_error_reports_missing_role() {
         assert!(text.contains("PERMISSION_DENIED") && !text.contains("try:"), "{line}: {text}");
     }
     let missing_namespace_error = app.fails("key create z --namespace missing", "you have no role");
+    root.ok("namespace create pay");
     assert_eq!(
-        missing_namespace_error.replace("missing", "default"),
-        app.run("key create z").1,
+        missing_namespace_error.replace("missing", "pay"),
+        app.run("key create z --namespace pay").1,
         "existence is not revealed"
     );
     root.fails("key create z --namespace missing", "try: chancery namespace list");

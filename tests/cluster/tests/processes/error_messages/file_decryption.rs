@@ -92,8 +92,13 @@ fn check_text_form(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).expect("is text");
     let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("writes");
     write("short", "secret");
-    write("json", &run("encrypt orders --in @short -o json"));
-    assert_eq!(run("decrypt --in @json"), "secret");
+    let document = run("encrypt orders --in @short -o json");
+    let field = serde_json::from_str::<serde_json::Value>(&document).expect("is JSON")["ciphertext"].to_string();
+    write("field", &field);
+    assert_eq!(run("decrypt --in @field"), "secret");
+    // A rewrap would skip such a file, or drop its other fields, so `decrypt` must not accept it either.
+    write("damaged", &document);
+    assert!(assert_decrypt_fails(cluster, dir, &[], "JSON").contains("jq -r .ciphertext"));
 
     // In place, the first is overwritten, the second is renamed over, and of the third only the header changes.
     let lengths = [6, 1_000, plaintext.len()];

@@ -249,11 +249,11 @@ fn benign_verdict_lets_the_job_finish_but_not_a_far_larger_one() {
 
 #[test]
 fn benign_verdict_teaches_networks_and_traffic() {
-    let places = |start| {
-        let uses = (0..).zip(["10.0.0.1", "10.9.0.1", "10.0.0.1"]);
+    let places = |start: u64| {
+        let uses = (0_u64..).zip(["10.0.0.1", "10.9.0.1", "10.0.0.1"]);
         uses.map(move |(step, address)| from(start + step * 20, WEB, "login:1", address)).collect::<Vec<_>>()
     };
-    let spike = |start| {
+    let spike = |start: u64| {
         let routine = every(10, start - 2 * M..start).map(|at| traffic(at, "a", "api", 20));
         routine.chain([traffic(start, "a", "api", 50_000), traffic(start + 10, "a", "api", 50_000)]).collect()
     };

@@ -4,13 +4,16 @@ use std::fs::File;
 use std::io::Error;
 use std::os::unix::fs::FileExt as _;
 
+const PAGE_BYTES: usize = 4_096;
+
 /// One memory mapping of a process, with a copy of its contents.
 pub(crate) struct Mapping {
     /// The mapping's line in `/proc/PID/maps`.
     pub(crate) name: String,
     /// The mapping's kernel flags (`VmFlags` in proc(5)).
     flags: Vec<String>,
-    /// The mapping's contents. Empty for `memfd_secret` pages, which no other process can read.
+    /// The mapping's contents, with one page for each run of zeroed pages, because the allocator reserves far more than
+    /// it uses. Empty for `memfd_secret` pages, which no other process can read.
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -40,10 +43,18 @@ pub(crate) fn read_mappings(pid: u32) -> Result<Vec<Mapping>, Error> {
     }
     mappings.retain(|(_, mapping)| mapping.flags.iter().any(|flag| flag == "wr"));
     for (range, mapping) in &mut mappings {
-        mapping.bytes = vec![0; usize::try_from(range.end - range.start).expect("fits")];
-        // Treat a mapping as empty if it was unmapped in the meantime or is inaccessible to debuggers.
-        if memory.read_exact_at(&mut mapping.bytes, range.start).is_err() {
-            mapping.bytes.clear();
+        let (mut page, mut follows_zeros) = ([0; PAGE_BYTES], false);
+        for address in range.clone().step_by(PAGE_BYTES) {
+            // Treat a mapping as empty if it was unmapped in the meantime or is inaccessible to debuggers.
+            if memory.read_exact_at(&mut page, address).is_err() {
+                mapping.bytes.clear();
+                break;
+            }
+            let is_zeros = page == [0; PAGE_BYTES];
+            if !(is_zeros && follows_zeros) {
+                mapping.bytes.extend_from_slice(&page);
+            }
+            follows_zeros = is_zeros;
         }
     }
     Ok(mappings.into_iter().map(|(_, mapping)| mapping).collect())

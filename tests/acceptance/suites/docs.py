@@ -95,7 +95,7 @@ class Guides(unittest.TestCase):
         self.follow("start/rotate.md")
 
     def test_move_from_vault(self):
-        self.follow("operate/vault-migration.md", "Rehearse it in ten minutes", vault_tools.programs() / "bin")
+        self.follow("operate/vault-migration.md", "Try it in ten minutes", vault_tools.programs() / "bin")
 
     def test_code_is_from_the_linked_example(self):
         lines = lambda text: "\n".join(line.strip() for line in text.splitlines())

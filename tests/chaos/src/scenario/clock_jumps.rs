@@ -114,19 +114,11 @@ async fn reset_clocks(harness: &mut Harness, clocks: &NodeClocks) -> Result<(), 
     .await
 }
 
-/// Checks that each node whose authority is already valid presents a TLS certificate that passes validation, including
-/// its dates.
+/// Checks that each node presents a TLS certificate under the API root that passes validation, including its dates.
 async fn check_node_certificates(clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
-    let roots = clients.all.bundles().get(ca::GetBundleRequest {}).await?.x509_authorities;
-    let tls = https::tls_from_roots(roots.into_iter().map(Into::into))?;
-    let now = now()?.as_unix_seconds();
-    for authority in clients.all.authorities().list(ca::ListAuthoritiesRequest {}).await?.authorities {
-        let valid_from = authority.generate_time.as_ref().and_then(|time| u64::try_from(time.seconds).ok());
-        if authority.state() != ca::AuthorityState::Active || valid_from.is_none_or(|valid_from| valid_from > now) {
-            continue;
-        }
-        let number: usize = authority.node.trim_start_matches("nodes/").parse()?;
-        let address = clients.addresses.get(number - 1).ok_or("authority belongs to an unknown node")?;
+    let root = clients.all.authorities().get_api_tls(ca::GetApiTlsRequest {}).await?.active_root;
+    let tls = https::tls_from_roots(root.into_iter().map(|root| root.certificate.into()))?;
+    for (number, address) in (1..).zip(&clients.addresses) {
         let url = format!("https://{address}/");
         let result =
             https::get(GetRequest { url: &url, tls: Arc::clone(&tls), bearer_token: None, max_bytes: 1_024 }).await;

@@ -49,7 +49,7 @@ impl Ciphertext {
         Ok(Self { reader: Box::new(armor::decode(input)), size, is_text: true, start })
     }
 
-    /// Returns true for a `vault:vN:` text, which has no header.
+    /// Returns true for a ciphertext in Vault's format (`vault:vN:…`), which has no header to name its key.
     pub(crate) fn is_vault_text(&self) -> bool {
         vault_text::has_prefix(&self.start)
     }

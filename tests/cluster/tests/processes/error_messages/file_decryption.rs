@@ -1,5 +1,5 @@
-//! Tests that `chancery decrypt` writes no output unless the entire file verifies, its errors, and its
-//! options for recipients and text.
+//! Tests `chancery decrypt`: it writes nothing unless the whole file verifies, and its errors name the cause. Also
+//! covers recipient keys and base64 input.
 
 use std::path::Path;
 

@@ -88,9 +88,13 @@ def _build_commit(commit):
         # A shared target directory would instead leave the baseline's crates in place of the current ones.
         for name in (".fingerprint", "build", "deps"):
             if (compiled := REPOSITORY / "target" / built / name).exists():
-                run("cp", "-a", "--reflink=auto", compiled, source / "target" / built, timeout=INSTALL_TIMEOUT)
+                # Most of `deps` is test programs, which the build does not need.
+                ignore = (lambda _, files: [f for f in files if not f.startswith("lib")]) if name == "deps" else None
+                shutil.copytree(compiled, source / "target" / built / name, ignore=ignore)
         run("tar", "-xmf", directory / "source.tar", "-C", source)
-        # The same selection as in the Makefile, so that the dependencies have the same features.
+        # The same profiles and selection as in the current build, or Cargo would compile every dependency again.
+        old, new = ((root / "Cargo.toml").read_text().partition("\n[profile.") for root in (source, REPOSITORY))
+        (source / "Cargo.toml").write_text(old[0] + new[1] + new[2])
         targets = ["--workspace", "--example", "values"] if profile == "dev" else []
         build = ["build", "--locked", "--profile", profile, *targets, "--bin", "chancery", "--target-dir", "target"]
         run("cargo", *build, cwd=source, timeout=2 * INSTALL_TIMEOUT)

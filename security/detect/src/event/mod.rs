@@ -108,6 +108,11 @@ impl Event {
         self.operation.get(start..).unwrap_or_default()
     }
 
+    /// Returns the action, if this is one of the cluster's own events and it succeeded.
+    pub(crate) fn allowed_action(&self) -> Option<types::Action> {
+        (self.original.is_none() && self.outcome == Outcome::Allow).then(|| types::Action::parse(&self.operation))?
+    }
+
     /// Returns whether the event is a call to a Chancery service that performs operations with a named key.
     pub(crate) fn is_key_operation(&self) -> bool {
         ["CryptoService.", "MaskingService."].iter().any(|service| self.operation.starts_with(service))

@@ -131,11 +131,11 @@ impl Rules {
     }
 
     pub(crate) fn observe(&mut self, event: &Event, config: &Config, alerts: &mut Vec<Alert>) {
-        let mut matches = Vec::new();
+        let (allowed, mut matches) = (event.allowed_action(), Vec::new());
         for (name, file) in &self.files {
             // Planned work must not count toward a correlation that completes after its window.
             let is_planned = || is_suppressed(config, name, &subject::name(event), event.at);
-            file.observe(event, is_planned, &mut self.correlations, &mut matches);
+            file.observe(event, allowed, is_planned, &mut self.correlations, &mut matches);
         }
         matches.extend(canary::check(event, config));
         matches.extend(self.indicators.observe(event));

@@ -1,10 +1,12 @@
 //! Compiles a Sigma file, and reports the line of anything that is invalid or not supported.
 
+use std::sync::OnceLock;
+
 use rsigma_parser::{
     ConditionOperator, CorrelationCondition, CorrelationRule, CorrelationType, Modifier, SigmaRule, WindowMode,
     parse_condition, parse_field_spec, parse_sigma_yaml,
 };
-use types::{Millis, RuleName};
+use types::{Action, Millis, RuleName};
 
 use super::correlation::{Correlation, ITEMS_MAX, Input, Measure};
 use super::outline::{Node, Outline};
@@ -67,7 +69,7 @@ impl SigmaFile {
             text: text.to_owned(),
             ..first.clone()
         };
-        Ok(Self { info, warnings, documents })
+        Ok(Self { info, warnings, documents, candidates: vec![OnceLock::new(); Action::ALL.len()] })
     }
 }
 

@@ -73,6 +73,15 @@ impl Expression {
         self.evaluate(&|comparison| Some(comparison.matches(fields))) == Some(true)
     }
 
+    /// Returns false only if no event of a cluster with the same operation and outcome as `fields` matches.
+    pub(super) fn can_match_call_like(&self, fields: &Fields<'_>) -> bool {
+        let is_decided = |comparison: &Comparison| {
+            matches!(comparison.field.as_deref(), Some("api.operation" | "api.service.name" | "method" | "outcome"))
+                && !comparison.matchers.iter().any(|matcher| matches!(matcher, Matcher::Field { .. }))
+        };
+        self.evaluate(&|comparison| is_decided(comparison).then(|| comparison.matches(fields))) != Some(false)
+    }
+
     /// Combines the results of the comparisons. `None` is a result that is not known.
     pub(super) fn evaluate(&self, compare: &impl Fn(&Comparison) -> Option<bool>) -> Option<bool> {
         match self {

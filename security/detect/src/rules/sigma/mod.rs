@@ -17,6 +17,9 @@ mod report;
 mod tests;
 mod warnings;
 
+use std::sync::OnceLock;
+
+use types::Action;
 use types::detection::Alert;
 
 use self::correlation::Correlation;
@@ -35,6 +38,8 @@ pub(super) struct SigmaFile {
     pub(super) warnings: Vec<RuleError>,
     /// Each correlation comes after the documents that it refers to.
     documents: Vec<Document>,
+    /// For each action, the detections that a successful call can match. Computed at the first such call.
+    candidates: Vec<OnceLock<Positions>>,
 }
 
 #[derive(Debug)]
@@ -54,10 +59,12 @@ enum Matcher {
 }
 
 /// A set of positions in [`SigmaFile::documents`].
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Positions(u32);
 
 impl Positions {
+    const ALL: Self = Self(u32::MAX);
+
     fn insert(&mut self, position: usize) {
         self.0 |= 1 << position;
     }
@@ -74,18 +81,23 @@ impl SigmaFile {
     }
 
     /// Evaluates one event, and appends an alert for each reported document that matches. `is_ignored` is called only
-    /// if something matches.
+    /// if something matches. `allowed` is the event's [`Event::allowed_action`].
     pub(super) fn observe(
         &self,
         event: &Event,
+        allowed: Option<Action>,
         is_ignored: impl Fn() -> bool,
         state: &mut Correlations,
         alerts: &mut Vec<Alert>,
     ) {
         let (fields, mut matched) = (Fields::new(event), Positions::default());
+        let cached = allowed.and_then(|action| self.candidates.get(action as usize));
+        let candidates = cached.map_or(Positions::ALL, |cached| *cached.get_or_init(|| self.find_candidates(&fields)));
         for (position, document) in self.documents.iter().enumerate() {
             let window = match &document.matcher {
-                Matcher::Detection(expression) if !expression.matches(&fields) => continue,
+                Matcher::Detection(expression) if !candidates.contains(position) || !expression.matches(&fields) => {
+                    continue;
+                }
                 Matcher::Detection(..) if is_ignored() => return,
                 Matcher::Detection(..) => None,
                 Matcher::Correlation(_) if matched.0 == 0 => continue,
@@ -101,5 +113,16 @@ impl SigmaFile {
                 alerts.push(document.report.alert(&fields, window));
             }
         }
+    }
+
+    /// Returns the detections that can match some event with the same operation and outcome as `fields`.
+    fn find_candidates(&self, fields: &Fields<'_>) -> Positions {
+        let mut candidates = Positions::default();
+        for (position, document) in self.documents.iter().enumerate() {
+            if matches!(&document.matcher, Matcher::Detection(expression) if expression.can_match_call_like(fields)) {
+                candidates.insert(position);
+            }
+        }
+        candidates
     }
 }

@@ -488,6 +488,26 @@ fn correlation_across_subjects_blames_none_of_them() {
 }
 
 #[test]
+fn call_that_does_not_match_does_not_hide_a_later_one() {
+    let sign = |second, reason, method: &str| {
+        record(second, WEB, "CryptoService.Sign", "namespaces/pay/keys/a", reason, json!({"label": method}))
+    };
+    for (selection, first, second) in [
+        ("{method: Sign, unmapped.detail.label: Sign}", sign(0, "", "other"), sign(1, "", "Sign")),
+        ("{method|fieldref: unmapped.detail.label}", sign(0, "", "other"), sign(1, "", "Sign")),
+        ("{method: Sign, outcome: deny}", sign(0, "", ""), sign(1, "PERMISSION_DENIED", "")),
+        ("{method: Sign, outcome: allow}", sign(0, "PERMISSION_DENIED", ""), sign(1, "", "")),
+        ("{method|neq: Verify}", call(0, WEB, "Verify"), sign(1, "", "")),
+        ("[wanted]", sign(0, "", "other"), sign(1, "", "wanted")),
+    ] {
+        let text =
+            format!("title: Test\nlogsource: {{product: chancery}}\ndetection:\n  a: {selection}\n  condition: a");
+        let found = alerts(config(&text), [first, second]);
+        assert!(matches!(found.as_slice(), [alert] if alert.last_event == at(1)), "{selection}: {found:?}");
+    }
+}
+
+#[test]
 fn changing_a_rule_resets_its_counts() {
     let text = correlation("event_count", "sign", "subject", "  condition: {gte: 2}");
     for (second_text, expected) in [(text.clone(), 1), (text.replace("Test", "Changed"), 0)] {

@@ -33,6 +33,8 @@ async fn revocation_is_journaled_before_acknowledgment() {
     let leader = cluster.leader().await;
     let journal = |node: usize| dir.path().join(format!("{}.journal", node + 1));
 
+    let dry_run = kms::DisableKeyRequest { validate_only: true, ..disable_request(&name, 0) };
+    client.keys().disable(dry_run).await.expect("validates");
     client.keys().disable(disable_request(&name, 0)).await.expect("disables");
     assert!(
         journal_contains(&journal(leader), |fact| matches!(fact, JournalEvent::Disabled { .. })),

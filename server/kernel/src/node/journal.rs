@@ -184,10 +184,11 @@ impl UnsealedNode {
 
     /// Returns true if the entry at `index` may have revoked something that is not journaled. Either this node has no
     /// journal, or there were so many revocations at once that the state dropped some before they were written.
+    /// `index` is 0 for a call that wrote no entry.
     pub fn is_unjournaled(&self, index: u64) -> bool {
         match &self.journal.active {
             None => self.state().has_journal_rows(index),
-            Some(journal) => index <= journal.incomplete_through.load(Ordering::Relaxed),
+            Some(journal) => (1..=journal.incomplete_through.load(Ordering::Relaxed)).contains(&index),
         }
     }
 

@@ -106,3 +106,28 @@ async fn values_are_masked_with_pinned_versions_and_shown_as_policy_allows() {
     .await;
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn sketch_of_masked_values_depends_on_the_key() {
+    let cluster = Cluster::form(1).await;
+    let admin = JsonClient::admin(&cluster);
+    let masking = json!({"template": "MASKING_TEMPLATE_CARD_NUMBER"});
+    for id in ["cards", "other"] {
+        let key = json!({"parent": NAMESPACE, "keyId": id, "algorithm": "ALGORITHM_FF1_AES_256", "masking": masking});
+        admin.must("KeyService.CreateKey", &key).await;
+    }
+    let cards = [CARD, "5555 5555 5555 4444", "4012 8888 8888 1881", "5105 1051 0510 5100"];
+    let masked = results(&admin, "Mask", json!({"name": CARDS, "version": 1, "values": cards})).await;
+    for name in [CARDS, "namespaces/default/keys/other", CARDS] {
+        results(&admin, "Unmask", json!({"name": name, "version": 1, "values": masked})).await;
+    }
+    let sketches = || async {
+        let response = admin.must("AuditService.Search", &json!({"action": "MaskingService.Unmask"})).await;
+        let records = response["records"].as_array().into_iter().flatten();
+        records.map(|record| record["detail"]["sketch"].as_str().expect("has a sketch").to_owned()).collect::<Vec<_>>()
+    };
+    wait_until("the three audit records", WAIT_TIMEOUT, || async { sketches().await.len() == 3 }).await;
+    let sketches = sketches().await;
+    assert!(sketches[0] == sketches[2] && sketches[0] != sketches[1], "{sketches:?}");
+    cluster.stop_all().await;
+}

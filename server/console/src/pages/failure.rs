@@ -50,7 +50,7 @@ impl Failure {
         let message = format!("{}.", capitalize(&self.refusal.message));
         let roles = roles_with(self.action).map(Role::as_str);
         let permission = format!(
-            "This needs the permission {}, which these roles include: {}.",
+            "If you lack the permission {}, these roles include it: {}.",
             self.action.name(),
             roles.collect::<Vec<_>>().join(", ")
         );

@@ -70,6 +70,17 @@ pub(crate) fn principal_href(context: &Context, principal: &str) -> String {
     namespace.map(|namespace| href(namespace.as_str(), principal)).unwrap_or_default()
 }
 
+/// Returns the page of a principal if it is a SPIFFE ID that no entry has, as far as the user can see.
+pub(crate) async fn href_if_unregistered(context: &Context, namespace: &str, principal: &str) -> Option<String> {
+    // The workload of a login role has no entry.
+    if !principal.starts_with("spiffe://") || principal.contains("/login/") {
+        return None;
+    }
+    let workload = Workload::resolve(context, namespace.to_owned(), principal).await.ok()?;
+    let is_unregistered = workload.allows(Action::ListEntries) && workload.entries().await.ok()?.items.is_empty();
+    is_unregistered.then(|| href(&workload.namespace, principal))
+}
+
 /// Expands a name to a path in the namespace, as the CLI does.
 pub(super) fn path(namespace: &str, name: &str) -> String {
     if name.starts_with('/') { name.to_owned() } else { format!("/ns/{namespace}/{name}") }
@@ -88,8 +99,8 @@ impl<'a> Workload<'a> {
         Ok(Self { context, id, namespace: parsed.namespace_in_path().map_or(namespace, |owner| owner.to_string()) })
     }
 
-    async fn sections(&self) -> Result<Vec<Section>, Failure> {
-        let Self { context, id, namespace } = self;
+    async fn entries(&self) -> Result<Listing<Entry>, Failure> {
+        let Self { context, namespace, .. } = self;
         let mut entries = Listing::fetch_all(|page_token| async move {
             let (parent, filter) = (parent(namespace), self.filter());
             let request = ListEntriesRequest { parent, page_size: 1_000, page_token, filter };
@@ -98,6 +109,11 @@ impl<'a> Workload<'a> {
         })
         .await?;
         entries.items.retain(|entry| self.is_covered_by(&entry.spiffe_id));
+        Ok(entries)
+    }
+
+    async fn sections(&self) -> Result<Vec<Section>, Failure> {
+        let (Self { id, namespace, .. }, entries) = (self, self.entries().await?);
         let checks = join_all(entries.items.iter().take(ENTRIES_CHECKED).map(|entry| self.check_entry(entry)));
         let (revocations, responses, checks, denials) =
             futures::join!(self.revocations(), self.responses(), checks, self.denials());

@@ -4,7 +4,7 @@
 
 use axum::response::Response;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use proto::kms::v1::{
     DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, GetKeyRequest, Key, Purpose, SignRequest,
     SignResponse, VerifyRequest, VerifyResponse,
@@ -134,7 +134,8 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
     })
 }
 
-/// Decodes base64 that may have line breaks, as `encrypt --armor` writes it.
+/// Decodes base64 as the CLI does: in either alphabet, with or without padding, and with any line breaks.
 fn decode(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
-    STANDARD.decode(text.split_whitespace().collect::<String>())
+    let text = text.split_whitespace().collect::<String>().replace('-', "+").replace('_', "/");
+    STANDARD_NO_PAD.decode(text.trim_end_matches('='))
 }

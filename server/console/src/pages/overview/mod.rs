@@ -92,7 +92,7 @@ fn nodes(status: &Result<ClusterStatus, Failure>) -> Section {
 fn health_notice(status: &ClusterStatus) -> Part {
     let (healthy, total) = (status.nodes.iter().filter(|node| node.healthy).count(), status.nodes.len());
     let tolerance = match status.failures_tolerated {
-        0 => "Changes stop if a voter fails.".to_owned(),
+        0 => "The cluster tolerates no failure.".to_owned(),
         1 => "The cluster tolerates the failure of 1 voter.".to_owned(),
         count => format!("The cluster tolerates the failure of {count} voters."),
     };

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
@@ -14,7 +14,8 @@ use rustix::fs::{Mode, OFlags};
 /// Fails if the owner is neither root nor the agent's user, if others can write it and it is not sticky, or on an I/O
 /// error.
 pub(crate) fn ensure_dir(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
+    // With the default mode, a umask of 002 would create a directory that fails the check.
+    fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
     check_dir(dir)
 }
 

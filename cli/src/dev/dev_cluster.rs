@@ -11,7 +11,7 @@ use chancery_client::proto::ca::v1::GetApiTlsRequest;
 use chancery_client::tls::Identity;
 use chancery_client::{Address, Client, Config, SpkiHash, private_file};
 
-use super::layout::{Layout, SavedState};
+use super::layout::{Layout, NODE_CONFIG_FILE, SavedState};
 use super::ports::{Ports, unsaved_addresses};
 use super::process::Process;
 use super::sample::Sample;
@@ -172,12 +172,13 @@ impl DevCluster {
     pub(crate) fn start_node(&mut self, index: usize, join_token_file: Option<PathBuf>) -> Result<(), StepError> {
         let (layout, program) = (&self.layout, &self.program);
         // All nodes share one issuer URL, which points relying parties to the first node.
-        let issuer =
-            self.nodes.first().and_then(|first| Some(format!("https://localhost:{}", first.ports.web?.port())));
+        let issuer = format!("https://localhost:{}", self.nodes.first().map_or(0, |first| first.ports.web.port()));
         let node =
             self.nodes.get_mut(index).ok_or_else(|| StepError::new(format!("node {} does not exist", index + 1)))?;
         let mut arguments: Vec<OsString> = vec![
             "server".into(),
+            "--config".into(),
+            layout.path(NODE_CONFIG_FILE).into(),
             "--seal".into(),
             "file".into(),
             "--until-stdin-closes".into(),
@@ -195,11 +196,11 @@ impl DevCluster {
             node.vault.to_string().into(),
             "--aws-listen".into(),
             node.aws.to_string().into(),
+            "--web-listen".into(),
+            node.ports.web.to_string().into(),
+            "--web-issuer".into(),
+            issuer.into(),
         ];
-        if let (Some(web), Some(issuer)) = (node.ports.web, issuer) {
-            let web = web.to_string();
-            arguments.extend(["--web-listen".into(), web.into(), "--web-issuer".into(), issuer.into()]);
-        }
         if let Some(file) = join_token_file {
             arguments.extend(["--join".into(), file.into()]);
         }

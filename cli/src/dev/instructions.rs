@@ -8,11 +8,11 @@ use types::limits::ACCESS_TOKEN_TTL_MAX;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
-use super::report::{AwsEnvironment, Environment, Variables};
+use super::report::Environment;
 use super::step_error::StepError;
 use super::steps::KEY;
 use crate::input::values;
-use crate::output::fields::certificate_pem;
+use crate::output::fields::{certificate_pem, shell_quote};
 
 const AWS_REGION: &str = "us-east-1";
 const CA_FILE: &str = "ca.pem";
@@ -26,76 +26,54 @@ pub(super) async fn prepare(cluster: &DevCluster) -> Result<Environment, StepErr
     let (tokens, ca_file) = (cluster.client()?.tokens(), cluster.layout.path(CA_FILE).display().to_string());
     let token = tokens.create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?.token;
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
-    let variables = Variables {
-        chancery_addr: nodes.join(","),
-        chancery_identity: cluster.layout.path(DevPrincipal::Operator.dir_name()).display().to_string(),
-        chancery_cluster_key: cluster.cluster_key_hash()?.to_hex(),
-        chancery_url: format!("https://{}", cluster.first_node_address()?),
-        chancery_cacert: ca_file.clone(),
-        spiffe_endpoint_socket: format!("unix://{}", cluster.agent_socket().display()),
-        vault_addr: cluster.vault_url()?,
-        vault_cacert: ca_file.clone(),
-        vault_token: token.clone(),
-    };
+    let variables = [
+        ("CHANCERY_ADDR", nodes.join(",")),
+        ("CHANCERY_CACERT", ca_file.clone()),
+        ("CHANCERY_CLUSTER_KEY", cluster.cluster_key_hash()?.to_hex()),
+        ("CHANCERY_IDENTITY", cluster.layout.path(DevPrincipal::Operator.dir_name()).display().to_string()),
+        ("CHANCERY_URL", format!("https://{}", cluster.first_node_address()?)),
+        ("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", cluster.agent_socket().display())),
+        ("VAULT_ADDR", cluster.vault_url()?),
+        ("VAULT_CACERT", ca_file.clone()),
+        ("VAULT_TOKEN", token.clone()),
+    ];
     let request = CreateAwsCredentialsRequest { ttl, namespace: String::new() };
     let credentials = tokens.create_aws_credentials(request).await?;
-    let aws = AwsEnvironment {
-        aws_endpoint_url_kms: cluster.aws_url()?,
-        aws_endpoint_url_sts: cluster.aws_url()?,
-        aws_ca_bundle: ca_file,
-        aws_region: AWS_REGION,
-        aws_default_region: AWS_REGION,
-        aws_access_key_id: credentials.access_key_id,
-        aws_secret_access_key: credentials.secret_access_key,
-        aws_session_token: credentials.session_token,
-    };
-    Ok(Environment { variables, token, aws })
+    let aws = [
+        ("AWS_ACCESS_KEY_ID", credentials.access_key_id),
+        ("AWS_CA_BUNDLE", ca_file),
+        // boto3 and version 1 of the aws CLI do not read `AWS_REGION`.
+        ("AWS_DEFAULT_REGION", AWS_REGION.to_owned()),
+        ("AWS_ENDPOINT_URL_KMS", cluster.aws_url()?),
+        ("AWS_ENDPOINT_URL_STS", cluster.aws_url()?),
+        ("AWS_REGION", AWS_REGION.to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", credentials.secret_access_key),
+        ("AWS_SESSION_TOKEN", credentials.session_token),
+    ];
+    Ok(Environment { variables: variables.into(), token, aws: aws.into() })
 }
 
 /// Returns the shell commands to print.
 pub(super) fn commands(cluster: &DevCluster, Environment { variables, aws, .. }: &Environment) -> String {
-    let Variables {
-        chancery_addr,
-        chancery_identity,
-        chancery_cluster_key,
-        chancery_url,
-        chancery_cacert,
-        spiffe_endpoint_socket,
-        vault_addr,
-        vault_cacert,
-        vault_token,
-    } = variables;
-    let AwsEnvironment {
-        aws_endpoint_url_kms,
-        aws_endpoint_url_sts,
-        aws_ca_bundle,
-        aws_region,
-        aws_default_region,
-        aws_access_key_id,
-        aws_secret_access_key,
-        aws_session_token,
-    } = aws;
     let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
+    let assignments: Vec<_> =
+        variables.iter().chain(aws).map(|(name, value)| format!("{name}={}", shell_quote(value))).collect();
+    let exports: Vec<_> = assignments.chunks(2).map(|pair| format!("  export {}", pair.join(" "))).collect();
     format!(
         r#"In another terminal:
-  export PATH="{bin}:$PATH"
-  export CHANCERY_ADDR={chancery_addr} CHANCERY_IDENTITY={chancery_identity}
-  export CHANCERY_CLUSTER_KEY={chancery_cluster_key}
-  export SPIFFE_ENDPOINT_SOCKET={spiffe_endpoint_socket}
-  export CHANCERY_URL={chancery_url} CHANCERY_CACERT={chancery_cacert}
-  export VAULT_ADDR={vault_addr} VAULT_CACERT={vault_cacert}
-  export VAULT_TOKEN={vault_token}
-  export AWS_ENDPOINT_URL_KMS={aws_endpoint_url_kms} AWS_ENDPOINT_URL_STS={aws_endpoint_url_sts}
-  export AWS_CA_BUNDLE={aws_ca_bundle} AWS_REGION={aws_region} AWS_DEFAULT_REGION={aws_default_region}
-  export AWS_ACCESS_KEY_ID={aws_access_key_id} AWS_SECRET_ACCESS_KEY={aws_secret_access_key}
-  export AWS_SESSION_TOKEN={aws_session_token}
+  export PATH={bin}:"$PATH"
+{exports}
+
+  # Then, for example:
   curl --cacert "$CHANCERY_CACERT" --cert {client_file} \
     -H 'Content-Type: application/json' -d '{{"plaintext": "aGVsbG8="}}' "$CHANCERY_URL/v1/{KEY}:encrypt"
   aws kms encrypt --key-id {key_id} --plaintext aGVsbG8=
 Ctrl-C stops everything. The tokens last {ACCESS_TOKEN_TTL_MAX}; for others, run `chancery auth token create` or
 `chancery auth aws credentials`."#,
+        bin = shell_quote(&bin),
+        exports = exports.join("\n"),
         key_id = values::short_name(KEY),
-        client_file = cluster.layout.path(CLIENT_FILE).display(),
+        client_file = shell_quote(&cluster.layout.path(CLIENT_FILE).display().to_string()),
     )
 }
 

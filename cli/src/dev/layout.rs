@@ -7,9 +7,9 @@
 //! work/               files that the tour encrypted    logs/     process output
 //! ```
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use chancery_client::private_file::{self, FileLock};
@@ -20,6 +20,8 @@ use super::ports::Ports;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
+/// The settings that all nodes share and that have no flag.
+pub(super) const NODE_CONFIG_FILE: &str = "chancery.toml";
 const STATE_FILE: &str = "dev.json";
 const LOCK_FILE: &str = "dev.lock";
 /// Maximum length of a Unix socket path (unix(7): `sun_path` has 108 bytes, including the terminating NUL).
@@ -54,7 +56,8 @@ impl Layout {
         let (root, temporary) = match dir {
             Some(dir) => (prepare_dir(dir)?, None),
             None => {
-                let temp_dir = tempfile::Builder::new().prefix("chancery-dev-").tempdir();
+                let private = Permissions::from_mode(0o700);
+                let temp_dir = tempfile::Builder::new().prefix("chancery-dev-").permissions(private).tempdir();
                 let temp_dir = temp_dir.map_err(|error| dir_error(&std::env::temp_dir(), &error))?;
                 let root = temp_dir.path().to_owned();
                 if keep { (temp_dir.keep(), None) } else { (root, Some(temp_dir)) }
@@ -69,6 +72,8 @@ impl Layout {
         for name in ["logs", "bin", "work"] {
             private_file::create_dir(&root.join(name))?;
         }
+        let journal = toml::Value::from(root.join("chancery.journal").display().to_string());
+        private_file::write(&root.join(NODE_CONFIG_FILE), format!("journal.file = {journal}\n").as_bytes())?;
         Ok(Self { root, temporary, _lock: lock })
     }
 
@@ -116,13 +121,16 @@ impl SavedState {
     }
 }
 
-/// Creates `dir` if needed, and checks that it is empty or holds a development cluster.
+/// Creates `dir` if needed, checks that it is empty or holds a development cluster, and makes it private.
 fn prepare_dir(dir: &Path) -> Result<PathBuf, Failure> {
     let to_failure = |error: io::Error| dir_error(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(to_failure)?;
-    let has_state_file = dir.join(STATE_FILE).exists();
+    let was_opened = dir.join(LOCK_FILE).exists();
     let is_empty = || Ok(std::fs::read_dir(dir)?.next().is_none());
-    if has_state_file || is_empty().map_err(to_failure)? {
+    if was_opened || is_empty().map_err(to_failure)? {
+        // It holds unencrypted keys and programs that are run.
+        std::fs::set_permissions(dir, Permissions::from_mode(0o700)).map_err(to_failure)?;
+        private_file::check_dir(dir)?;
         return Ok(dir.to_owned());
     }
     let message = format!("`{}` is not empty and does not contain a development cluster", dir.display());
@@ -154,7 +162,8 @@ mod tests {
     fn reopened_directory_keeps_saved_state() {
         let base = tempfile::tempdir().expect("temp dir");
         let dir = base.path().join("a").join("b");
-        let layout = Layout::open(Some(&dir), false).expect("creates the directory");
+        drop(Layout::open(Some(&dir), false).expect("creates the directory"));
+        let layout = Layout::open(Some(&dir), false).expect("accepts what a failed start has left");
         assert_eq!(layout.load_state().expect("reads"), None);
         let saved = saved_state();
         layout.save_state(&saved).expect("writes");
@@ -186,7 +195,8 @@ mod tests {
     fn temporary_directory_is_removed_unless_kept() {
         let layout = Layout::open(None, false).expect("creates a temporary directory");
         let root = layout.root().to_owned();
-        assert!(layout.is_temporary() && root.exists());
+        assert!(layout.is_temporary());
+        private_file::check_dir(&root).expect("is private");
         drop(layout);
         assert!(!root.exists());
         let layout = Layout::open(None, true).expect("creates a temporary directory");

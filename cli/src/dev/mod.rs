@@ -55,11 +55,10 @@ pub(crate) struct DevArgs {
     /// Exit after the tour; the exit code is 0 only if no step failed
     #[arg(long)]
     once: bool,
-    /// Skip the tour, for an application's tests; with `-o json`, one line on stdout says that the cluster is ready,
-    /// and has its address, CA file and a token
+    /// Skip the tour. With `-o json`, print the address, the CA file and a token on one line when ready
     #[arg(long, conflicts_with_all = ["once", "file"])]
     no_tour: bool,
-    /// API port of the first node; 0 selects a free port [default: 7443 if it is free]
+    /// API port of the first node, or 0 for any; it also uses the next six ports if they are free [default: 7443 if it is free]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3, or 1 with --no-tour]
@@ -96,24 +95,23 @@ pub(crate) async fn run(args: DevArgs, format: Format) -> Result<(), Failure> {
         () = &mut shutdown => None,
     };
     let outcome = match stays_up {
-        None => Err(Failure::new(Exit::Failed, "interrupted before the tour finished")),
-        Some(true) => {
-            let environment = instructions::prepare(&cluster).await;
-            let tour = reporter.finish(environment.as_ref().ok());
-            match environment {
-                Ok(environment) => {
-                    if !args.no_tour
-                        && let Err(error) = traffic::start(&mut cluster).await
-                    {
-                        note(&format!("warning: cannot start the background traffic: {error}"));
-                    }
-                    run_until_shutdown(&mut cluster, &environment, report_format, &mut shutdown)
-                        .await
-                        .and_then(|()| check_tour(&tour, &cluster))
+        None => Err(Failure::new(Exit::Failed, "interrupted during startup")),
+        Some(true) => match instructions::prepare(&cluster).await {
+            Ok(environment) => {
+                let tour = reporter.finish(Some(&environment));
+                if !args.no_tour
+                    && let Err(error) = traffic::start(&mut cluster).await
+                {
+                    note(&format!("warning: cannot start the background traffic: {error}"));
                 }
-                Err(error) => Err(Failure::new(Exit::Failed, error.to_string())),
+                // A test reads the JSON document, and its log should not get the tokens.
+                if !(args.no_tour && report_format == ReportFormat::Json) {
+                    print_instructions(&cluster, &environment, report_format).await;
+                }
+                run_until_shutdown(&mut cluster, &mut shutdown).await.and_then(|()| check_tour(&tour, &cluster))
             }
-        }
+            Err(error) => Err(Failure::new(Exit::Failed, error.to_string())),
+        },
         Some(false) => check_tour(&reporter.finish(None), &cluster),
     };
     cluster.stop().await;
@@ -165,7 +163,7 @@ fn check_node_count(saved_state: SavedState, requested: Option<u8>) -> Result<Sa
     let existing = saved_state.ports.len();
     match requested {
         Some(requested) if usize::from(requested) != existing => {
-            let message = format!("the cluster in this directory has {existing} nodes, not {requested}");
+            let message = format!("the cluster in this directory was created with `--nodes {existing}`");
             Err(Failure::new(Exit::Conflict, message).hint("omit `--nodes`, or use another --data-dir"))
         }
         _ => Ok(saved_state),
@@ -208,19 +206,20 @@ fn check_tour(tour: &TourReport, cluster: &DevCluster) -> Result<(), Failure> {
     Err(Failure::new(Exit::Failed, message).hint(hint))
 }
 
-/// Keeps the cluster running until a signal arrives or a child process exits unexpectedly.
-async fn run_until_shutdown(
-    cluster: &mut DevCluster,
-    environment: &report::Environment,
-    report_format: ReportFormat,
-    shutdown: &mut (impl Future<Output = ()> + Unpin),
-) -> Result<(), Failure> {
+async fn print_instructions(cluster: &DevCluster, environment: &report::Environment, report_format: ReportFormat) {
     let commands = instructions::commands(cluster, environment);
     let text = format!("\n{}\n\n{commands}", console::invitation(cluster).await);
     match report_format {
         ReportFormat::Lines => print_line(&text),
         ReportFormat::Json => note(&text), // keep stdout for the JSON document
     }
+}
+
+/// Keeps the cluster running until a signal arrives or a child process exits unexpectedly.
+async fn run_until_shutdown(
+    cluster: &mut DevCluster,
+    shutdown: &mut (impl Future<Output = ()> + Unpin),
+) -> Result<(), Failure> {
     let mut tick = tokio::time::interval(CHECK_INTERVAL);
     loop {
         tokio::select! {
@@ -276,6 +275,6 @@ mod tests {
         assert!(check_node_count(saved_state.clone(), None).is_ok());
         assert!(check_node_count(saved_state.clone(), Some(1)).is_ok());
         let message = check_node_count(saved_state, Some(3)).expect_err("node count differs").to_string();
-        assert!(message.contains("has 1 nodes, not 3"), "{message}");
+        assert!(message.contains("was created with `--nodes 1`"), "{message}");
     }
 }

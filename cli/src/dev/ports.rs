@@ -20,9 +20,7 @@ pub(crate) struct Ports {
     pub(crate) api: SocketAddr,
     pub(crate) peer: SocketAddr,
     pub(crate) health: SocketAddr,
-    /// `None` if the directory was created before nodes had a web listener.
-    #[serde(default)]
-    pub(crate) web: Option<SocketAddr>,
+    pub(crate) web: SocketAddr,
 }
 
 /// Listeners that keep a node's ports bound until all nodes have theirs, so that no port is chosen twice.
@@ -60,7 +58,7 @@ impl Ports {
     }
 
     fn addresses(self) -> impl Iterator<Item = SocketAddr> {
-        [self.api, self.peer, self.health].into_iter().chain(self.web)
+        [self.api, self.peer, self.health, self.web].into_iter()
     }
 }
 
@@ -109,7 +107,7 @@ impl Reservation {
 
     fn ports(&self) -> io::Result<Ports> {
         let [api, peer, health, web] = self.0.each_ref().map(TcpListener::local_addr);
-        Ok(Ports { api: api?, peer: peer?, health: health?, web: Some(web?) })
+        Ok(Ports { api: api?, peer: peer?, health: health?, web: web? })
     }
 }
 
@@ -124,8 +122,7 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("binds");
         let address = listener.local_addr().expect("bound");
         let ports = Ports::choose_from(address.port() - 1, 5).expect("chooses");
-        let all: BTreeSet<_> =
-            ports.iter().flat_map(|ports| [ports.api, ports.peer, ports.health].into_iter().chain(ports.web)).collect();
+        let all: BTreeSet<_> = ports.into_iter().flat_map(Ports::addresses).collect();
         assert_eq!(all.len(), 20);
         assert!(!all.contains(&address));
     }

@@ -88,10 +88,9 @@ mod tests {
     #[tokio::test]
     async fn child_exits_when_stdin_closes() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let process = Process::start("cat", Path::new("cat"), &[], &dir.path().join("log")).expect("starts");
-        let id = process.child.id().expect("runs");
-        process.stop().await;
-        assert!(!Path::new(&format!("/proc/{id}/exe")).exists());
+        let (script, log) = (["-c", "cat; echo finished >&2"].map(OsString::from), dir.path().join("log"));
+        Process::start("cat", Path::new("sh"), &script, &log).expect("starts").stop().await;
+        assert_eq!(last_line(&log), "finished");
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! Prints the tour's results: one line as each step finishes, or one JSON document at the end.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -12,41 +13,13 @@ const DETAIL_WIDTH: usize = 70;
 /// The variables that point clients at the cluster. It has secrets, so it is not `Debug`.
 #[derive(Serialize)]
 pub(super) struct Environment {
+    /// For the clients of Chancery and Vault.
     #[serde(rename = "environment")]
-    pub(super) variables: Variables,
+    pub(super) variables: BTreeMap<&'static str, String>,
     /// The admin's access token. It is not `CHANCERY_TOKEN`, which would replace the CLI's admin key.
     pub(super) token: String,
-    pub(super) aws: AwsEnvironment,
-}
-
-/// The environment variables for AWS's clients.
-#[derive(Serialize)]
-#[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
-pub(super) struct AwsEnvironment {
-    pub(super) aws_endpoint_url_kms: String,
-    pub(super) aws_endpoint_url_sts: String,
-    pub(super) aws_ca_bundle: String,
-    pub(super) aws_region: &'static str,
-    /// boto3 and version 1 of the aws CLI do not read `AWS_REGION`.
-    pub(super) aws_default_region: &'static str,
-    pub(super) aws_access_key_id: String,
-    pub(super) aws_secret_access_key: String,
-    pub(super) aws_session_token: String,
-}
-
-/// The environment variables for the clients of Chancery and Vault.
-#[derive(Serialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub(super) struct Variables {
-    pub(super) chancery_addr: String,
-    pub(super) chancery_identity: String,
-    pub(super) chancery_cluster_key: String,
-    pub(super) chancery_url: String,
-    pub(super) chancery_cacert: String,
-    pub(super) spiffe_endpoint_socket: String,
-    pub(super) vault_addr: String,
-    pub(super) vault_cacert: String,
-    pub(super) vault_token: String,
+    /// For the clients of AWS.
+    pub(super) aws: BTreeMap<&'static str, String>,
 }
 
 /// The result of one tour step.

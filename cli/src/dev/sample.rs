@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use chancery_client::envelope::AssociatedData;
-use crypto::hash::sha256;
 use types::NamespaceName;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
@@ -91,7 +90,7 @@ pub(crate) fn file_sha256(path: &Path) -> Result<[u8; 32], StepError> {
 
 /// Returns true if `bytes` equals the sample's plaintext prefix.
 pub(crate) fn matches_prefix(sample: &Sample, bytes: &[u8]) -> bool {
-    sha256(bytes) == sha256(&sample.prefix)
+    bytes == sample.prefix.as_slice()
 }
 
 #[cfg(test)]
@@ -106,7 +105,7 @@ mod tests {
             let content: Vec<u8> = (0..size).map(|n| u8::try_from(n % 251).expect("small")).collect();
             std::fs::write(&path, &content).expect("writes");
             let plain = PlaintextFile::find(Some(&path), dir.path()).expect("reads");
-            assert_eq!((plain.bytes, plain.sha256), (size as u64, sha256(&content)), "{size}");
+            assert_eq!((plain.bytes, plain.sha256), (size as u64, crypto::hash::sha256(&content)), "{size}");
             assert_eq!(plain.prefix, content[..size.min(UNARY_PLAINTEXT_BYTES_MAX)], "{size}");
             assert_eq!(plain.name, "large.bin");
         }

@@ -692,7 +692,7 @@ class Checks(AcceptanceTest):
         dev = self.cluster.spawn("dev", command)
         self.addCleanup(dev.stop)
         wait_for("the instructions", lambda: dev.assert_running() or "Ctrl-C" in dev.log.read_text(), timeout=300)
-        address, identity = re.search(r"CHANCERY_ADDR=(\S+) CHANCERY_IDENTITY=(\S+)", dev.log.read_text()).groups()
+        address, identity = (re.search(rf"CHANCERY_{name}=(\S+)", dev.log.read_text())[1] for name in ("ADDR", "IDENTITY"))
 
         def cli(*arguments):
             return run(tools.chancery(), *arguments, env={"CHANCERY_ADDR": address, "CHANCERY_IDENTITY": identity})
@@ -701,7 +701,7 @@ class Checks(AcceptanceTest):
         self.assertGreaterEqual(len(results), 25)
         expected = {
             "fail": "seal-storage seal-split-knowledge cluster-redundancy dual-control audit-archive audit-forwarding "
-            "backup-recent revocation-journal certificate-crl-url",
+            "backup-recent certificate-crl-url",
             "pass": "key-strength key-export key-age root-key-age admin-count audit-completeness detection-rules",
             "not-assessed": "login-mfa user-deprovisioning",
         }

@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{format_date, from_wire_time, namespace_of, now, parse_rfc3339};
+use crate::output::fields::shell_quote;
 use crate::output::{Show, printable};
 
 /// How long after it was applied a policy without `@review_by` is due for review.
@@ -306,12 +307,6 @@ fn command(verb: &str, principal: &Principal, role: Role, scope: &Scope) -> Stri
         }
     };
     format!("chancery role {verb} {principal} {role} {}{narrowing}", parent_flag(scope))
-}
-
-/// Quotes a principal or label, because someone else chose it and the output is pasted into a shell.
-fn shell_quote(text: &str) -> String {
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/:@._-=".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Checks a policy against its `@review_by` dates or, if it has none, against the time when it was last applied.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::proto::ca::v1::ListAgentsRequest;
-use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, InitRequest, JoinTokenKind, UpgradeRequest};
+use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, InitRequest, JoinTokenKind};
 use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::{Address, Error, private_file, tls};
-use types::{ClusterId, Reason, SpkiHash};
+use types::{ClusterId, SpkiHash};
 
 use super::super::dev_cluster::{DevCluster, DevPrincipal};
 use super::super::report::StepOutcome;
@@ -23,8 +23,6 @@ const OPERATOR: &str = "root";
 pub(crate) const AGENT: &str = "dev";
 /// Time limit for each startup phase: a process starting, a node joining, the cluster becoming ready.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// The cluster version that the tour and the console need.
-const VERSION_MIN: u32 = 4;
 const PORTS_FREE_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
@@ -36,15 +34,12 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         restart(cluster).await?;
     }
     let leader = wait_until_ready(cluster).await?;
-    let is_upgraded = upgrade(cluster).await?;
     enroll_agent(cluster).await?;
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.port().to_string()).collect();
     let (count, ports) = (cluster.nodes.len(), ports.join(" "));
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     let suffix = if is_new { "" } else { " restarted" };
-    let upgraded =
-        if is_upgraded { "\nupgraded the cluster version: older builds cannot use this directory" } else { "" };
-    Ok(StepOutcome::Passed(format!("{nodes}{suffix}, leader node-{leader}, api 127.0.0.1:{ports}{upgraded}")))
+    Ok(StepOutcome::Passed(format!("{nodes}{suffix}, leader node-{leader}, api 127.0.0.1:{ports}")))
 }
 
 /// Checks that the saved ports are free, because a node would report a conflict only in its log. Waits briefly, since
@@ -69,8 +64,7 @@ async fn bootstrap(cluster: &mut DevCluster) -> Result<(), StepError> {
     let profile = init(cluster, &socket).await?;
     let admin = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;
     admin.write_profile(&profile)?;
-    let first = cluster.nodes.first().map(|node| node.api_address()).transpose()?;
-    cluster.connect(first.into_iter().collect()).await?;
+    cluster.connect(vec![cluster.first_node_address()?]).await?;
     for index in 1..cluster.nodes.len() {
         join(cluster, index).await?;
     }
@@ -185,28 +179,6 @@ async fn wait_until_ready(cluster: &mut DevCluster) -> Result<u64, StepError> {
         };
         let reason = status::not_ready_reason(&status, cluster.nodes.len());
         Ok(reason.map_or(PollResult::Ready(status.leader), PollResult::Pending))
-    })
-    .await
-}
-
-/// Raises the version of a cluster that an older build created. Returns true if it did.
-async fn upgrade(cluster: &mut DevCluster) -> Result<bool, StepError> {
-    poll_until(STARTUP_TIMEOUT, async || {
-        cluster.check_running()?;
-        match status::fetch(cluster.client()?).await {
-            PollResult::Ready(status) if status.state_version >= VERSION_MIN => return Ok(PollResult::Ready(false)),
-            PollResult::Ready(_) => {}
-            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
-        }
-        let request = UpgradeRequest { version: VERSION_MIN, ..UpgradeRequest::default() };
-        match cluster.client()?.cluster().upgrade(request).await {
-            Ok(_) => Ok(PollResult::Ready(true)),
-            // A node has not yet reported that it runs this build.
-            Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {
-                Ok(PollResult::Pending(error.to_string()))
-            }
-            Err(error) => Err(StepError::new(format!("cannot upgrade to cluster version {VERSION_MIN}: {error}"))),
-        }
     })
     .await
 }

@@ -119,5 +119,5 @@ fn check_settings(key: &Key) -> Result<(), StepError> {
 }
 
 fn canary_path(cluster: &DevCluster) -> PathBuf {
-    cluster.layout.path("work").join("keepsake.chy")
+    cluster.layout.path("work").join("first-run.chy")
 }

@@ -1,6 +1,7 @@
 //! `chancery server`: runs a node until it is stopped.
 
 use std::future::Future;
+use std::io::IsTerminal as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -195,8 +196,12 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     })?;
     let (signal, stop) = (stop_signal(until_stdin_closes)?, CancellationToken::new());
     let stop_on_signal = stop.clone();
+    let was_prompted = passphrase.is_some();
     tokio::spawn(async move {
-        signal.await;
+        tokio::select! {
+            () = signal => {}
+            Some(()) = terminal_closed(), if was_prompted => {}
+        }
         stop_on_signal.cancel();
     });
     let token = match join {
@@ -215,6 +220,15 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         never = reloading => match never {},
     };
     result.map_err(|error| Failure::new(Exit::Failed, error.to_string()))
+}
+
+/// Resolves when the terminal is closed. Other causes of SIGHUP only reload the log level.
+async fn terminal_closed() -> Option<()> {
+    let mut hangups = signal(SignalKind::hangup()).ok()?;
+    while std::io::stdin().is_terminal() {
+        hangups.recv().await?;
+    }
+    Some(())
 }
 
 /// Asks for the seal passphrase if the configuration needs one and names no file. Returns `None` without a terminal,
@@ -266,7 +280,7 @@ pub(crate) fn start_logging(filter: &str, format: LogFormat) -> Result<FilterHan
     let (filter, handle) = tracing_subscriber::reload::Layer::new(log_reload::parse_filter(filter)?);
     let registry = tracing_subscriber::registry().with(filter);
     let output = tracing_subscriber::fmt::layer()
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+        .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()))
         .with_writer(std::io::stderr);
     let started = match format {
         LogFormat::Text => registry.with(output).try_init(),

@@ -181,7 +181,10 @@ class OneNode(unittest.TestCase):
         before = host.run(files)
         missing = "pass --trust-domain and --seal-passphrase-file"
         self.assertRaisesRegex(CommandFailed, missing, host.run, "runuser -l alice -c 'chancery init'")
-        self.assertRaisesRegex(CommandFailed, "at least 12 characters \\(", self.execute, "chancery init", passphrase="short")
+        short = "chancery init --seal-passphrase-file <(echo short)"
+        self.assertRaisesRegex(CommandFailed, "at least 12 characters \\(", self.execute, short)
+        host.run("install -d -m 777 /srv/shared")
+        self.assertRaisesRegex(CommandFailed, "another user", self.execute, "chancery init --backup-dir /srv/shared/b")
         self.assertRaises(CommandFailed, self.execute, "chancery init", passphrase="\x03")
         self.assertRaisesRegex(CommandFailed, "cannot run the node", self.execute, "CHANCERY_API_LISTEN=0.0.0.0:22 chancery init")
         self.assertEqual(host.run(files), before)

@@ -197,7 +197,7 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
         seal_shares: shares_dir.map_or(0, |_| args.shares.seal_shares.into()),
         seal_threshold: shares_dir.map_or(0, |_| args.shares.seal_threshold.into()),
     };
-    let read_passphrase = || args.seal_passphrase("new seal passphrase, of at least 12 characters: ");
+    let read_passphrase = || args.seal_passphrase("new seal passphrase");
     let has_file = args.seal_passphrase_file.is_some();
     let mut result = channel.unary(request(has_file.then(read_passphrase).transpose()?)).await;
     // Only the node knows whether it has its own passphrase file, so ask after it has refused.

@@ -3,13 +3,16 @@
 //! The command writes the settings and the backup key, runs the node in this process until it is initialized and has
 //! written a backup, and stops it. `chancery server` then finds the settings.
 
+use std::fs::DirBuilder;
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::credentials::Protection;
-use chancery_client::private_file;
+use chancery_client::credentials::{CredentialsDir, Protection};
 use chancery_client::proto::cluster::v1::InitRequest;
 use chancery_client::proto::rpc::RpcChannel as _;
+use chancery_client::{Address, private_file};
 use crypto::SecretBytes;
 use crypto::password::Params;
 use etcetera::BaseStrategy as _;
@@ -26,7 +29,7 @@ use crate::commands::server::{stop_signal, user_config_file};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::Show;
+use crate::output::{Show, note};
 use crate::process::private_memory;
 
 /// The backup key's name in the home directory, where the user is unlikely to overlook it.
@@ -83,13 +86,14 @@ next: chancery server"
 /// Creates the node. If it fails or a signal interrupts it, it removes everything that it created.
 pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failure> {
     private_memory::protect()?;
-    let mut paths = Paths::find()?;
+    let mut paths = Paths::find(&context.credentials_dir()?)?;
     check_no_cluster(context)?;
     let answers = ask(args, &mut paths)?;
     let interrupted = stop_signal(false)?;
     let mut created = Created::default();
     let config = paths.create(answers.hostname.as_deref(), &mut created)?;
     created.dir(&context.credentials_dir()?);
+    let loopback = Address::parse(&format!("127.0.0.1:{}", config.api.listen.port()));
 
     let stop = CancellationToken::new();
     let node = async {
@@ -113,6 +117,12 @@ pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failur
             ));
         }
     };
+    // The CLI on this machine must work even if the host name does not resolve.
+    let credentials_dir = CredentialsDir::open(context.credentials_dir()?)?;
+    if let (Some(mut profile), Ok(loopback), Some(_)) = (credentials_dir.profile()?, loopback, &answers.hostname) {
+        profile.endpoints.push(loopback);
+        credentials_dir.write_profile(&profile)?;
+    }
     created.keep();
     context.print(&NewNodeView { cluster, paths })
 }
@@ -133,10 +143,13 @@ fn ask(args: &InitArgs, paths: &mut Paths) -> Result<Answers, Failure> {
     };
     let backup_dir = match &args.backup_dir {
         Some(dir) => dir.clone(),
-        None if questions::has_terminal() => {
+        None if questions::has_terminal() => loop {
             let question = format!("directory for backups, ideally on another disk [{}]", paths.backup_dir.display());
-            questions::ask_directory(&question, Some(&paths.backup_dir))?
-        }
+            match questions::ask_directory(&question, Some(&paths.backup_dir))? {
+                dir if is_missing_or_empty(&dir) => break dir,
+                dir => note(&format!("`{}` is not an empty directory", dir.display())),
+            }
+        },
         None => paths.backup_dir.clone(),
     };
     paths.backup_dir =
@@ -145,16 +158,36 @@ fn ask(args: &InitArgs, paths: &mut Paths) -> Result<Answers, Failure> {
         return Err(Failure::new(Exit::Conflict, format!("`{}` is not an empty directory", backup_dir.display()))
             .hint("--backup-dir with a new directory"));
     }
-    let passphrase = args.seal_passphrase("new passphrase, of at least 12 characters: ")?;
+    let passphrase = args.seal_passphrase("new passphrase")?;
     Ok(Answers { trust_domain, hostname, passphrase })
 }
 
 fn parse_hostname(text: &str) -> Result<Option<String>, String> {
     match text {
         "" | "none" | "localhost" => Ok(None),
+        _ if text.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) => Ok(None),
         _ if is_host_and_port(&format!("{text}:7443")) => Ok(Some(text.to_owned())),
         _ => Err(format!("`{text}` is not a DNS name or an IP address")),
     }
+}
+
+/// Fails if another user can write to `dir` or replace it. That user could delete the backups, or make a failed `init`
+/// empty another directory. `home` and its parents are trusted, and so is the user's own group.
+fn check_not_shared(dir: &Path, home: &Path) -> Result<(), Failure> {
+    let unusable = |error| Failure::from_file_error("use", dir, &error);
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let resolved = dir.canonicalize().map_err(unusable)?;
+    for path in dir.ancestors().chain(resolved.ancestors()).filter(|path| !home.starts_with(path)) {
+        let metadata = path.symlink_metadata().map_err(unusable)?;
+        let is_writable = metadata.mode() & if metadata.gid() == gid { 0o002 } else { 0o022 } != 0;
+        // In a sticky directory such as /tmp, other users cannot rename or remove our entry.
+        let is_sticky_parent = metadata.mode() & 0o1000 != 0 && path != resolved;
+        if ![0, uid].contains(&metadata.uid()) || (metadata.is_dir() && is_writable && !is_sticky_parent) {
+            let message = format!("another user can change `{}`, and so the backups", path.display());
+            return Err(Failure::new(Exit::Denied, message).hint("--backup-dir with a path that only you can change"));
+        }
+    }
+    Ok(())
 }
 
 /// Initializes the running node, waits for its first backup, and saves the admin's credentials.
@@ -165,7 +198,7 @@ async fn initialize(
     interrupted: impl Future<Output = ()>,
     context: &Context,
 ) -> Result<InitView, Failure> {
-    let credentials_dir = chancery_client::credentials::CredentialsDir::create(context.credentials_dir()?)?;
+    let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
     let has_own_protection = args.key.dangerous_unencrypted_key || context.passphrase_file().is_some();
     let signer = if has_own_protection || credentials_dir.has_key() {
         args.key.load_or_generate_key(&credentials_dir, context)?
@@ -198,7 +231,7 @@ async fn initialize(
 
 impl Paths {
     /// Returns the default paths. Fails if they hold another node's files.
-    fn find() -> Result<Self, Failure> {
+    fn find(credentials_dir: &Path) -> Result<Self, Failure> {
         let base = etcetera::choose_base_strategy()
             .map_err(|error| Failure::new(Exit::Usage, format!("cannot determine the home directory ({error})")))?;
         let paths = Self {
@@ -207,14 +240,19 @@ impl Paths {
             backup_key_file: base.home_dir().join(BACKUP_KEY_FILE),
             backup_dir: base.home_dir().join("chancery-backups"),
         };
-        let files = [&paths.config_file, &paths.backup_key_file].into_iter().filter(|file| file.exists());
-        let used = files.chain(Some(&paths.data_dir).filter(|dir| !is_missing_or_empty(dir)));
-        let used: Vec<_> = used.map(|path| format!("`{}`", path.display())).collect();
-        if used.is_empty() {
+        let is_used = |path: &&Path| !is_missing_or_empty(path);
+        let of_node = [&paths.config_file, &paths.backup_key_file, &paths.data_dir].map(PathBuf::as_path);
+        if !of_node.iter().any(is_used) {
             return Ok(paths);
         }
+        let used = of_node.into_iter().chain([credentials_dir, &paths.backup_dir]).filter(is_used);
+        let used: Vec<_> = used.map(|path| format!("`{}`", path.display())).collect();
+        let command = match server::belongs_to_a_cluster(&paths.data_dir) {
+            true => "`chancery server` starts that node",
+            false => "`chancery backup restore` gives it a cluster",
+        };
         Err(Failure::new(Exit::Conflict, format!("this user already has the files of a node: {}", used.join(", ")))
-            .hint("`chancery server` starts that node; to start over without its keys, move those files away"))
+            .hint(format!("{command}; to start over without its keys, move those files away")))
     }
 
     /// Writes the backup key and the settings, and loads the settings as `chancery server` will.
@@ -223,12 +261,14 @@ impl Paths {
         let recipient = backup::write_key(&self.backup_key_file)?;
         created.file(&self.backup_key_file);
         created.dir(&self.data_dir);
-        created.dir(&self.backup_dir);
         let config_dir = self.config_file.parent().unwrap_or(Path::new("."));
-        created.parents(config_dir);
         for dir in [config_dir, &self.backup_dir] {
-            std::fs::create_dir_all(dir).map_err(|error| Failure::from_file_error("create", dir, &error))?;
+            created.parents(dir);
+            let result = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            result.map_err(|error| Failure::from_file_error("create", dir, &error))?;
         }
+        check_not_shared(&self.backup_dir, self.backup_key_file.parent().unwrap_or(Path::new("/")))?;
+        created.dir(&self.backup_dir);
         private_file::create_dir(&self.data_dir)?;
         private_file::write_new(&self.config_file, self.settings(hostname, &recipient).as_bytes())?;
         created.file(&self.config_file);
@@ -259,5 +299,37 @@ backup.keep = 72
 journal.file = {journal}
 "#
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{Permissions, create_dir_all, set_permissions};
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn backup_directory_that_others_can_change_is_refused() {
+        let home = tempfile::tempdir().expect("temp dir");
+        let home = home.path().canonicalize().expect("exists");
+        let [disk, backups, link] = ["disk", "disk/backups", "link"].map(|name| home.join(name));
+        create_dir_all(&backups).expect("creates");
+        symlink(&backups, &link).expect("links");
+        for (disk_mode, mode, is_safe) in
+            [(0o755, 0o755, true), (0o1777, 0o700, true), (0o777, 0o700, false), (0o755, 0o1777, false)]
+        {
+            set_permissions(&disk, Permissions::from_mode(disk_mode)).expect("sets");
+            set_permissions(&backups, Permissions::from_mode(mode)).expect("sets");
+            for path in [&backups, &link] {
+                assert_eq!(check_not_shared(path, &home).is_ok(), is_safe, "{path:?} {disk_mode:o} {mode:o}");
+            }
+        }
+    }
+
+    #[test]
+    fn loopback_host_name_does_not_open_other_interfaces() {
+        assert_eq!(["127.0.0.1", "[::1]", "localhost"].map(parse_hostname), [Ok(None), Ok(None), Ok(None)]);
+        assert_eq!(parse_hostname("10.0.0.1"), Ok(Some("10.0.0.1".to_owned())));
     }
 }

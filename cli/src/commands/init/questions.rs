@@ -13,6 +13,9 @@ use crate::failure::Failure;
 use crate::input::passphrase;
 use crate::output::note;
 
+/// The shortest passphrase that a node accepts for its seal.
+const PASSPHRASE_CHARS_MIN: usize = 12;
+
 /// Returns whether a person can answer.
 pub(super) fn has_terminal() -> bool {
     std::io::stdin().is_terminal()
@@ -57,8 +60,19 @@ impl InitArgs {
         self.trust_domain.clone().map_or_else(|| ask(question, TrustDomain::parse), Ok)
     }
 
-    pub(super) fn seal_passphrase(&self, prompt: &str) -> Result<SecretBytes, Failure> {
-        passphrase::read_new(self.seal_passphrase_file.as_deref(), prompt, "--seal-passphrase-file")
-            .map_err(|reason| Failure::new(Exit::Denied, reason))
+    /// Reads the file, whose content the node checks, or asks until the answer is long enough.
+    pub(super) fn seal_passphrase(&self, name: &str) -> Result<SecretBytes, Failure> {
+        let prompt = format!("{name}, of at least {PASSPHRASE_CHARS_MIN} characters: ");
+        let file = self.seal_passphrase_file.as_deref();
+        loop {
+            let secret = passphrase::read_new(file, &prompt, "--seal-passphrase-file")
+                .map_err(|reason| Failure::new(Exit::Denied, reason))?;
+            let is_short =
+                str::from_utf8(secret.expose()).is_ok_and(|text| text.chars().count() < PASSPHRASE_CHARS_MIN);
+            if file.is_some() || !is_short {
+                return Ok(secret);
+            }
+            note("the passphrase is too short");
+        }
     }
 }

@@ -47,7 +47,7 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
     }
     if matches!(node.phase(), Phase::Empty) {
         tracing::info!(
-            "this node does not belong to a cluster yet: run `chancery init`, or start it with a join token"
+            "this node does not belong to a cluster yet: run `chancery init` with its `--data-dir`, start it with a join token, or restore a backup"
         );
         return Ok(());
     }
@@ -55,7 +55,7 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
         UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
         UnsealMode::PassphraseFile(path) => seal::read_passphrase(&path)?,
         UnsealMode::Manual => {
-            tracing::info!("this node is sealed: run `chancery seal unseal`");
+            tracing::info!("this node is sealed until it gets its passphrase or shares (`chancery seal unseal`)");
             node.require_manual_unseal();
             node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
             return Ok(());

@@ -427,7 +427,8 @@ pub(crate) fn open_empty(data: &Path) -> Result<DataDir, BackupError> {
     Ok(dir)
 }
 
-/// Accepts only what an interrupted restore leaves behind, and the `lost+found` of a mount point.
+/// Accepts only what an interrupted restore or a node without a cluster leaves behind, and the `lost+found` of a mount
+/// point.
 fn check_empty(data: &Path) -> Result<(), BackupError> {
     let entries = match fs::read_dir(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -435,7 +436,9 @@ fn check_empty(data: &Path) -> Result<(), BackupError> {
     };
     for entry in entries {
         let name = entry.map_err(BackupError::io(data))?.file_name();
-        if ![staging::INCOMPLETE, staging::LOCK, "lost+found"].iter().any(|ignored| name == *ignored) {
+        let leftovers =
+            [staging::INCOMPLETE, staging::LOCK, IDENTITY_FILE, "addresses.json", "admin.sock", "lost+found"];
+        if !leftovers.iter().any(|ignored| name == *ignored) {
             return Err(BackupError::NotEmpty { path: data.to_owned() });
         }
     }

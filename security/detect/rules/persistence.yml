@@ -1,6 +1,6 @@
 # These changes keep an intruder's access after its own credential is revoked. Admins make the same changes, so there
 # is no response, and they share one rule so that setting up a cluster gives each admin one finding.
-title: New lasting access
+title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3701
 description: An admin, a node, a trusted issuer or a long-lived credential is added.
 status: stable
@@ -21,7 +21,7 @@ falsepositives:
 level: medium
 chancery.summary: '{subject} made {unmapped.detail.grantee} an admin.'
 ---
-title: New lasting access
+title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3702
 description: A group that has the admin role gets new members.
 status: stable
@@ -40,7 +40,7 @@ detection:
 level: medium
 chancery.summary: '{subject} added {unmapped.detail.added} to {target}, whose members are admins.'
 ---
-title: New lasting access
+title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3703
 description: A party outside the cluster is trusted to authenticate users, agents or workloads.
 status: stable
@@ -62,7 +62,7 @@ detection:
 level: medium
 chancery.summary: '{subject} called {method} on {target}, which decides who can authenticate.'
 ---
-title: New lasting access
+title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3704
 description: A node may join a cluster that has keys.
 status: stable
@@ -83,7 +83,7 @@ detection:
 level: medium
 chancery.summary: '{subject} created a join token for a node, which will receive the root key.'
 ---
-title: New lasting access
+title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3705
 description: An operator gets a new key, and keeps any roles that it has.
 status: stable
@@ -102,7 +102,7 @@ detection:
 level: medium
 chancery.summary: '{subject} replaced the key of {target}.'
 ---
-title: New lasting access
+title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3706
 description: An operator, a login role, or a secret that lasts more than a day is created.
 status: stable

@@ -205,14 +205,15 @@ impl SourceKey {
         }
     }
 
-    /// Returns the fields of `key` that should follow Vault's. A restriction that was added here stays.
+    /// Returns the fields of `key` that should follow Vault's. A restriction that was added here stays, and
+    /// so does a rotation period that was turned off in Vault for the move.
     pub(super) fn changed_settings(&self, key: &Key) -> Vec<&'static str> {
         let wanted = self.settings();
         let fields = [
             ("min_version", wanted.min_version > key.min_version),
             ("min_encryption_version", wanted.min_encryption_version > key.min_encryption_version),
             ("deletion_protection", wanted.deletion_protection && !key.deletion_protection),
-            ("rotation_period", wanted.rotation_period != key.rotation_period),
+            ("rotation_period", wanted.rotation_period.is_some() && wanted.rotation_period != key.rotation_period),
         ];
         fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
     }
@@ -424,7 +425,9 @@ async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> 
     match optional(keys.get(GetKeyRequest { name: name.clone() }).await)? {
         None => {
             let (parent, key_id, algorithm) = (parent.to_owned(), WRAPPING_KEY.to_owned(), WRAPPING_ALGORITHM.into());
-            keys.create(CreateKeyRequest { parent, key_id, algorithm, ..Default::default() }).await?;
+            let description =
+                "Protects keys during `chancery migrate vault apply`. Destroy it after the move.".to_owned();
+            keys.create(CreateKeyRequest { parent, key_id, algorithm, description, ..Default::default() }).await?;
         }
         // With an ordinary RSA key, any caller that may decrypt could read the imports.
         Some(key) if key.algorithm() != WRAPPING_ALGORITHM => {

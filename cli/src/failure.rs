@@ -220,7 +220,9 @@ impl From<chancery_client::Error> for Failure {
             (Error::Trust(TrustError::Outdated { .. }), _) => Some(
                 "if the cluster was restored, restore it again with `--latest-generation` set to the previously seen generation",
             ),
-            (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes are running"),
+            (Error::Unreachable { .. }, _) => {
+                Some("check `--addr`, and that `chancery server` is running on the nodes")
+            }
             (Error::Trust(TrustError::WrongCluster { .. }), _) => Some(
                 "check that `--addr` and `--identity` belong to the same cluster; if its key was replaced, run \
                  `chancery context pin set` with a hash from an admin, never with the one in this message",
@@ -309,8 +311,8 @@ impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
             WorkloadError::Refused(error) => {
-                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery \
-                            security identity list` and `chancery security response list` for a quarantine";
+                let hint = "compare the selectors in `chancery entry list` with this process, whose program is \
+                            `chancery`; check that the entry's state is not `quarantined`";
                 Self::from(error).hint_for(Reason::PermissionDenied, hint)
             }
             error @ WorkloadError::AgentUnreachable { .. } => Self::new(Exit::Unavailable, error.to_string())

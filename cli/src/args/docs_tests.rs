@@ -7,7 +7,8 @@ use clap::{Command, CommandFactory as _};
 use super::Cli;
 
 /// The words after which `chancery` is the program, and not a user, a directory or a Helm release.
-const BEFORE_PROGRAM: [&str; 12] = ["", "$", "|", "&&", "||", ";", "--", "=", "sudo", "try:", "do", "chancery"];
+const BEFORE_PROGRAM: [&str; 13] =
+    ["", "cargo", "$", "|", "&&", "||", ";", "--", "=", "sudo", "try:", "do", "chancery"];
 
 /// Returns the Markdown files at or below `path`.
 fn pages(path: PathBuf) -> Vec<PathBuf> {

@@ -19,7 +19,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
 ];
 
 /// What `-h` shows instead of the global options.
-const GLOBAL_OPTIONS: &str = "Use --help to also see the global options, such as --namespace, --output and --dry-run.";
+const GLOBAL_OPTIONS: &str = "Use --help to see the global options. Not all of them apply to every command.";
 
 /// A word that names more commands than this, such as `list`, does not tell what the user meant.
 const SUGGESTIONS_MAX: usize = 4;
@@ -81,9 +81,11 @@ pub(super) fn suggest_group(error: &clap::Error, arguments: &[OsString]) -> Opti
 fn find_nested<'a>(command: &'a Command, path: &[&'a str], typed: &[&str], found: &mut Vec<(Vec<&'a str>, usize)>) {
     for group in command.get_subcommands().filter(|group| !group.is_hide_set()) {
         let path = [path, &[group.get_name()]].concat();
-        let descend = |command: &mut &'a Command, word: &&str| command.find_subcommand(word).map(|sub| *command = sub);
-        let matched = typed.iter().scan(group, descend).count();
-        if matched > 0 {
+        let mut reached = group;
+        let matched = typed.iter().map_while(|word| reached.find_subcommand(word).map(|sub| reached = sub)).count();
+        // Vault's `operator init` is not a command of `auth operator`.
+        let is_other = reached.has_subcommands() && typed.get(matched).is_some_and(|word| !word.starts_with('-'));
+        if matched > 0 && !is_other {
             found.push((path.clone(), matched));
         }
         find_nested(group, &path, typed, found);
@@ -115,8 +117,8 @@ mod tests {
     fn only_long_help_lists_global_options() {
         for command in ["", "auth ", "encrypt ", "auth operator key create "] {
             let (short, long) = (output(&format!("{command}-h")), output(&format!("{command}--help")));
-            assert!(!short.contains("--token-file") && short.contains("Use --help to also see"), "{short}");
-            assert!(long.contains("--token-file") && !long.contains("Use --help to also see"), "{long}");
+            assert!(!short.contains("--token-file") && short.contains("Use --help to see"), "{short}");
+            assert!(long.contains("--token-file") && !long.contains("Use --help to see"), "{long}");
         }
         assert!(["--armor", "\n  chancery encrypt "].iter().all(|text| output("encrypt -h").contains(text)));
     }
@@ -137,7 +139,7 @@ mod tests {
                 output(line)
             );
         }
-        for line in ["list", "kye", "key whoami"] {
+        for line in ["list", "kye", "key whoami", "operator init"] {
             assert!(output(line).contains("unrecognized subcommand"), "{}", output(line));
         }
     }

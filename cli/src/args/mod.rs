@@ -134,7 +134,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns true if the command handles Ctrl-C itself and shuts down gracefully.
+    /// Returns true if the command decides what Ctrl-C does, so that no general handler may be installed.
     pub(crate) fn handles_signals(&self) -> bool {
         match self {
             #[cfg(feature = "server")]

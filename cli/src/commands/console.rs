@@ -32,6 +32,9 @@ pub(crate) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), Fail
     let request =
         CreateLoginLinkRequest { ttl: args.ttl.map(to_wire_duration), validate_only, request_id: String::new() };
     let link = client.tokens().create_login_link(request).await?;
+    if validate_only {
+        return context.print_as(&json!({}), "a login link can be created");
+    }
     let addresses: Vec<&str> = client.addresses().map(Address::as_str).collect();
     let url = link_url(&link, &addresses)?;
     let (expires, session_expires) = (link.expire_time.as_ref(), link.session_expire_time.as_ref());
@@ -44,7 +47,7 @@ pub(crate) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), Fail
         "name": link.name, "session_expire_time": rfc3339(session_expires),
     });
     context.print_as(&view, url.as_str())?;
-    if !args.no_browser && !validate_only {
+    if !args.no_browser {
         browser::open(&url);
     }
     Ok(())

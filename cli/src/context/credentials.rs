@@ -151,8 +151,9 @@ impl Context {
                 let message = format!("the credentials in `{shown}` are not associated with a cluster yet");
                 Failure::new(Exit::Usage, message).hint("chancery auth operator key join")
             } else {
-                Failure::new(Exit::Usage, format!("no credentials found in `{shown}`")).hint(
-                    "`chancery auth login`, set CHANCERY_IDENTITY, or create a key with `chancery auth operator key \
+                Failure::new(Exit::Usage, format!("no credentials found: `{shown}` does not exist")).hint(
+                    "`chancery init` for a new cluster; otherwise check CHANCERY_IDENTITY, run `chancery auth login`, or \
+                     create a key with `chancery auth operator key \
                      create`",
                 )
             });

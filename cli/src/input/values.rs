@@ -207,6 +207,8 @@ pub(crate) fn parse_cluster_scoped_name<N: Display>(
 pub(crate) fn parse_parent_agent(text: &str) -> Result<String, String> {
     if matches!(text, "-" | "agents/-") {
         Ok("agents/-".to_owned())
+    } else if text.trim_start_matches("agents/").contains('/') {
+        Err("the parent must be `agents/NAME`, or `agents/-` for every agent: see `chancery agent list`".to_owned())
     } else {
         parse_cluster_scoped_name(text, "agents", AgentName::parse)
     }

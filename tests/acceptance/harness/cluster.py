@@ -123,12 +123,12 @@ class Cluster:
             self.nodes.remove(replaces)
         return node
 
-    def restore(self, backup, age_identity, *flags):
+    def restore(self, backup, backup_key, *flags):
         """Stops every node, and starts one new node from a backup. Its `id` is not the one that the cluster assigns."""
         while self.nodes:
             self.nodes.pop().process.stop()
         node = self._new_node()
-        source = ["--backup", backup, "--age-identity", age_identity, *flags]
+        source = ["--backup", backup, "--backup-key", backup_key, *flags]
         self.cli("backup", "restore", *source, *node.flags())
         node.start()
         node.wait_until_ready()

@@ -100,7 +100,7 @@ class S3Storage(unittest.TestCase):
             node.config = ""
             node.restart()
             backup = f"{backups}/{max(names(cluster, '--dir', backups))}"
-            cluster.cli("backup", "verify", backup, "--age-identity", identity)
+            cluster.cli("backup", "verify", backup, "--backup-key", identity)
 
             step("every node appends to one journal, also after a restart")
             for key in keys[:-2]:

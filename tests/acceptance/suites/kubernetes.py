@@ -257,7 +257,7 @@ class Chart(unittest.TestCase):
         release.cli("key", "disable", "load")
         self.assertIn("verified", release.cli("backup", "journal", "verify", journal / "chancery.journal"))
         backup = wait_for("a backup", lambda: max(backups.glob("*.chybackup"), default=None))
-        self.assertIn("verified", release.cli("backup", "verify", backup, "--age-identity", "backup.key"))
+        self.assertIn("verified", release.cli("backup", "verify", backup, "--backup-key", "backup.key"))
 
     def call(self, client, *options, url="http://127.0.0.1:9000/"):
         command = ["exec", "--namespace=example", f"deployment/{client}", "--container=application", "--"]

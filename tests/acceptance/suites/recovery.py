@@ -200,10 +200,10 @@ class CompromisedNode(unittest.TestCase):
     def verify_earlier_files(self):
         step("earlier backups, journals and checkpoints verify with the keys of their time")
         cli, old, new = self.cluster.cli, key_flags(self.old), key_flags(self.new)
-        cli("backup", "verify", self.backup, "--age-identity", self.backup_key, *old)
+        cli("backup", "verify", self.backup, "--backup-key", self.backup_key, *old)
         self.assertRaisesRegex(CommandFailed, "key", cli, "backup", "verify", self.backup, *new)
         cli("backup", "create", "--out", self.path("later.chybackup"))
-        cli("backup", "verify", self.path("later.chybackup"), "--age-identity", self.backup_key)
+        cli("backup", "verify", self.path("later.chybackup"), "--backup-key", self.backup_key)
         cli("backup", "journal", "verify", self.path("earlier.journal"), *old)
         replaced = self.cluster.json("backup", "journal", "verify", self.journal, *old, *new)["replaced_cluster_key_hashes"]
         self.assertEqual(replaced[0], self.old["cluster_key_hash"])
@@ -216,7 +216,7 @@ class CompromisedNode(unittest.TestCase):
         step("a restore of the earlier backup replays the later journal, and starts another recovery")
         cluster, cli = self.cluster, self.cluster.cli
         self.configure("restored", self.path("2.journal"))
-        source = ["--backup", self.backup, "--age-identity", self.backup_key, "--journal", self.journal]
+        source = ["--backup", self.backup, "--backup-key", self.backup_key, "--journal", self.journal]
         target = Node(cluster, "refused", cluster.directory).flags()
         with self.assertRaisesRegex(CommandFailed, "under another cluster key"):
             cli("backup", "restore", *source, *target, *key_flags(self.old))

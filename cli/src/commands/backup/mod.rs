@@ -32,12 +32,12 @@ use crate::output::progress::Progress;
 /// Subcommands of `backup`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupCommand {
-    /// Generate an age identity for decrypting backups, and print its recipient
+    /// Generate the key that decrypts backups, and print its public half (an age recipient)
     ///
-    /// Keep two copies of the identity outside the cluster: backups cannot be decrypted without it. Add the recipient
+    /// Keep two copies of the key outside the cluster: backups cannot be decrypted without it. Add the recipient
     /// to `backup.recipients` in every node's configuration.
     Keygen {
-        /// Write the identity to this file (mode 0600)
+        /// Write the key to this file (mode 0600)
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
@@ -56,9 +56,9 @@ pub(crate) enum BackupCommand {
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
-    /// Verify a backup's structure and signature, and with an age identity its contents
+    /// Verify a backup's structure and signature, and with the backup key its contents
     ///
-    /// With an identity, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
+    /// With the key, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
     /// ciphertext is decrypted for every namespace. Nothing decrypted is written to disk.
     Verify {
         /// Backup to verify: a file or an s3:// URL
@@ -83,20 +83,20 @@ pub(crate) enum BackupCommand {
 /// Options for decrypting a backup.
 #[derive(Args, Debug)]
 pub(crate) struct DecryptionArgs {
-    /// File (mode 0600) with the age identity that decrypts the backup, as written by `backup keygen`; `-` for stdin
+    /// File (mode 0600) with the key from `backup keygen`, or another age identity; `-` for stdin
     #[arg(long, value_name = "FILE")]
-    age_identity: Option<PathBuf>,
+    backup_key: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
 struct KeygenView {
     recipient: String,
-    identity: PathBuf,
+    key_file: PathBuf,
 }
 
 impl Show for KeygenView {
     fn text(&self) -> String {
-        format!("{}\nidentity → {} (0600): store it outside the cluster", self.recipient, self.identity.display())
+        format!("{}\nbackup key → {} (0600): store it outside the cluster", self.recipient, self.key_file.display())
     }
 }
 
@@ -113,7 +113,7 @@ pub(crate) async fn run(command: BackupCommand, context: &Context) -> Result<(),
 }
 
 fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
-    context.print(&KeygenView { recipient: write_key(out)?, identity: out.to_owned() })
+    context.print(&KeygenView { recipient: write_key(out)?, key_file: out.to_owned() })
 }
 
 /// Generates a backup key in the new file `out`, and returns its recipient.
@@ -217,17 +217,17 @@ async fn verify(
 }
 
 impl DecryptionArgs {
-    /// Reads the age identities, if `--age-identity` was given.
+    /// Reads the age identities, if `--backup-key` was given.
     async fn identities(&self) -> Result<Option<Vec<Identity>>, Failure> {
-        match &self.age_identity {
+        match &self.backup_key {
             Some(file) => read_identities(file).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// Reads the age identities, and fails if `--age-identity` was not given.
+    /// Reads the age identities, and fails if `--backup-key` was not given.
     pub(crate) async fn require_identities(&self) -> Result<Vec<Identity>, Failure> {
-        let missing = || Failure::new(Exit::Usage, "cannot decrypt the backup: pass `--age-identity FILE`");
+        let missing = || Failure::new(Exit::Usage, "cannot decrypt the backup: pass `--backup-key FILE`");
         self.identities().await?.ok_or_else(missing)
     }
 }
@@ -245,7 +245,7 @@ pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failur
     };
     let text = std::str::from_utf8(content.expose()).unwrap_or_default();
     Identity::parse_all(text).map_err(|reason| {
-        let hint = "if the identity is encrypted with `age -p`: `age -d FILE | chancery … --age-identity -`";
+        let hint = "if the key is encrypted with `age -p`: `age -d FILE | chancery … --backup-key -`";
         Failure::new(Exit::Invalid, format!("`{}`: {reason}", path.display())).hint(hint)
     })
 }
@@ -288,7 +288,7 @@ impl From<BackupError> for Failure {
                 .hint("pass this cluster's revocation journal; or omit it, which quarantines every namespace until it is released"),
             BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
             BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
-            BackupError::NoIdentity { .. } => failure.hint("use the age identity for a recipient listed above"),
+            BackupError::NoIdentity { .. } => failure.hint("use the backup key for a recipient listed above"),
             _ => failure,
         }
     }

@@ -109,7 +109,7 @@ impl Show for VerifiedView {
                 counted(*audit_record_count, "audit record"),
                 counted(probes, "namespace")
             ),
-            _ => "not verified: pass --age-identity FILE to decrypt and verify it".to_owned(),
+            _ => "not verified: pass --backup-key FILE to decrypt and verify it".to_owned(),
         };
         format_fields(&[
             ("cluster", format!("{cluster_id} ({trust_domain}), generation {generation}")),

@@ -135,11 +135,16 @@ pub(crate) async fn explain(
         EnvelopeError::Io { source, .. } if is_bad_text(&source) => return damaged(),
         error => files.to_failure(error),
     };
-    if failure.reason() != Some(Reason::InvalidCiphertext) {
+    let is_disabled = failure.reason() == Some(Reason::KeyDisabled);
+    if !is_disabled && failure.reason() != Some(Reason::InvalidCiphertext) {
         return failure;
     }
     let namespace = &binding.namespace;
     let key = match find_key(client, format!("namespaces/{namespace}"), &header.key_id.to_hex()).await {
+        Ok(Some(key)) if is_disabled => {
+            return failure.hint(format!("the ciphertext needs `{}` v{}", short_name(&key.name), header.version));
+        }
+        _ if is_disabled => return failure,
         Ok(Some(key)) => key,
         Ok(None) => {
             let message =

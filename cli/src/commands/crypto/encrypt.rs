@@ -1,5 +1,6 @@
 //! `chancery encrypt`: encrypts a file or stdin.
 
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -82,7 +83,8 @@ impl Show for CipherResultView {
 }
 
 /// Encrypts a file or stdin.
-pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(mut args: EncryptArgs, context: &Context) -> Result<(), Failure> {
+    args.armor |= args.files.output.is_none() && std::io::stdout().is_terminal();
     let key = context.key_or_alias_name(&args.key)?;
     let binding = args.binding.to_binding(namespace_of(&key).unwrap_or_else(|| context.namespace().clone()))?;
     let (mut rest, total) = args.files.open_input().await?;
@@ -209,7 +211,8 @@ impl IoArgs {
     /// Prints the result. If the raw data went to stdout, prints the summary to stderr instead.
     pub(crate) fn print_result(&self, context: &Context, view: impl Show + Serialize) -> Result<(), Failure> {
         if self.output.is_none() && context.format() == Format::Table {
-            note(&view.text());
+            // The data may not have ended its line.
+            note(&format!("{}{}", if std::io::stdout().is_terminal() { "\n" } else { "" }, view.text()));
             return Ok(());
         }
         context.print(&view)

@@ -92,7 +92,12 @@ pub(super) async fn check_ports(config: &Config, is_running: bool, report: &mut 
             report.fail("ports", format!("cannot connect to {address}: {error}"), fix);
         }
     }
-    report.otherwise_ok("ports", format!("reachable: {}", addresses.join(", ")));
+    let reached = if addresses.is_empty() {
+        "no address to check".to_owned()
+    } else {
+        format!("reachable: {}", addresses.join(", "))
+    };
+    report.otherwise_ok("ports", reached);
 }
 
 pub(super) fn check_disk(config: &Config, report: &mut Report) {

@@ -122,7 +122,7 @@ impl VersionUsageView {
                     "destroy it: a later version is primary"
                 }
                 state => {
-                    let history_complete = start == version.create_time.as_ref();
+                    let history_complete = start == version.create_time.as_ref() && idle >= IDLE_DISPLAY_MIN;
                     next(state, key.purpose() == Purpose::EncryptDecrypt, &activity, idle, history_complete)
                 }
             },
@@ -146,7 +146,7 @@ fn next(
     match state {
         VersionState::PreActive => "activate it",
         VersionState::DestroyScheduled if activity.refused_count > 0 && idle < limits::IDLE_PERIOD => {
-            "still needed: restore and enable it"
+            "was refused: restore it if it is still needed"
         }
         VersionState::DestroyScheduled => "",
         VersionState::Disabled if activity.refused_count > 0 && idle < limits::IDLE_PERIOD => "still needed: enable it",
@@ -216,7 +216,7 @@ mod tests {
             (S::Disabled, &refused, day, "still needed: enable it"),
             (S::Disabled, &used, day, "wait: used in the last 7 days"),
             (S::Disabled, &refused, week, "destroy it"),
-            (S::DestroyScheduled, &refused, day, "still needed: restore and enable it"),
+            (S::DestroyScheduled, &refused, day, "was refused: restore it if it is still needed"),
             (S::DestroyScheduled, &used, day, ""),
             (S::PreActive, &unused, day, "activate it"),
             (S::Enabled, &unused, day, "disable it"),
@@ -230,6 +230,15 @@ mod tests {
             "wait: used in the last 7 days",
             "signatures cannot be rewrapped"
         );
+    }
+
+    #[test]
+    fn counts_of_a_new_version_are_not_trusted() {
+        let time = Some(prost_types::Timestamp { seconds: 1_000, nanos: 0 });
+        let activity = Some(VersionActivity { idle_start_time: time, idle_end_time: time, ..Default::default() });
+        let state = VersionState::Disabled.into();
+        let version = KeyVersion { version: 1, state, create_time: time, activity, ..KeyVersion::default() };
+        assert!(VersionUsageView::new(&version, &Key::default()).next_step.starts_with("wait"));
     }
 
     #[test]

@@ -22,7 +22,7 @@ func main() {
 	if len(os.Args) != 2 || os.Args[1] != "serve" && os.Args[1] != "call" {
 		log.Fatalf("usage: %s serve|call", os.Args[0])
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	// The source gets this process's SVID and the bundle from the agent, and keeps both current.
 	source, err := workloadapi.NewX509Source(ctx)

@@ -82,7 +82,7 @@ async fn cli_creates_verifies_and_restores_backup() {
 
     let mut restored_node = Node::new(fixture.cluster.scratch_dir(), 9, ClusterSpec::with_nodes(1));
     let listen_flags = restored_node.listen_flags();
-    let mut restore = vec!["backup", "restore", "--backup", backup, "--age-identity", identity, "-o", "json"];
+    let mut restore = vec!["backup", "restore", "--backup", backup, "--backup-key", identity, "-o", "json"];
     restore.extend(
         ["--seal", "file", "--data-dir", path_str(restored_node.dir())]
             .iter()
@@ -117,10 +117,10 @@ async fn cli_creates_verifies_and_restores_backup() {
 fn check_exit_codes(fixture: &BackupFixture) {
     let identity = path_str(&fixture.identity);
     assert_eq!(fixture.verify(&[]), Some(0));
-    assert_eq!(fixture.verify(&["--age-identity", identity]), Some(0));
+    assert_eq!(fixture.verify(&["--backup-key", identity]), Some(0));
     let other_identity = fixture.cluster.scratch_dir().join("other-identity.txt");
     assert!(fixture.cli(&["backup", "keygen", "--out", path_str(&other_identity)]).status.success());
-    assert_eq!(fixture.verify(&["--age-identity", path_str(&other_identity)]), Some(4));
+    assert_eq!(fixture.verify(&["--backup-key", path_str(&other_identity)]), Some(4));
     assert_eq!(fixture.verify(&["--cluster-key", &"07".repeat(32)]), Some(9));
     let original = std::fs::read(&fixture.backup).expect("reads");
     let mut corrupted = original.clone();

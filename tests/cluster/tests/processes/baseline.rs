@@ -145,7 +145,7 @@ async fn backup_verifies_and_restores() {
 }
 
 async fn check_backup(mut baseline: Baseline) {
-    let keys = format!("--age-identity backup-identity.txt --cluster-key {}", baseline.read("cluster-key.txt"));
+    let keys = format!("--backup-key backup-identity.txt --cluster-key {}", baseline.read("cluster-key.txt"));
     baseline.run(&format!("backup verify backup.chybackup {keys}"));
     let node = format!("--data-dir node-1 --seal file {}", baseline.node.listen_flags().join(" "));
     baseline.run(&format!("backup restore --backup backup.chybackup {keys} {node} --trust-clock"));

@@ -94,7 +94,7 @@ async fn backed_up_cluster() -> ShamirCluster {
 fn restore(cluster: &ShamirCluster, node: &Node, data_dir: &Path, seal: &[&str]) -> Output {
     let (backup, identity, listen_flags) =
         (cluster.path("one.chybackup"), cluster.path("age.txt"), node.listen_flags());
-    let mut arguments = vec!["backup", "restore", "--backup", path_str(&backup), "--age-identity", path_str(&identity)];
+    let mut arguments = vec!["backup", "restore", "--backup", path_str(&backup), "--backup-key", path_str(&identity)];
     arguments.extend(["--data-dir", path_str(data_dir)]);
     arguments.extend(listen_flags.iter().map(String::as_str).chain(seal.iter().copied()));
     cluster.cli(&arguments)

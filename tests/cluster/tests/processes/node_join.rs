@@ -150,7 +150,7 @@ fn init_creates_a_node_with_a_backup_or_leaves_nothing() {
     let mut files = std::fs::read_dir(path("backup_dir")).expect("lists").map(|entry| entry.expect("reads").path());
     let backup = files.find(|file| file.extension().is_some_and(|extension| extension == "chybackup"));
     let backup = backup.expect("init should have waited for a backup");
-    stdout(&run(&["backup", "verify", path_str(&backup), "--age-identity", path("backup_key_file")]));
+    stdout(&run(&["backup", "verify", path_str(&backup), "--backup-key", path("backup_key_file")]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

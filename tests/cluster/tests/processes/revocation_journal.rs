@@ -29,7 +29,7 @@ fn restore(fixture: &BackupFixture, number: usize, journal: Option<&Path>) -> (N
     let restored_node = Node::new(fixture.cluster.scratch_dir(), number, ClusterSpec::with_nodes(1));
     let (listen_flags, identity) = (restored_node.listen_flags(), path_str(&fixture.identity));
     let mut arguments =
-        vec!["backup", "restore", "--backup", path_str(&fixture.backup), "--age-identity", identity, "-o", "json"];
+        vec!["backup", "restore", "--backup", path_str(&fixture.backup), "--backup-key", identity, "-o", "json"];
     arguments.extend(["--seal", "file", "--data-dir", path_str(restored_node.dir())]);
     arguments.extend(listen_flags.iter().map(String::as_str));
     if let Some(journal) = journal {

@@ -58,7 +58,8 @@ pub(crate) struct DevArgs {
     /// Skip the tour. With `-o json`, print the address, the CA file and a token on one line when ready
     #[arg(long, conflicts_with_all = ["once", "file"])]
     no_tour: bool,
-    /// API port of the first node, or 0 for any; it also uses the next six ports if they are free [default: 7443 if it is free]
+    /// API port of the first node, or 0 for any; it also uses the next six ports if they are free
+    /// [default: 7443 if it is free]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3, or 1 with --no-tour]

@@ -83,11 +83,12 @@ function setUpCopyButtons() {
 // Keeps each form's command current. This mirrors `Field::arguments` in form.rs.
 function setUpCommands() {
   const quote = (text) => (/^[\w@+=:,./-]+$/.test(text) ? text : `'${text.replace(/['\\]/g, "'\\$&'")}'`);
+  const hidden = /[\p{Cc}\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f]/u;
   const argumentsOf = ({ name, value, required, dataset: { flag } }) => {
     const values = value.split("\n").map((line) => line.trim()).filter(Boolean);
     return (values.length === 0 && required ? [""] : values).map((text) => {
       const isOption = text.startsWith("-");
-      const isUsable = text && !/[\p{Cc}\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f]/u.test(text) && !(isOption && !flag);
+      const isUsable = text && !hidden.test(text) && !(isOption && !flag);
       return `${flag}${isOption && isUsable ? "=" : " "}${isUsable ? quote(text) : name.toUpperCase()}`.trimStart();
     });
   };

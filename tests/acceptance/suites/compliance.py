@@ -692,7 +692,7 @@ class Checks(AcceptanceTest):
         dev = self.cluster.spawn("dev", command)
         self.addCleanup(dev.stop)
         wait_for("the instructions", lambda: dev.assert_running() or "Ctrl-C" in dev.log.read_text(), timeout=300)
-        address, identity = (re.search(rf"CHANCERY_{name}=(\S+)", dev.log.read_text())[1] for name in ("ADDR", "IDENTITY"))
+        address, identity = re.findall(r"CHANCERY_(?:ADDR|IDENTITY)=(\S+)", dev.log.read_text())
 
         def cli(*arguments):
             return run(tools.chancery(), *arguments, env={"CHANCERY_ADDR": address, "CHANCERY_IDENTITY": identity})

@@ -202,6 +202,11 @@ class OneNode(unittest.TestCase):
         self.stop("kms-1")
         self.assertRaisesRegex(CommandFailed, "already has the files of a node", self.execute, "chancery init")
         self.assertRaisesRegex(CommandFailed, "UNSEAL_FAILED", self.execute, "chancery server", passphrase="wrong")
+        step("closing the terminal stops the node")
+        self.execute("chancery server")
+        self.hosts["kms-1"].run("kill -KILL $(pidof script)")
+        wait_for("the node to stop", lambda: self.hosts["kms-1"].run("pidof chancery || echo none").strip() == "none")
+        self.servers.pop("kms-1").stop()
         # The suite cannot wait an hour for a scheduled backup that has the first key.
         self.hosts["kms-1"].run("systemctl set-environment CHANCERY_BACKUP_EVERY=1m")
         self.follow("Run it as a service")

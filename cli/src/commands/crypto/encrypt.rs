@@ -33,7 +33,7 @@ use crate::output::{Format, Show, note, write_bytes};
 pub(crate) struct EncryptArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
-    /// Write the ciphertext as text (base64), which can be copied and pasted
+    /// Write the ciphertext as text (base64), which can be copied and pasted [default: only on a terminal]
     #[arg(short, long)]
     armor: bool,
     #[command(flatten)]

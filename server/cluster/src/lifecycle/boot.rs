@@ -47,7 +47,8 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
     }
     if matches!(node.phase(), Phase::Empty) {
         tracing::info!(
-            "this node does not belong to a cluster yet: run `chancery init` with its `--data-dir`, start it with a join token, or restore a backup"
+            "this node does not belong to a cluster yet: run `chancery init` with its `--data-dir`, start it with a \
+             join token, or restore a backup"
         );
         return Ok(());
     }

@@ -28,15 +28,16 @@ pub(crate) fn read_existing(file: Option<&Path>, prompt: &str, file_option: &str
 /// # Errors
 /// Fails if the passphrase cannot be read, is empty, or does not match its confirmation.
 pub(crate) fn read_new(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
+    let mut problem = "";
     loop {
-        let passphrase = read_existing(file, prompt, file_option)?;
+        let passphrase = read_existing(file, &format!("{problem}{prompt}"), file_option)?;
         if passphrase.is_empty() {
             return Err("the passphrase is empty".to_owned());
         }
         if file.is_some() || from_prompt("again: ", file_option)?.expose() == passphrase.expose() {
             return Ok(passphrase);
         }
-        crate::output::note("the passphrases do not match");
+        problem = "the passphrases do not match\n";
     }
 }
 

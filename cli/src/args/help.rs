@@ -66,6 +66,10 @@ pub(super) fn suggest_group(error: &clap::Error, arguments: &[OsString]) -> Opti
     }
     let mut found = Vec::new();
     find_nested(&root, &[], typed, &mut found);
+    if found.is_empty() && word == "operator" {
+        let message = "Vault's `operator` commands are `chancery init`, `seal`, `cluster` and `backup`\n";
+        return Some(clap::Error::raw(ErrorKind::InvalidSubcommand, message));
+    }
     // Prefer the commands that match the most words, and of those the least nested.
     let rank = |(group, matched): &(Vec<&str>, usize)| (std::cmp::Reverse(*matched), group.len());
     let best = found.iter().map(rank).min()?;
@@ -139,7 +143,8 @@ mod tests {
                 output(line)
             );
         }
-        for line in ["list", "kye", "key whoami", "operator init"] {
+        assert!(output("operator init").contains("`chancery init`"));
+        for line in ["list", "kye", "key whoami"] {
             assert!(output(line).contains("unrecognized subcommand"), "{}", output(line));
         }
     }

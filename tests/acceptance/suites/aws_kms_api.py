@@ -191,7 +191,8 @@ class Clients(AwsTest):
             file.write_text(jwt)
             return endpoint.using({"AWS_WEB_IDENTITY_TOKEN_FILE": file, "AWS_ROLE_ARN": f"arn:aws:iam::{role}"})
 
-        config = cluster.write("aws.config", f"[default]\ncredential_process = {tools.chancery()} aws credentials\n")
+        profile = f"[default]\ncredential_process = {tools.chancery()} auth aws credentials\n"
+        config = cluster.write("aws.config", profile)
         sidecar = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": self.sidecar_url}
         sidecar["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"] = self.sidecar_token
         return {

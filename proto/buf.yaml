@@ -17,7 +17,8 @@ lint:
     # The same AIPs make several methods share one response type, such as `Key`.
     - RPC_REQUEST_RESPONSE_UNIQUE
   ignore_only:
-    # No AIP requires this exception, and it covers only the internal Raft transport. PreVote takes the same message
-    # as Vote, and InstallSnapshot takes the same stream of `SnapshotPart` messages that FetchSnapshot returns.
+    # No AIP requires this exception, and it covers only calls between nodes. PreVote takes the same message as Vote,
+    # ForwardStream the same as Forward, and InstallSnapshot the stream of `SnapshotPart` that FetchSnapshot returns.
     RPC_REQUEST_STANDARD_NAME:
+      - chancery/member/v1/member.proto
       - chancery/raft/v1/peer.proto

@@ -425,8 +425,7 @@ async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> 
     match optional(keys.get(GetKeyRequest { name: name.clone() }).await)? {
         None => {
             let (parent, key_id, algorithm) = (parent.to_owned(), WRAPPING_KEY.to_owned(), WRAPPING_ALGORITHM.into());
-            let description =
-                "Protects keys during `chancery migrate vault apply`. Destroy it after the move.".to_owned();
+            let description = "Protects keys during `chancery migrate vault apply`. Keep it for later runs.".to_owned();
             keys.create(CreateKeyRequest { parent, key_id, algorithm, description, ..Default::default() }).await?;
         }
         // With an ordinary RSA key, any caller that may decrypt could read the imports.

@@ -134,7 +134,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns true if the command decides what Ctrl-C does, so that no general handler may be installed.
+    /// Returns true if the CLI must not install its default Ctrl-C handler for this command.
     pub(crate) fn handles_signals(&self) -> bool {
         match self {
             #[cfg(feature = "server")]

@@ -58,7 +58,7 @@ pub(crate) enum BackupCommand {
     },
     /// Verify a backup's structure and signature, and with the backup key its contents
     ///
-    /// With the key, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
+    /// With --backup-key, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
     /// ciphertext is decrypted for every namespace. Nothing decrypted is written to disk.
     Verify {
         /// Backup to verify: a file or an s3:// URL

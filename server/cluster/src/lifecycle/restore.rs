@@ -427,8 +427,8 @@ pub(crate) fn open_empty(data: &Path) -> Result<DataDir, BackupError> {
     Ok(dir)
 }
 
-/// Accepts only what an interrupted restore or a node without a cluster leaves behind, and the `lost+found` of a mount
-/// point.
+/// Fails unless the directory is empty. Ignores `lost+found`, and the files of an interrupted restore or of a node that
+/// was never initialized.
 fn check_empty(data: &Path) -> Result<(), BackupError> {
     let entries = match fs::read_dir(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

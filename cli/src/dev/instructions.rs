@@ -5,6 +5,7 @@ use chancery_client::private_file;
 use chancery_client::proto::access::v1::{CreateAccessTokenRequest, CreateAwsCredentialsRequest};
 use chancery_client::tls::Identity;
 use types::limits::ACCESS_TOKEN_TTL_MAX;
+use types::shell::shell_quote;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
@@ -12,7 +13,7 @@ use super::report::Environment;
 use super::step_error::StepError;
 use super::steps::KEY;
 use crate::input::values;
-use crate::output::fields::{certificate_pem, shell_quote};
+use crate::output::fields::certificate_pem;
 
 const AWS_REGION: &str = "us-east-1";
 const CA_FILE: &str = "ca.pem";

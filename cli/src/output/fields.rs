@@ -93,17 +93,6 @@ pub(crate) fn certificate_pem(der: &[u8]) -> String {
     pem::encode(&pem::Pem::new("CERTIFICATE", der))
 }
 
-/// Quotes a word of a command that the user will paste into a shell, if it needs that. In fish, a backslash also
-/// escapes inside single quotes, so it is written outside them.
-pub(crate) fn shell_quote(text: &str) -> String {
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/:@._-=,+".contains(c));
-    if is_plain {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.split('\'').map(|part| part.replace('\\', r"'\\'")).collect::<Vec<_>>().join(r"'\''"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,6 +28,7 @@ pub mod rate_limit;
 pub mod refusal;
 pub mod revision;
 pub mod role;
+pub mod shell;
 pub mod signals;
 pub mod spiffe_id;
 pub mod time;

@@ -8,6 +8,7 @@ use chancery_client::proto::cluster::v1::ListBindingsRequest;
 use clap::Args;
 use policy::{Resource, hypothetical};
 use serde::Serialize;
+use types::shell::shell_quote;
 use types::{Action, Binding, Millis, Principal, Role, Scope, Time};
 
 use super::history::{History, LimitArgs};
@@ -17,7 +18,6 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{format_date, from_wire_time, namespace_of, now, parse_rfc3339};
-use crate::output::fields::shell_quote;
 use crate::output::{Show, printable};
 
 /// How long after it was applied a policy without `@review_by` is due for review.

@@ -11,6 +11,7 @@ use proto::ca::v1::{
     ListEntriesResponse, ListRevocationsRequest, ListRevocationsResponse,
 };
 use proto::security::v1::{ListResponsesRequest, ListResponsesResponse};
+use types::shell::shell_quote;
 use types::{Action, Millis, Reason, Role, SpiffeId, Time};
 
 use super::{agent_state, entry_table, register};
@@ -22,7 +23,7 @@ use crate::pages::layout::Page;
 use crate::pages::navigation::{IDENTITIES, parent};
 use crate::pages::paging::{Listing, quote};
 use crate::pages::roles::GRANT_PATH;
-use crate::pages::view::{Cell, Field, Form, Link, Part, Section, Tone, shell_word, short_name, time};
+use crate::pages::view::{Cell, Field, Form, Link, Part, Section, Tone, short_name, time};
 
 pub(crate) const PATH: &str = "/console/identities/workload";
 
@@ -241,7 +242,7 @@ impl<'a> Workload<'a> {
             let reason = if row.reason.is_empty() { String::new() } else { format!(" Reason: {}", row.reason) };
             let origin = format!("By {} at {}.{reason}", row.principal, rfc3339(row.create_time));
             if row.quarantined {
-                let (id, namespace) = (shell_word(&row.spiffe_id), &self.namespace);
+                let (id, namespace) = (shell_quote(&row.spiffe_id), &self.namespace);
                 parts.push(Part::notice(Tone::Bad, "Quarantined: it gets no SVIDs, and its calls are denied", origin));
                 parts.push(Part::Command(format!("chancery security identity release {id} --namespace {namespace}")));
             } else {

@@ -1,5 +1,7 @@
 //! Forms, their fields, and the commands that do the same.
 
+use types::shell::shell_quote;
+
 /// A form. The names of the fields must be unique within the page.
 pub(crate) struct Form {
     pub(crate) method: &'static str,
@@ -177,7 +179,7 @@ impl Field {
         let argument = |value: &str| {
             let is_option = value.starts_with('-');
             let is_usable = !(value.is_empty() || value.contains(is_hidden) || (is_option && flag.is_empty()));
-            let word = if is_usable { shell_word(value) } else { self.name.to_uppercase() };
+            let word = if is_usable { shell_quote(value) } else { self.name.to_uppercase() };
             format!("{flag}{}{word}", if is_option && is_usable { '=' } else { ' ' }).trim_start().to_owned()
         };
         values.into_iter().map(argument).collect()
@@ -188,24 +190,4 @@ impl Field {
 fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
-}
-
-/// Quotes `text` for a POSIX shell or fish, if it needs quotes. In fish, a backslash also escapes inside single quotes.
-pub(crate) fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "@+=:,./_-".contains(c));
-    if is_plain {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.split('\'').map(|part| part.replace('\\', r"'\\'")).collect::<Vec<_>>().join(r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quotes_and_backslashes_are_escaped_outside_the_quotes() {
-        assert_eq!(shell_word(r"x\';touch a"), r"'x'\\''\'';touch a'");
-    }
 }

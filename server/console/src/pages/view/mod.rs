@@ -8,7 +8,7 @@ mod timeline;
 
 pub(crate) use cell::{Cell, Kind, Tone, budget, capitalize, duration, enum_name, grouped, short_name, time};
 pub(crate) use chart::Chart;
-pub(crate) use form::{Control, Field, Form, shell_word};
+pub(crate) use form::{Control, Field, Form};
 pub(crate) use timeline::Timeline;
 
 use self::diagram::Diagram;

@@ -37,6 +37,9 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
         wait_for_record(&cluster.node_client(node).await, node_id, "KeyService.ListKeys").await;
     }
 
+    // The node refuses requests at once, but it can still start until Raft no longer needs its vote.
+    let marker = cluster.nodes[victim].dir().join("removed.json");
+    wait_until("the node to mark its data directory", async || marker.exists()).await;
     cluster.nodes[victim].stop();
     cluster.nodes[victim].start(&[]);
     let error = cluster.nodes[victim].expect_startup_error();

@@ -172,10 +172,7 @@ async fn route_to_mount(call: &mut Call<'_>, path: &str) -> Result<Reply, Error>
         state = call.node.unsealed()?.fresh_state().await.unwrap_or(state);
     }
     let Some((mount_path, mount, rest)) = state.mount_of(path) else {
-        return Err(Error::unsupported_path(
-            "no mount has this path. Chancery serves transit and PKI mounts (`chancery cluster mount list`); keep \
-             Vault for stored secrets and other engines",
-        ));
+        return Err(Error::unsupported_path(sys::NO_MOUNT));
     };
     let (mount, rest): (_, Vec<&str>) = (mount.clone(), rest.split('/').collect());
     drop(state);

@@ -14,6 +14,9 @@ use crate::reply::{Error, Reply};
 
 /// The release of Vault whose API this is. Clients parse it, and leave out fields that an older one lacks.
 const VERSION: &str = "2.0.1+chancery";
+/// The advice for a path that is below no mount.
+pub(crate) const NO_MOUNT: &str = "no mount has this path. Chancery serves transit and PKI mounts (`chancery cluster \
+                                   mount list`); keep Vault for stored secrets and other engines";
 
 /// Serves `sys/NAME` if it is one of the status routes, which need no token and work on a sealed node.
 pub(crate) fn status(call: &mut Call<'_>, name: &str) -> Option<Result<Reply, Error>> {
@@ -67,6 +70,10 @@ pub(crate) async fn handle(call: &mut Call<'_>, namespace: &str, rest: &[&str]) 
                 Err(refusal) if refusal.reason != Reason::NotFound => Err(refusal.into()),
                 _ => Ok(Reply::Empty),
             }
+        }
+        // `vault kv` asks this first. After status 404, it would report that the secret does not exist.
+        (Method::Read, ["internal", "ui", "mounts", path @ ..]) if call.state()?.mount_of(&full(path)).is_none() => {
+            Err(Error::invalid(NO_MOUNT))
         }
         _ => Err(Error::unsupported_path(advice(rest))),
     }

@@ -128,6 +128,7 @@ class Clients(VaultTest):
         self.assertRegex(vault("read", "cli/keys/Orders_v1"), r"latest_version +2")
         vault("delete", "cli/keys/Orders_v1")
         self.assertRaisesRegex(CommandFailed, "No value found", vault, "read", "cli/keys/Orders_v1")
+        self.assertRaisesRegex(CommandFailed, "keep Vault for stored secrets", vault, "kv", "get", "secret/db")
         vault("secrets", "disable", "cli")
         self.assert_certificate(field("certificate", "pki/issue/web", f"common_name=cli.{DOMAIN}"), f"cli.{DOMAIN}")
 
@@ -533,6 +534,11 @@ class LiveMove(VaultTest):
         self.assertEqual(job.send("POST", "jobs/decrypt/Rows", {"ciphertext": old})[0], 403)
         _, reply = job.send("POST", "jobs/random", b"bytes=3&format=hex", {"Content-Type": FORM})
         self.assertRegex(reply["data"]["random_bytes"], "^[0-9a-f]{6}$")
+
+        # The destruction of the wrapping key must not prevent later imports.
+        cluster.cli("key", "destroy", "vault-migration", "--namespace", "jobs", "--force")
+        vault.write("jobs/keys/Rows/rotate")
+        self.assertEqual(migrate(vault, "apply", "jobs/Rows", "--yes")["jobs/Rows"]["action"], "update")
 
         migrate(vault, "finish", "jobs/Rows")
         vault.write("jobs/keys/Rows/rotate")

@@ -147,15 +147,16 @@ pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: 
 
 /// Disables a namespace's wrapping key, so that recorded imports cannot be replayed. Returns an item if that fails.
 pub(super) async fn disable_wrapping_key(client: &Client, namespace: &NamespaceName) -> Option<Item> {
-    let (keys, name) = (client.keys(), format!("namespaces/{namespace}/keys/{WRAPPING_KEY}"));
-    let result = match optional(keys.get(GetKeyRequest { name: name.clone() }).await) {
-        Ok(Some(key)) if key.enabled && key.algorithm() == WRAPPING_ALGORITHM => keys
-            .disable(DisableKeyRequest { name: name.clone(), ..Default::default() })
+    let (keys, parent) = (client.keys(), format!("namespaces/{namespace}"));
+    let result = match find_wrapping_key(client, &parent).await {
+        Ok((_, Some(key))) if key.enabled && key.algorithm() == WRAPPING_ALGORITHM => keys
+            .disable(DisableKeyRequest { name: key.name, ..Default::default() })
             .await
             .map(drop)
             .map_err(Failure::from),
         other => other.map(drop),
     };
+    let name = format!("{parent}/keys/{WRAPPING_KEY}");
     result.err().map(|failure| Item::failed("key", &name, &failure.with_prefix("cannot disable the wrapping key")))
 }
 
@@ -421,11 +422,12 @@ async fn wrap(client: &Client, parent: &str, versions: &[ImportedVersion]) -> Re
 
 /// Returns the name of a namespace's wrapping key, after creating or enabling it.
 async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> {
-    let (keys, name) = (client.keys(), format!("{parent}/keys/{WRAPPING_KEY}"));
-    match optional(keys.get(GetKeyRequest { name: name.clone() }).await)? {
+    let (key_id, key) = find_wrapping_key(client, parent).await?;
+    let (keys, name) = (client.keys(), format!("{parent}/keys/{key_id}"));
+    match key {
         None => {
-            let (parent, key_id, algorithm) = (parent.to_owned(), WRAPPING_KEY.to_owned(), WRAPPING_ALGORITHM.into());
-            let description = "Protects keys during `chancery migrate vault apply`. Keep it for later runs.".to_owned();
+            let (parent, algorithm) = (parent.to_owned(), WRAPPING_ALGORITHM.into());
+            let description = "Protects keys in transit during `chancery migrate vault apply`".to_owned();
             keys.create(CreateKeyRequest { parent, key_id, algorithm, description, ..Default::default() }).await?;
         }
         // With an ordinary RSA key, any caller that may decrypt could read the imports.
@@ -438,4 +440,18 @@ async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> 
         Some(_) => {}
     }
     Ok(name)
+}
+
+/// Returns the short name of a namespace's wrapping key, and the key if it exists. A destroyed key keeps its name, so
+/// its successor has a number.
+async fn find_wrapping_key(client: &Client, parent: &str) -> Result<(String, Option<Key>), Failure> {
+    let (mut key_id, mut number) = (WRAPPING_KEY.to_owned(), 1_u32);
+    loop {
+        let key = optional(client.keys().get(GetKeyRequest { name: format!("{parent}/keys/{key_id}") }).await)?;
+        if key.as_ref().is_none_or(|key| key.scheduled_destroy_time.is_none() && key.destroy_time.is_none()) {
+            return Ok((key_id, key));
+        }
+        number += 1;
+        key_id = format!("{WRAPPING_KEY}-{number}");
+    }
 }

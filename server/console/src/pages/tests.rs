@@ -403,7 +403,7 @@ async fn workload_page_says_why_no_agent_delivers() {
     let agent = |silence: i64| Agent { posture_time: ago(silence), acknowledge_time: ago(9_000), ..Default::default() };
     let cases = [
         (EntryState::Expired, Some(agent(0)), Some("Entry all has expired")),
-        (EntryState::Orphaned, None, Some("agents/web is not enrolled.")),
+        (EntryState::Orphaned, None, Some("--for agent --agent web --allowed-namespace pay")),
         (EntryState::Orphaned, Some(Agent { banned: true, ..agent(0) }), Some("agents/web is banned.")),
         (EntryState::Orphaned, Some(agent(0)), Some("agents/web lacks the role deliverer in pay.")),
         (EntryState::Active, Some(agent(900)), Some("agents/web does not seem to be connected")),

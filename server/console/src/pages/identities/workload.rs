@@ -209,7 +209,14 @@ impl<'a> Workload<'a> {
             Ok(Listing { items: list.agents, next: list.next_page_token })
         })
         .await?;
-        let Some(agent) = agents.items.first() else { return Ok(orphaned(format!("{name} is not enrolled."))) };
+        let Some(agent) = agents.items.first() else {
+            let mut parts = orphaned(format!("{name} is not enrolled. Start it with a join token."));
+            let agent = short_name(name);
+            let command =
+                format!("chancery cluster token create --for agent --agent {agent} --allowed-namespace {namespace}");
+            parts.extend(is_orphaned.then_some(Part::Command(command)));
+            return Ok(parts);
+        };
         let heard = [agent.posture_time, agent.acknowledge_time].into_iter().flatten().map(time).max();
         Ok(match (agent_state(agent, context.session.now), heard) {
             ((Tone::Good, _), _) if is_orphaned => {

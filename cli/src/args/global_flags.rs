@@ -56,7 +56,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["kubernetes csi-driver"], &[]),
     (&["kubernetes kms-plugin"], &[CONNECT, NAMESPACE]),
     (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
-    (&["auth operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
+    (&["auth operator key create", "auth operator key change-passphrase"], &[OUTPUT, &["identity", "passphrase-file"]]),
     (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
     (&["auth logout", "context pin"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
     (&["backup verify", "backup restore", "backup journal"], &[OUTPUT, &["identity", "cluster-key"]]),
@@ -244,7 +244,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let mut root = help::command();
     let matches = root.try_get_matches_from_mut(&arguments);
-    let matches = matches.map_err(|error| help::suggest_group(&error, &arguments).unwrap_or(error))?;
+    let matches = matches.map_err(|error| help::explain(error, &arguments))?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
     let (path, explicit) = explicit_flags(&root, &matches);
     let names: Vec<&str> = explicit.iter().filter_map(|arg| arg.get_long()).collect();

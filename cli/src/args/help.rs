@@ -1,4 +1,4 @@
-//! The layout of the help, and the error for a command that is typed without its group.
+//! The layout of the help, and the errors for a mistyped command.
 
 use std::ffi::OsString;
 
@@ -55,8 +55,32 @@ fn shorten(command: Command) -> Command {
     command.after_help(short.trim_end().to_owned()).after_long_help(text).mut_subcommands(shorten)
 }
 
+/// Adds what to type instead to an error about an unknown command or an unexpected positional argument.
+pub(super) fn explain(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
+    if let Some(error) = suggest_group(&error, arguments) {
+        return error;
+    }
+    let root = Cli::command();
+    let command = arguments.iter().skip(1).fold(&root, |parent, word| parent.find_subcommand(word).unwrap_or(parent));
+    let tip = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::InvalidSubcommand, _) if command.has_subcommands() => {
+            let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
+            Some(format!("the commands are {}", visible.map(Command::get_name).collect::<Vec<_>>().join(", ")))
+        }
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if !word.starts_with('-') => {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            help.lines().nth(1).map(|example| format!("for example: {}", example.trim()))
+        }
+        _ => None,
+    };
+    if let Some(tip) = tip {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
 /// If `error` is about a first word that names a nested command, returns an error that names the full command.
-pub(super) fn suggest_group(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Error> {
+fn suggest_group(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Error> {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return None };
     let words: Vec<&str> = arguments.iter().skip(1).filter_map(|word| word.to_str()).collect();
     let (before, typed) = words.split_at_checked(words.iter().position(|each| each == word)?)?;
@@ -125,6 +149,17 @@ mod tests {
             assert!(long.contains("--token-file") && !long.contains("Use --help to see"), "{long}");
         }
         assert!(["--armor", "\n  chancery encrypt "].iter().all(|text| output("encrypt -h").contains(text)));
+    }
+
+    #[test]
+    fn mistyped_command_gets_a_tip() {
+        for (line, tip) in [
+            ("key get orders", "tip: the commands are create, "),
+            ("-o json entry show web", " describe, "),
+            ("decrypt report.chy", "tip: for example: chancery decrypt "),
+        ] {
+            assert!(output(line).contains(tip), "{}", output(line));
+        }
     }
 
     #[test]

@@ -158,7 +158,10 @@ impl Context {
 
     /// Parses a key name or an alias into its full resource name.
     pub(crate) fn key_or_alias_name(&self, text: &str) -> Result<String, Failure> {
-        self.check_namespace(values::parse_key_or_alias(text, self.namespace()))
+        let parsed = values::parse_key_or_alias(text, self.namespace());
+        // A key from Vault may have another name here, and the list shows both.
+        let parsed = parsed.map_err(|reason| Failure::new(Exit::Invalid, reason).hint("chancery key list"))?;
+        self.check_namespace(Ok(parsed))
     }
 
     /// Parses an alias into its full resource name.

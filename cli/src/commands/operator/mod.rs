@@ -3,11 +3,11 @@
 pub(crate) mod recover;
 pub(crate) mod views;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::credentials::{CredentialsDir, Profile};
+use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::proto::cluster::v1::{
     EnrollOperatorRequest, GrantRoleRequest, ListOperatorsRequest, Operator, RenewOperatorRequest,
     ResumeOperatorRequest, RevokeOperatorRequest, SuspendOperatorRequest, WhoAmIRequest,
@@ -15,6 +15,7 @@ use chancery_client::proto::cluster::v1::{
 use chancery_client::tls::Identity;
 use chancery_client::{Client, Config};
 use clap::{Args, Subcommand};
+use crypto::password::Params;
 use crypto::sign::P256Signer;
 use serde::Serialize;
 use serde_json::json;
@@ -27,6 +28,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::passphrase;
 use crate::input::values::{
     decode_base64, from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
 };
@@ -36,7 +38,7 @@ use crate::output::{Format, Show, note};
 /// Subcommands of `operator`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum OperatorCommand {
-    /// Generate an operator key, or associate it with a cluster
+    /// Generate an operator key, associate it with a cluster, or change its passphrase
     #[command(subcommand)]
     Key(KeyCommand),
     /// Enroll an operator's public key
@@ -91,6 +93,14 @@ pub(crate) enum KeyCommand {
     Create(KeyProtectionArgs),
     /// Associate the key in the credentials directory with the cluster that enrolled it
     Join(JoinArgs),
+    /// Encrypt the key in the credentials directory with a new passphrase
+    ///
+    /// Copies of the directory keep the old passphrase. If one may be stolen, enroll a new key and revoke this one.
+    ChangePassphrase {
+        /// File (mode 0600) whose first line is the new passphrase [default: ask in the terminal]
+        #[arg(long, value_name = "FILE")]
+        new_passphrase_file: Option<PathBuf>,
+    },
 }
 
 /// Arguments of `auth operator key join`; `auth operator enroll` prints them.
@@ -141,6 +151,9 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
     let result = match command {
         OperatorCommand::Key(KeyCommand::Create(protection)) => key_create(&protection, context),
         OperatorCommand::Key(KeyCommand::Join(args)) => key_join(args, context).await,
+        OperatorCommand::Key(KeyCommand::ChangePassphrase { new_passphrase_file }) => {
+            change_passphrase(new_passphrase_file.as_deref(), context)
+        }
         OperatorCommand::Enroll(args) => enroll(args, context).await,
         OperatorCommand::Recover(args) => return recover::run(args, context).await,
         OperatorCommand::List(args) => list(args, context).await,
@@ -167,12 +180,28 @@ fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), F
     context.print(&PublicKeyView { public_key, spki_sha256, credentials_dir: credentials_dir.path().to_owned() })
 }
 
-async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
+/// Opens the credentials directory, which must have a key.
+fn open_with_key(context: &Context) -> Result<CredentialsDir, Failure> {
     let credentials_dir = CredentialsDir::open(context.credentials_dir()?)?;
     if !credentials_dir.has_key() {
         let message = format!("there is no key in `{}`", credentials_dir.path().display());
         return Err(Failure::new(Exit::Usage, message).hint("chancery auth operator key create"));
     }
+    Ok(credentials_dir)
+}
+
+fn change_passphrase(file: Option<&Path>, context: &Context) -> Result<(), Failure> {
+    let credentials_dir = open_with_key(context)?;
+    let signer = credentials_dir.read_key(&|| context.key_passphrase())?;
+    let passphrase = passphrase::read_new(file, "new passphrase: ", "--new-passphrase-file")
+        .map_err(|reason| Failure::new(Exit::Invalid, reason))?;
+    credentials_dir.write_key(&signer, &Protection::Encrypted(&passphrase, Params::RECOMMENDED))?;
+    let dir = credentials_dir.path().display().to_string();
+    context.print_as(&json!({ "credentials_dir": dir }), &format!("changed the passphrase of the key in {dir}"))
+}
+
+async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
+    let credentials_dir = open_with_key(context)?;
     if context.addresses().is_empty() {
         return Err(Failure::new(Exit::Usage, "no cluster address was given").hint("--addr HOST:PORT"));
     }

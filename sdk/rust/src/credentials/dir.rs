@@ -96,8 +96,16 @@ impl CredentialsDir {
     /// Fails if the file cannot be written. The old key is then unchanged.
     pub fn replace_key(&self, protection: &Protection<'_>) -> Result<P256Signer, CredentialsError> {
         let signer = P256Signer::generate();
-        private_file::write(&self.0.join(KEY_FILE), encode_key(&signer, protection)?.as_bytes())?;
+        self.write_key(&signer, protection)?;
         Ok(signer)
+    }
+
+    /// Atomically replaces the key file, for example to encrypt the same key with another passphrase.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written. It is then unchanged.
+    pub fn write_key(&self, signer: &P256Signer, protection: &Protection<'_>) -> Result<(), CredentialsError> {
+        Ok(private_file::write(&self.0.join(KEY_FILE), encode_key(signer, protection)?.as_bytes())?)
     }
 
     /// Reads the private key, decrypting it if necessary.

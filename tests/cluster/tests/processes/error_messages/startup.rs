@@ -109,18 +109,22 @@ async fn wrong_passphrase_and_sealed_state_are_reported() {
 }
 
 #[test]
-fn operator_key_rejects_wrong_passphrase() {
+fn operator_key_opens_only_with_its_current_passphrase() {
     let dir = tempfile::tempdir().expect("should create a temporary directory");
-    let [right, wrong] =
-        ["right", "wrong"].map(|name| write_private_file(dir.path().join(name), &format!("{name} passphrase\n")));
-    let key_new = |passphrase: &Path| {
+    let [old, new] =
+        ["old", "new"].map(|name| write_private_file(dir.path().join(name), &format!("{name} passphrase\n")));
+    let run = |arguments: &[&str], passphrase: &Path| {
         let mut command = command();
-        command.args(["auth", "operator", "key", "create", "--identity"]).arg(dir.path().join("identity"));
+        command.args(["auth", "operator", "key"]).args(arguments).arg("--identity").arg(dir.path().join("identity"));
         command.arg("--passphrase-file").arg(passphrase).output().expect("runs")
     };
-    assert!(key_new(&right).status.success());
-    assert!(key_new(&right).status.success(), "existing key should decrypt with the same passphrase");
-    let output = key_new(&wrong);
+    let created = run(&["create"], &old);
+    assert!(created.status.success());
+    let change = ["change-passphrase", "--new-passphrase-file", new.to_str().expect("text")];
+    assert_eq!(run(&change, &new).status.code(), Some(4));
+    assert!(run(&change, &old).status.success());
+    assert_eq!(run(&["create"], &new).stdout, created.stdout, "should be the same key");
+    let output = run(&["create"], &old);
     assert_eq!(output.status.code(), Some(4));
     assert_eq!(
         normalized_stderr(&output, dir.path()),

@@ -270,7 +270,8 @@ fn wrapped(input: &[u8]) {
         assert_eq!(wrapping::wrap_cluster_key(&ROOT, ROOT_CONTEXT, salt, &pkcs8), input);
     }
     if wrapping::unwrap_material(&ROOT, wrap_context(&namespace), input).is_ok() {
-        assert_eq!(wrapping::wrap_material(&ROOT, wrap_context(&namespace), salt, &[9; 32]), input);
+        let (_, secret) = wrapping::split_key_set(input);
+        assert_eq!(wrapping::wrap_material(&ROOT, wrap_context(&namespace), [1; 32], &[9; 32]), secret);
     }
 }
 

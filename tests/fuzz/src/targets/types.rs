@@ -1,5 +1,6 @@
 //! Fuzz targets for the names, IDs and principals that appear in requests.
 
+use ::types::limits::{ALIAS_NAME_BYTES_MAX, NAME_BYTES_MAX};
 use ::types::{
     Action, AgentName, AliasName, ClusterId, EntryName, KeyId, KeyName, NamespaceName, OperatorName, Principal, Reason,
     RequestId, Role, SpiffeId, SpkiHash, TrustDomain,
@@ -11,7 +12,7 @@ use crate::Target;
 /// Resource names. Parsing and deserialization must accept the same strings and preserve them.
 pub(super) const NAMES: Target =
     Target::new("types-names", names, || text_seeds(&["default", "a", "pay-2", "a--b", "-a", "A", "a_b"]))
-        .bytes_max(200);
+        .bytes_max(300);
 
 /// SPIFFE IDs (SPIFFE ID specification, §2).
 pub(super) const SPIFFE_ID: Target = Target::new("types-spiffe-id", spiffe_id, || {
@@ -46,21 +47,30 @@ pub(super) const PRINCIPAL: Target = Target::new("types-principal", principal, |
 .bytes_max(300);
 
 macro_rules! assert_parse_matches_deserialize {
-    ($text:expr, $($name:ty),*) => {$(
+    ($text:expr, $bytes_max:expr, $($name:ty),*) => {$(
         let parsed = <$name>::parse($text);
         let read: Result<$name, _> = postcard::from_bytes(&postcard::to_stdvec($text).unwrap());
         assert_eq!(parsed.is_ok(), read.is_ok(), "{:?}", $text);
         if let Ok(name) = parsed {
             assert_eq!(name.as_str(), $text);
             assert_eq!(Some(name), read.ok());
-            assert!($text.len() <= 63 && $text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/'));
+            assert!($text.len() <= $bytes_max && $text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/'));
         }
     )*};
 }
 
 fn names(input: &[u8]) {
     if let Some(text) = text(input) {
-        assert_parse_matches_deserialize!(text, NamespaceName, KeyName, AliasName, EntryName, OperatorName, AgentName);
+        assert_parse_matches_deserialize!(
+            text,
+            NAME_BYTES_MAX,
+            NamespaceName,
+            KeyName,
+            EntryName,
+            OperatorName,
+            AgentName
+        );
+        assert_parse_matches_deserialize!(text, ALIAS_NAME_BYTES_MAX, AliasName);
     }
 }
 

@@ -13,7 +13,9 @@ pub(super) const HYPOTHETICAL: Target = Target::new("policy-hypothetical", reque
         "spiffe://td/ns/a/b\nHttpRequest\nspiffe://td/ns/a/c\npath=/a\nuser.id=corp/al\nposture.age=1s",
     ])
 })
-.tokens(&[b"posture.", b"settings.", b"user.", b"encryption_context.", b"source_ip=", b"true", b"\n"]);
+.tokens(&[b"posture.", b"settings.", b"user.", b"encryption_context.", b"source_ip=", b"true", b"\n"])
+// The first input loads the Cedar schema.
+.spare_bytes(4 << 20);
 
 fn request(input: &[u8]) {
     let lines: Vec<&str> = text(input).unwrap_or_default().split('\n').collect();

@@ -171,7 +171,10 @@ async fn one_caller_leaves_memory_for_the_partial_requests_of_others() {
                 channel.streaming(tokio_stream::pending::<kms::EncryptStreamRequest>()).await.err()
             });
         }
-        channel.unary(wire::WhoAmIRequest {}).await.expect("a complete request needs no memory");
+        // This call is incomplete too if the node reads its headers before its message.
+        if let Err(refusal) = channel.unary(wire::WhoAmIRequest {}).await {
+            break refusal;
+        }
         if let Some(finished) = stalled.try_join_next() {
             break finished.expect("does not panic").expect("is refused");
         }

@@ -72,7 +72,9 @@ pub(crate) async fn handle(call: &mut Call<'_>, namespace: &str, rest: &[&str]) 
             }
         }
         // `vault kv` asks this first. After status 404, it would report that the secret does not exist.
-        (Method::Read, ["internal", "ui", "mounts", path @ ..]) if call.state()?.mount_of(&full(path)).is_none() => {
+        (Method::Read, ["internal", "ui", "mounts", path @ ..])
+            if !path.is_empty() && call.state()?.mount_of(&full(path)).is_none() =>
+        {
             Err(Error::invalid(NO_MOUNT))
         }
         _ => Err(Error::unsupported_path(advice(rest))),

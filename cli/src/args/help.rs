@@ -55,7 +55,7 @@ fn shorten(command: Command) -> Command {
     command.after_help(short.trim_end().to_owned()).after_long_help(text).mut_subcommands(shorten)
 }
 
-/// Adds what to type instead to an error about an unknown command or an unexpected positional argument.
+/// Adds a tip to a parse error: the valid commands for an unknown one, or an example for an unexpected argument.
 pub(super) fn explain(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
     if let Some(error) = suggest_group(&error, arguments) {
         return error;

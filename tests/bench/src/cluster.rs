@@ -60,10 +60,12 @@ impl Cluster {
         let has_joined = |status: wire::ClusterStatus| status.nodes.len() == voters + learners;
         let all_joined = async || client.cluster().status(wire::GetStatusRequest {}).await.is_ok_and(has_joined);
         wait_until("all learners to join", all_joined).await?;
-        // The durable write benchmark creates more keys than the default namespace limit allows.
-        let max_keys = u32::try_from(limits::KEYS_MAX).ok();
-        let namespace = wire::Namespace { name: NAMESPACE.into(), max_keys, ..Default::default() };
-        let update_mask = Some(prost_types::FieldMask { paths: vec!["max_keys".to_owned()] });
+        // The durable write benchmark creates more keys than the default quotas allow.
+        let (max_keys, max_memory_mib) = (u32::try_from(limits::KEYS_MAX).ok(), Some(limits::CLUSTER_LIMIT_MAX));
+        client.cluster().set_limits(wire::SetLimitsRequest { max_memory_mib, ..Default::default() }).await?;
+        let namespace = wire::Namespace { name: NAMESPACE.into(), max_keys, max_memory_mib, ..Default::default() };
+        let paths = vec!["max_keys".to_owned(), "max_memory_mib".to_owned()];
+        let update_mask = Some(prost_types::FieldMask { paths });
         let request = wire::UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() };
         client.namespaces().update(request).await?;
         Ok(Self { nodes, operator, client, address, key_hash })

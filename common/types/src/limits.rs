@@ -89,7 +89,7 @@ pub const NAMESPACES_MAX: usize = 10_000;
 pub const PATH_PREFIX_BYTES_MAX: usize = 128;
 /// Maximum number of path prefixes in a cluster, including removed ones that are not released yet.
 pub const PATH_PREFIXES_MAX: usize = 1_024;
-/// Maximum number of keys in a cluster, excluding destroyed ones. Up to this number, startup takes at most 5 s and
+/// Maximum number of keys in a cluster, excluding destroyed ones. Up to this number, startup takes about 6 s and
 /// memory use is at most 2 GB.
 pub const KEYS_MAX: usize = 1_000_000;
 /// Maximum number of keys in the state, including the tombstones of destroyed keys. This allows about 11,000

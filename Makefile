@@ -36,7 +36,7 @@ TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$$PATH"
 test-tools: $(TEST_VENV)/installed
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends --no-upgrade \
-		age default-jre-headless e2fsprogs iproute2 iptables mount openssl softhsm2 strace util-linux
+		age default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
 
 $(TEST_VENV)/installed: tests/interop/requirements.txt
 	python3 -m venv --clear $(TEST_VENV)
@@ -50,9 +50,35 @@ DENY_PREFIX = $(CURDIR)/target/tools/cargo-deny-$(DENY_VERSION)
 deny: $(DENY_PREFIX)/bin/cargo-deny
 	$< check bans licenses sources
 
+# Checks the dependencies against the RustSec advisory database, which it downloads.
+.PHONY: advisories
+advisories: $(DENY_PREFIX)/bin/cargo-deny
+	$< check advisories
+
 $(DENY_PREFIX)/bin/cargo-deny:
 	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(DENY_PREFIX) -c conda-forge cargo-deny=$(DENY_VERSION); } \
 		|| cargo install --locked --debug --root $(DENY_PREFIX) cargo-deny --version $(DENY_VERSION)
+
+# Lints the GitHub workflows, and checks that each action is pinned to a commit. Installs actionlint under target/: from
+# conda-forge if micromamba is available, otherwise with Go.
+ACTIONLINT_VERSION = 1.7.11
+ACTIONLINT_PREFIX = $(CURDIR)/target/tools/actionlint-$(ACTIONLINT_VERSION)
+.PHONY: lint-workflows
+lint-workflows: $(ACTIONLINT_PREFIX)/bin/actionlint
+	PATH="$(ACTIONLINT_PREFIX)/bin:$$PATH" $< .github/workflows/*
+	@if grep -n 'uses:' .github/workflows/* | grep -Ev '@[0-9a-f]{40} # v[0-9.]+$$'; then \
+		echo 'pin these actions to a commit: `uses: OWNER/NAME@HASH # vX.Y.Z`' >&2; exit 1; fi
+
+$(ACTIONLINT_PREFIX)/bin/actionlint:
+	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(ACTIONLINT_PREFIX) -c conda-forge actionlint=$(ACTIONLINT_VERSION) shellcheck; } \
+		|| GOBIN=$(@D) go install github.com/rhysd/actionlint/cmd/actionlint@v$(ACTIONLINT_VERSION)
+
+# Runs every acceptance suite, the long simulations and faults, fuzzing, advisories and `bench-counts`, and ends with a
+# table (docs/RELIABILITY.md). Run it again to resume. NIGHTLY_ARGS="fuzz 'suite-aws*'" selects steps, and
+# NIGHTLY_ARGS=--restart discards the saved results.
+.PHONY: nightly
+nightly:
+	@python3 tests/nightly/nightly.py $(NIGHTLY_ARGS)
 
 # Checks that the Rust SDK and the client commands compile for macOS. It does not link or run them. Requires micromamba
 # and Python's venv module, to install the target's standard library and a C cross-compiler under target/.

@@ -21,7 +21,6 @@ GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
 OPENAPI_GENERATOR_VERSION = "7.27.0"
 BUF_VERSION = "1.66.0"
-ACTIONLINT_VERSION = "1.7"
 SEAWEEDFS_VERSION = "4.18"
 MOTO_VERSION = "5.2.7"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
@@ -121,15 +120,6 @@ def package(pattern):
     """The one package whose file name matches."""
     (path,) = packages().glob(pattern)
     return path
-
-
-@functools.cache
-def actionlint():
-    directory = TARGET / f"actionlint-{ACTIONLINT_VERSION}"
-    if not (directory / "bin/actionlint").exists():
-        package = ["-c", "conda-forge", f"actionlint={ACTIONLINT_VERSION}"]
-        run(require("micromamba"), "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
-    return directory / "bin/actionlint"
 
 
 @functools.cache

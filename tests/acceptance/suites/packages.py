@@ -64,9 +64,6 @@ class Archives(unittest.TestCase):
         self.assertEqual((process["args"], process["user"]["uid"]), (["chancery"], 10001))
         self.assertEqual(run("chroot", "--userspec=10001:10001", bundle / "rootfs", "chancery", "version"), version)
 
-    def test_workflows_pass_actionlint(self):
-        run(tools.actionlint(), *(tools.REPOSITORY / ".github/workflows").iterdir())
-
 
 class Systemd(unittest.TestCase):
     def test_package_installs_runs_upgrades_and_is_removed(self):

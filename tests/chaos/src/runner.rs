@@ -56,6 +56,9 @@ pub(crate) struct RunArgs {
     /// Seed for all random choices; generated and printed if omitted
     #[arg(long)]
     seed: Option<u64>,
+    /// Fail if this machine cannot run a scenario
+    #[arg(long)]
+    no_skip: bool,
 }
 
 /// Arguments of `chaos power-cut`.
@@ -73,6 +76,9 @@ pub(crate) struct PowerCutArgs {
     /// Turn every sync into a no-op, to verify that the harness detects the data loss
     #[arg(long)]
     lying_sync: bool,
+    /// Fail if this machine cannot run the scenario
+    #[arg(long)]
+    no_skip: bool,
 }
 
 /// Runs `chaos run`. Returns whether no scenario failed.
@@ -91,7 +97,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<bool, BoxError> {
         let rounds = args.faults.unwrap_or_else(|| scenario.default_rounds() * args.rounds.max(1));
         reports.push(run_scenario(scenario, rounds, args.nodes, seed(args.seed), other.as_slice())?);
     }
-    print_summary("chaos", &reports)
+    print_summary("chaos", &reports, args.no_skip)
 }
 
 fn parse_voter_count(text: &str) -> Result<usize, String> {
@@ -107,7 +113,7 @@ fn parse_voter_count(text: &str) -> Result<usize, String> {
 pub(crate) fn power_cut(args: &PowerCutArgs) -> Result<bool, BoxError> {
     let env: &[(&str, &OsStr)] = if args.lying_sync { &[("CHAOS_LYING_SYNC", OsStr::new("1"))] } else { &[] };
     let report = run_scenario(Scenario::PowerCut, args.rounds, args.nodes, seed(args.seed), env)?;
-    print_summary("power-cut", &[report])
+    print_summary("power-cut", &[report], args.no_skip)
 }
 
 fn seed(given: Option<u64>) -> u64 {
@@ -198,8 +204,9 @@ fn print_report(report: &ScenarioReport) {
     println!("--- {}: {} in {:.0} s", report.scenario, report.status_label(), report.seconds);
 }
 
-/// Prints the summary table and writes it as JSON to `target/NAME.json`. Returns whether no scenario failed.
-fn print_summary(name: &str, reports: &[ScenarioReport]) -> Result<bool, BoxError> {
+/// Prints the summary table and writes it as JSON to `target/NAME.json`. Returns whether no scenario failed. With
+/// `no_skip`, a skipped scenario counts as failed.
+fn print_summary(name: &str, reports: &[ScenarioReport], no_skip: bool) -> Result<bool, BoxError> {
     println!("\n{:<10} {:>6} {:>5} {:>8} {:>10}  result", "scenario", "rounds", "nodes", "seconds", "seed");
     for report in reports {
         let reason = report.skipped.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
@@ -208,7 +215,7 @@ fn print_summary(name: &str, reports: &[ScenarioReport]) -> Result<bool, BoxErro
     }
     let file = target_dir()?.join(format!("{name}.json"));
     std::fs::write(&file, serde_json::to_string_pretty(reports)? + "\n")?;
-    Ok(reports.iter().all(|report| report.failures.is_empty()))
+    Ok(reports.iter().all(|report| report.failures.is_empty() && !(no_skip && report.skipped.is_some())))
 }
 
 fn target_dir() -> Result<PathBuf, BoxError> {

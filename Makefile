@@ -191,13 +191,15 @@ baseline:
 # Durable writes are also compared with etcd if it is on the PATH (Debian: etcd-server) or set with ETCD=path.
 ETCD ?= $(shell command -v etcd)
 bench:
-	cargo run --profile dist --locked --package bench -- $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
+	cargo build --profile dist --locked --package chancery-cli --package bench --bins
+	target/dist/bench $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
 
 # Measures 10,000 simulated agents with 100,000 entries (docs/operate/capacity.md). Needs `ulimit -Hn` of 20000 or more.
 # For another size: FLEET_ARGS="--agents 1000 --entries 10000 --nodes 3". Set CHANCERY_BIN to choose the nodes' binary.
 bench-fleet:
+	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
 	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
-	$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) $(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
 
 # Compares one node with Vault, and with SPIRE if SPIRE_SERVER_BIN is set. SPIRE_AGENT_BIN adds the agents. Writes the
 # first table and the chart of docs/BENCHMARKS.md, which also describes the variables. Requires Go. Installs Vault under
@@ -248,12 +250,12 @@ bench-nab:
 # times as many rounds and adds the long scenarios. Scenarios that this machine cannot run are reported as skipped.
 # To run a subset: CHAOS_ARGS="--only kill --faults 5 --seed 7".
 chaos:
-	$(BUILD) --package chaos --bin chaos
+	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
 	$(BUILT)/chaos run --rounds $(or $(ROUNDS),0) $(CHAOS_ARGS)
 
 # Simulates power loss: each node runs on a loop-mounted disk that drops unsynced writes. Requires root and loop mounts.
 power-cut:
-	$(BUILD) --package chaos --bin chaos
+	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
 	$(BUILT)/chaos power-cut $(if $(ROUNDS),--rounds $(ROUNDS)) $(CHAOS_ARGS)
 
 # Fuzzes every decoder of untrusted input for FUZZ_S seconds each, guided by coverage (docs/RELIABILITY.md).

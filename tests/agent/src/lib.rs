@@ -27,6 +27,7 @@ use ca::{
 };
 use crypto::sign::P256Signer;
 use futures::StreamExt;
+use launcher::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use types::{MeshMode, Millis, NamespaceName, NodeId, Posture, Revision, SpiffeId, Time, TrustDomain};
@@ -547,9 +548,9 @@ impl RunningAgent {
     }
 }
 
-/// Polls until `poll` returns a value. Panics after 20 seconds.
+/// Polls until `poll` returns a value. Panics after [`WAIT_TIMEOUT`].
 pub async fn eventually<T, F: Future<Output = Option<T>>>(description: &str, mut poll: impl FnMut() -> F) -> T {
-    let result = async {
+    let polling = async {
         loop {
             if let Some(result) = poll().await {
                 return result;
@@ -557,16 +558,12 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(description: &str, mut
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), result)
-        .await
-        .unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
+    soon(description, polling).await
 }
 
-/// Awaits `future`. Panics after 20 seconds.
+/// Awaits `future`. Panics after [`WAIT_TIMEOUT`].
 pub async fn soon<F: Future>(description: &str, future: F) -> F::Output {
-    tokio::time::timeout(Duration::from_secs(20), future)
-        .await
-        .unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
+    tokio::time::timeout(WAIT_TIMEOUT, future).await.unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }
 
 /// Returns a UID selector that matches the current process.

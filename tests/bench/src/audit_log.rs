@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use audit::{Detail, DetailValue, Event, Head, Text};
+use audit_store::{AuditStore, Query};
 use crypto::entropy;
-use server::audit_store::{AuditStore, Query};
 use types::{Action, FrontEnd, NodeId, Principal, Time};
 
-use crate::cluster::{KEY, now};
+use crate::cluster::KEY;
 use crate::load::{as_f64, run_all};
 use crate::report::{Row, median};
 use crate::{BenchConfig, BoxError, MIB};
@@ -80,7 +80,7 @@ fn workload(number: u8) -> Result<Principal, BoxError> {
 
 /// Creates a store with `records` records, one per millisecond. `context` returns the HMAC of a record's context.
 async fn fill(dir: &Path, records: u64, context: impl Fn() -> [u8; 32]) -> Result<AuditStore, BoxError> {
-    let (store, start) = (open(dir, &[])?, now()?.0 - records);
+    let (store, start) = (open(dir, &[])?, launcher::now().0 - records);
     for first in (0..records).step_by(usize::try_from(RECORDS_PER_COMPRESSION)?) {
         let indexes = first..records.min(first + RECORDS_PER_COMPRESSION);
         run_all(1_024, indexes.map(|index| append(&store, index, Time(start + index), context()))).await?;

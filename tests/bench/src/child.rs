@@ -1,4 +1,4 @@
-//! Runs a server in a child process by re-executing this binary.
+//! Runs a baseline server, an agent or a single measurement in a child process by re-executing this binary.
 //!
 //! The parent writes a line to the child's stdin to request its resource usage, and the child replies with one line of
 //! JSON. The child exits when its stdin closes, so it never outlives the benchmark.

@@ -24,7 +24,7 @@ pub(crate) async fn compare(dir: &Path, bench_config: BenchConfig) -> Result<Vec
     for (voters, learners) in SIZES {
         let cluster = Cluster::with_learners(&dir.join(format!("size-{voters}-{learners}")), voters, learners).await?;
         let costs = measure(&cluster, bench_config.window * u32::try_from(bench_config.runs)?).await?;
-        cluster.stop().await?;
+        cluster.stop()?;
         let total: f64 = costs.iter().sum();
         let baseline_value = *single_node.get_or_insert(total);
         let mut parts = vec![("all nodes", total)];
@@ -48,9 +48,9 @@ async fn measure(cluster: &Cluster, duration: Duration) -> Result<Vec<f64>, BoxE
     let create = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id: "bench".into(), ..Default::default() };
     cluster.client.keys().create(create).await?;
     let call = Call::Encrypt(wire::EncryptRequest { name: KEY.into(), plaintext: vec![7; 32], ..Default::default() });
-    let (channel, before) = (cluster.channel()?, cluster.usage_by_node().await?);
+    let (channel, before) = (cluster.channel()?, cluster.usage_by_node()?);
     let calls = load::closed_loop(CALLS_IN_FLIGHT, duration, || call.send(&channel)).await?.calls;
     tokio::time::sleep(SETTLE_TIME).await;
-    let after = cluster.usage_by_node().await?;
+    let after = cluster.usage_by_node()?;
     Ok(after.iter().zip(&before).map(|(after, before)| micros_per_call(after.cpu_since(before), calls)).collect())
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use chancery_client::tls::{CertificateSlot, Identity, PinSet, PinnedClientVerifier, server_config};
 use crypto::sign::P256Signer;
+use launcher::now;
 use proto::kms::v1 as wire;
 use proto::rpc::Rpc;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,6 @@ use tonic_prost::ProstCodec;
 use tower::service_fn;
 use types::{SpkiHash, limits};
 
-use crate::cluster::now;
 use crate::{BoxError, child};
 
 /// Bytes that a ciphertext adds to its plaintext: the header and the tag.
@@ -45,7 +45,7 @@ pub(crate) struct EchoEndpoint {
 /// Runs the echo server until the parent stops it. Accepts only the client with the given SPKI hash.
 pub(crate) async fn serve(client: &str) -> Result<(), BoxError> {
     let client = SpkiHash::from_hex(client).ok_or("invalid client SPKI hash")?;
-    let identity = Identity::self_signed(&P256Signer::generate(), "echo", now()?)?;
+    let identity = Identity::self_signed(&P256Signer::generate(), "echo", now())?;
     let clients = PinnedClientVerifier::new(PinSet::new([client]));
     let tls = server_config(CertificateSlot::new(&identity), clients)?;
     let listener = TcpListener::bind(("127.0.0.1", 0)).await?;

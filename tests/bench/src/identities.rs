@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::child::{self, Child};
-use crate::cluster::{self, Cluster, NAMESPACE, TRUST_DOMAIN, create_entry};
+use crate::cluster::{Cluster, NAMESPACE, TRUST_DOMAIN, create_entry};
 use crate::load::{self, RoundRobin, as_f64};
 use crate::report::{Row, median};
 use crate::unary::{Call, micros_per_call, start_echo_server};
@@ -74,9 +74,9 @@ async fn measure_issuance(
     load::closed_loop(concurrency, bench_config.window, || echo.send(&echo_channel)).await?;
     let (mut runs, bench_config) = (Vec::new(), bench_config.with_shorter_runs());
     for _ in 0..bench_config.runs {
-        let before = cluster.usage().await?;
+        let before = cluster.usage()?;
         let load = load::closed_loop(concurrency, bench_config.window, || issue(&node_channel, &request)).await?;
-        let cpu = micros_per_call(cluster.usage().await?.cpu_since(&before), load.calls);
+        let cpu = micros_per_call(cluster.usage()?.cpu_since(&before), load.calls);
         let baseline = signing::micros_per_iteration(bench_config.window, || {
             std::hint::black_box((ca::RequestedKey::from_csr(&request.csr)?, signer.sign(&[7; 400])));
             Ok::<_, types::Refusal>(())
@@ -158,7 +158,7 @@ async fn measure_renewal_burst(cluster: &Cluster, bench_config: BenchConfig) -> 
 }
 
 async fn peak_mib(cluster: &Cluster) -> Result<f64, BoxError> {
-    Ok(as_f64(cluster.usage().await?.peak_kib) / 1_024.0)
+    Ok(as_f64(cluster.usage()?.peak_kib) / 1_024.0)
 }
 
 /// Runs `calls` on a lowest-priority thread. Real agents run on other machines, so they must not compete with the node
@@ -289,7 +289,7 @@ async fn attach_workload(socket: &Path) -> Result<X509SvidStream, BoxError> {
         Ok(mut stream) => stream.next().await.is_ok(),
         Err(_) => false,
     };
-    cluster::wait_until("the agent to issue an SVID to the workload", has_identity).await?;
+    launcher::wait_until("the agent to issue an SVID to the workload", has_identity).await?;
     Ok(watch_x509(socket).await?)
 }
 

@@ -1,12 +1,11 @@
-//! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy | --fleet]
-//! [--etcd PATH]`.
+//! Benchmarks Chancery's components, each against a baseline measured in the same run (`make bench`).
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
 //! is the median of interleaved runs. No result is checked against a threshold, so a slow machine cannot fail a build.
 //!
-//! Servers run in child processes, which execute this binary with a hidden subcommand.
+//! Nodes run the binary that `CHANCERY_BIN` names, or else the `chancery` next to this one. Other servers run in child
+//! processes, which execute this binary with a hidden subcommand.
 #![expect(clippy::print_stdout, reason = "this program prints its results to stdout")]
 
 mod audit_log;
@@ -23,7 +22,6 @@ mod fleet;
 mod host;
 mod identities;
 mod load;
-mod node;
 mod privacy;
 mod report;
 mod scale;
@@ -79,8 +77,7 @@ struct Arguments {
     /// docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities", "audit", "policy", "etcd"])]
     privacy: bool,
-    /// Measure only a fleet of simulated agents, on nodes that run CHANCERY_BIN if it is set; does not update
-    /// docs/BENCHMARKS.md
+    /// Measure only a fleet of simulated agents; does not update docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = [
         "short", "scale", "unseal", "durable", "uses", "identities", "audit", "policy", "privacy", "etcd",
     ])]
@@ -98,24 +95,6 @@ struct Arguments {
 #[derive(Subcommand)]
 #[command(hide = true)]
 enum ChildCommand {
-    /// Run a node
-    Node {
-        data_dir: PathBuf,
-        /// Read a join token from stdin, which keeps it out of the process list
-        #[arg(long)]
-        join: bool,
-        /// Like --join, but remain a learner
-        #[arg(long)]
-        learner: bool,
-    },
-    /// Run a node from a configuration file
-    Server {
-        #[arg(long)]
-        config: PathBuf,
-        /// File with a join token
-        #[arg(long)]
-        join: Option<PathBuf>,
-    },
     /// Run the baseline echo server
     Echo { client: String },
     /// Start a Raft node with many keys and report the startup time
@@ -263,10 +242,6 @@ fn main() -> Result<(), BoxError> {
             Some(ChildCommand::OpenScale { dir, keys, index, index_offset }) => {
                 scale::open(dir, *keys, *index, *index_offset).await
             }
-            Some(ChildCommand::Node { data_dir, join, learner }) => {
-                node::serve(data_dir.clone(), *join, *learner).await
-            }
-            Some(ChildCommand::Server { config, join }) => fleet::nodes::serve(config, join.as_deref()).await,
             Some(ChildCommand::Echo { client }) => echo::serve(client).await,
             Some(ChildCommand::Agent { dir, users }) => identities::run_agent(dir, *users).await,
             Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
@@ -300,7 +275,7 @@ async fn uses(dir: &Path, bench_config: BenchConfig) -> Result<Vec<report::Row>,
     let cluster = cluster::Cluster::bootstrap(dir, 1).await?;
     let mut rows = unary::compare(&cluster, 1, bench_config).await?;
     rows.push(batches::compare(&cluster, bench_config).await?);
-    cluster.stop().await?;
+    cluster.stop()?;
     rows.extend(cluster_size::compare(dir, bench_config).await?);
     Ok(rows)
 }
@@ -310,10 +285,10 @@ async fn identities(dir: &Path, bench_config: BenchConfig) -> Result<Vec<report:
     let cluster = cluster::Cluster::bootstrap(&dir.join("one"), 1).await?;
     // Print immediately, so that a later failure does not lose these results.
     report::print(&identities::compare(&cluster, bench_config).await?);
-    cluster.stop().await?;
+    cluster.stop()?;
     let cluster = cluster::Cluster::bootstrap(&dir.join("three"), 3).await?;
     let rows = taint_drill::compare(&cluster, bench_config).await?;
-    cluster.stop().await?;
+    cluster.stop()?;
     Ok(rows)
 }
 
@@ -357,7 +332,7 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
             }
         }
         add(durable::compare(&cluster, nodes, dir.path(), etcd.as_deref(), bench_config).await?);
-        cluster.stop().await?;
+        cluster.stop()?;
     }
     if !short && !durable {
         add(cluster_size::compare(dir.path(), bench_config).await?);

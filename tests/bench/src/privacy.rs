@@ -74,7 +74,7 @@ async fn masking(dir: &Path, bench_config: BenchConfig) -> Result<Vec<Row>, BoxE
             ratio: value / MASKING_RATE_MIN,
         });
     }
-    node.stop().await?;
+    node.stop()?;
     Ok(rows)
 }
 
@@ -109,8 +109,8 @@ async fn subjects(dir: &Path, count: usize) -> Result<Vec<Row>, BoxError> {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     let seconds = start.elapsed().as_secs_f64();
-    let peak_mib = as_f64(node.usage().await?.peak_kib) / 1_024.0;
-    node.stop().await?;
+    let peak_mib = as_f64(node.usage()?.peak_kib) / 1_024.0;
+    node.stop()?;
     Ok(vec![
         limit_row(&format!("peak node memory with {count} subjects"), peak_mib, "MiB", MEMORY_MIB_MAX),
         limit_row(&format!("urgent erasure to receipt, {count} subjects"), seconds, "s", RECEIPT_WAIT_S),
@@ -137,7 +137,7 @@ async fn compliance_report(dir: &Path, bench_config: BenchConfig) -> Result<Row,
         }
         seconds.push(start.elapsed().as_secs_f64());
     }
-    node.stop().await?;
+    node.stop()?;
     let name = format!("compliance report of {} KiB, {keys} keys", bytes / 1_024);
     Ok(limit_row(&name, median(seconds.into_iter()), "s", REPORT_S_MAX))
 }

@@ -16,6 +16,7 @@ use chancery_client::tls::{
 };
 use crypto::aead::Key;
 use crypto::sign::P256Signer;
+use launcher::now;
 use parking_lot::Mutex;
 use raft::{Config, FileKind, Machine, Member, Members, PeerPortConfig, RaftHandle, RecordAuthError, RecordCipher};
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,6 @@ use types::{
 };
 
 use crate::child::{Child, send_to_parent};
-use crate::cluster::now;
 use crate::report::{Row, median};
 use crate::usage::Usage;
 use crate::{BenchConfig, BoxError};
@@ -203,7 +203,7 @@ async fn update_key(handle: &RaftHandle<BenchMachine>, keys: usize, n: &mut usiz
     let preconditions = Some(handle.state().state.0.preconditions(&command, Time::NEVER));
     let proposal = Proposal {
         actor: operator()?,
-        at: now()?,
+        at: now(),
         request: None,
         preconditions,
         command,
@@ -286,7 +286,7 @@ impl BenchMachine {
         let preconditions = Some(self.state.preconditions(&command, Time::NEVER));
         let proposal = Proposal {
             actor,
-            at: now()?,
+            at: now(),
             request: None,
             preconditions,
             command,
@@ -365,7 +365,7 @@ struct LocalNode {
 
 impl LocalNode {
     async fn new() -> Result<Self, BoxError> {
-        let identity = Identity::self_signed(&P256Signer::generate(), "node-1", now()?)?;
+        let identity = Identity::self_signed(&P256Signer::generate(), "node-1", now())?;
         Ok(Self { identity, listener: Arc::new(TcpListener::bind("127.0.0.1:0").await?) })
     }
 
@@ -416,7 +416,7 @@ fn init_command() -> Result<Command, BoxError> {
         },
         operator: OperatorName::parse("root").map_err(|_| "invalid operator name")?,
         operator_spki: SpkiHash([5; 32]),
-        operator_expires: now()?.after(types::limits::ENROLLMENT_TTL_MAX),
+        operator_expires: now().after(types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: wrapped,
         namespace_id: KeyId([7; 16]),
         version: state::VERSION_NEWEST,

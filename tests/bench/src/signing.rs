@@ -35,9 +35,9 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
         load::closed_loop(CONCURRENCY, bench_config.window, &call).await?;
         let mut runs = Vec::new();
         for _ in 0..bench_config.runs {
-            let before = cluster.usage().await?;
+            let before = cluster.usage()?;
             let load = load::closed_loop(CONCURRENCY, bench_config.window, &call).await?;
-            let cpu = cluster.usage().await?.cpu_since(&before);
+            let cpu = cluster.usage()?.cpu_since(&before);
             runs.push((
                 cpu.as_secs_f64() * 1e6 / as_f64(load.calls.max(1)),
                 micros_per_iteration(bench_config.window, baseline)?,

@@ -98,9 +98,9 @@ async fn run(
     let ([our_cpu, baseline_cpu], [our_rate, baseline_rate]) = (&mut run.cpu_us, &mut run.rate);
     for step in [n, n + 1] {
         if step % 2 == 0 {
-            let before = cluster.usage().await?;
+            let before = cluster.usage()?;
             let load = load::closed_loop(concurrency, bench_config.window, || call.send(ours)).await?;
-            *our_cpu = micros_per_call(cluster.usage().await?.cpu_since(&before), load.calls);
+            *our_cpu = micros_per_call(cluster.usage()?.cpu_since(&before), load.calls);
             *our_rate = load.rate();
         } else {
             let before = echo_server.usage().await?;

@@ -49,7 +49,7 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
         decrypts.push(decrypt?);
         creates.push(create?);
     }
-    node.stop().await?;
+    node.stop()?;
     let row = |operation: &str, seconds: Vec<f64>| {
         let value = median(seconds.into_iter());
         Row {

@@ -27,9 +27,9 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
             // Alternate which key goes first, so that drift in machine speed affects both equally.
             for step in [n, n + 1] {
                 let (call, cost) = if step % 2 == 0 { (&many, &mut many_cost) } else { (&one, &mut one_cost) };
-                let before = cluster.usage().await?;
+                let before = cluster.usage()?;
                 let load = load::closed_loop(CONCURRENCY, bench_config.window, || call.send(&channel)).await?;
-                *cost = micros_per_call(cluster.usage().await?.cpu_since(&before), load.calls);
+                *cost = micros_per_call(cluster.usage()?.cpu_since(&before), load.calls);
             }
             runs.push([many_cost, one_cost]);
         }

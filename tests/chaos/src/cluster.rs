@@ -1,25 +1,17 @@
 //! A cluster of node processes, bootstrapped through the public API, and clients for its first operator.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config, unix_channel};
-use chancery_client::{Address, Client, Config};
-use crypto::sign::P256Signer;
+use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
+use chancery_client::{Address, Client};
+use launcher::{Node, NodeConfig, WAIT_TIMEOUT, status, wait_for, wait_until};
 use proto::ca::v1 as ca;
-use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
-use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
-use types::{ClusterId, SpkiHash, Time};
 
 use crate::BoxError;
-use crate::node::{Node, NodeConfig};
 
-/// Timeout for [`wait_until`]. It is generous because the machine may be busy.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Deadline of a call, including retries, for a client that knows every node.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Deadline of a call for a single-node client, which cannot fail over.
 const SINGLE_NODE_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -33,66 +25,31 @@ pub(crate) struct Cluster {
 /// Clients and connection details for the cluster. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ClusterClients {
-    /// Identity of the first operator.
-    pub(crate) operator: Identity,
+    /// The cluster's ID, key hash and first operator.
+    pub(crate) cluster: launcher::Cluster,
     /// SDK client that fails over between all nodes.
     pub(crate) all: Client,
-    /// One SDK client for each node, without failover.
+    /// One SDK client for each node, without failover. It gives up soon, because the node may be down.
     pub(crate) per_node: Vec<Client>,
     pub(crate) addresses: Vec<Address>,
-    pub(crate) cluster_id: ClusterId,
-    pub(crate) cluster_key_hash: SpkiHash,
 }
 
 impl Cluster {
-    /// Bootstraps a cluster with one voter for each node configuration.
+    /// Bootstraps a cluster with one voter for each node configuration. The logs are kept in `dir`, where faults of the
+    /// nodes' disks do not affect them.
     pub(crate) async fn bootstrap(dir: &Path, node_configs: Vec<NodeConfig>) -> Result<Self, BoxError> {
         std::fs::create_dir_all(dir)?;
-        let log_path = |number: usize| dir.join(format!("node-{number}.log"));
-        let mut nodes: Vec<Node> = node_configs
-            .into_iter()
-            .enumerate()
-            .map(|(index, node_config)| Node::new(node_config, log_path(index + 1)))
-            .collect();
-        let signer = P256Signer::generate();
-        let operator = Identity::self_signed(&signer, "operators/chaos", now()?)?;
-        let (first, others) = nodes.split_first_mut().ok_or("cluster needs at least one node")?;
-        first.start()?;
-        let socket = first.dir().join("admin.sock");
-        wait_until("the admin socket", async || unix_channel(&socket).await.is_ok()).await?;
-        let init = wire::InitRequest {
-            trust_domain: "chaos.chancery".into(),
-            operator_spki: signer.spki_der(),
-            ..Default::default()
-        };
-        let init_response = unix_channel(&socket).await?.unary(init).await?.into_inner();
-        let cluster_key_hash =
-            SpkiHash::from_hex(&init_response.cluster_key_hash).ok_or("init returned an invalid cluster key hash")?;
-        let cluster_identity = (
-            ClusterId::from_hex(&init_response.cluster_id).ok_or("init returned an invalid cluster ID")?,
-            cluster_key_hash,
-        );
-        let first_node = ClusterClients::connect(&operator, vec![first.api_address()?], cluster_identity).await?;
-        for (index, node) in others.iter_mut().enumerate() {
-            let request = wire::CreateJoinTokenRequest { kind: wire::JoinTokenKind::Node.into(), ..Default::default() };
-            node.join(&first_node.all.cluster().create_join_token(request).await?.token)?;
-            // Join the nodes one at a time, because node IDs are assigned in join order.
-            wait_until("the node to join", async || {
-                status(&first_node.all).await.is_some_and(|status| status.nodes.len() == index + 2)
-            })
-            .await?;
-        }
-        let size = nodes.len();
-        wait_until("every node to become a voter", async || count_voters(&first_node.all).await == size).await?;
+        let node = |(config, number)| Node::new(NodeConfig { log: dir.join(format!("node-{number}.log")), ..config });
+        let mut nodes: Vec<Node> = node_configs.into_iter().zip(1_usize..).map(node).collect();
+        let cluster = launcher::Cluster::form(&mut nodes, "chaos.chancery").await?;
         // Wait for the authorities before adding workloads, as an operator would. Once a workload exists, an authority
         // cannot activate until the bundle has propagated.
         wait_until("every node to have an active authority", async || {
-            count_active_authorities(&first_node.all).await == size
+            count_active_authorities(&cluster.client).await == nodes.len()
         })
         .await?;
         let addresses = nodes.iter().map(Node::api_address).collect::<Result<Vec<_>, _>>()?;
-        let clients = ClusterClients::connect(&operator, addresses, cluster_identity).await?;
-        Ok(Self { nodes, clients, dir: dir.to_owned() })
+        Ok(Self { nodes, clients: ClusterClients::connect(cluster, addresses).await?, dir: dir.to_owned() })
     }
 
     pub(crate) fn node(&mut self, index: usize) -> Result<&mut Node, BoxError> {
@@ -106,13 +63,7 @@ impl Cluster {
 
     /// Waits for a leader and returns its index in `nodes`, as reported by the node with the highest term.
     pub(crate) async fn leader(&self) -> Result<usize, BoxError> {
-        let mut leader = None;
-        wait_until("a leader", async || {
-            leader = self.clients.leader().await;
-            leader.is_some()
-        })
-        .await?;
-        Ok(leader.ok_or("no leader")?)
+        wait_for("a leader", async || self.clients.leader().await).await
     }
 
     /// Returns the index of a follower selected by `choice`, or of the only node in a single-node cluster.
@@ -162,30 +113,19 @@ impl Cluster {
 }
 
 impl ClusterClients {
-    async fn connect(
-        operator: &Identity,
-        addresses: Vec<Address>,
-        (cluster_id, cluster_key_hash): (ClusterId, SpkiHash),
-    ) -> Result<Self, BoxError> {
-        let config = |endpoints: Vec<Address>, deadline: Duration| Config {
-            endpoints,
-            identity: operator.clone(),
-            cluster_key_hash,
-            trust_cache: None,
-            timeout: deadline,
-        };
-        let all = Client::connect(config(addresses.clone(), CALL_TIMEOUT)).await?;
+    async fn connect(cluster: launcher::Cluster, addresses: Vec<Address>) -> Result<Self, BoxError> {
+        let all = cluster.connect(&cluster.operator, &addresses, WAIT_TIMEOUT).await?;
         let mut per_node = Vec::new();
-        for address in &addresses {
-            per_node.push(Client::connect(config(vec![address.clone()], SINGLE_NODE_CALL_TIMEOUT)).await?);
+        for address in addresses.chunks(1) {
+            per_node.push(cluster.connect(&cluster.operator, address, SINGLE_NODE_CALL_TIMEOUT).await?);
         }
-        Ok(Self { operator: operator.clone(), all, per_node, addresses, cluster_id, cluster_key_hash })
+        Ok(Self { cluster, all, per_node, addresses })
     }
 
     /// Creates an operator client for all nodes with its own connections, like a separate process. It tries node
     /// `first` first.
     pub(crate) async fn new_client(&self, first: usize) -> Result<Client, BoxError> {
-        self.new_client_as(&self.operator, first).await
+        self.new_client_as(&self.cluster.operator, first).await
     }
 
     /// Like [`Self::new_client`], but authenticates as `identity`.
@@ -193,14 +133,12 @@ impl ClusterClients {
         let mut endpoints = self.addresses.clone();
         let count = endpoints.len();
         endpoints.rotate_left(first % count.max(1));
-        let config = Config {
-            endpoints,
-            identity: identity.clone(),
-            cluster_key_hash: self.cluster_key_hash,
-            trust_cache: None,
-            timeout: CALL_TIMEOUT,
-        };
-        Ok(Client::connect(config).await?)
+        self.cluster.connect(identity, &endpoints, WAIT_TIMEOUT).await
+    }
+
+    /// Returns each node's client with the longest deadline, for checks at a time when every node should serve.
+    pub(crate) fn verifying_clients(&self) -> Vec<Client> {
+        self.per_node.iter().map(|client| client.with_timeout(WAIT_TIMEOUT)).collect()
     }
 
     /// Returns the client for a single node.
@@ -258,33 +196,9 @@ async fn linearizable_read(client: &Client) -> Result<(), chancery_client::Error
     client.keys().list(request).await.map(drop)
 }
 
-/// Returns the cluster status, or `None` if the call fails.
-pub(crate) async fn status(client: &Client) -> Option<wire::ClusterStatus> {
-    client.cluster().status(wire::GetStatusRequest {}).await.ok()
-}
-
-async fn count_voters(client: &Client) -> usize {
-    let is_voter = |node: &&wire::NodeStatus| {
-        node.reachable && matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower)
-    };
-    status(client).await.map_or(0, |status| status.nodes.iter().filter(is_voter).count())
-}
-
 async fn count_active_authorities(client: &Client) -> usize {
     let Ok(response) = client.authorities().list(ca::ListAuthoritiesRequest {}).await else { return 0 };
     response.authorities.iter().filter(|authority| authority.state() == ca::AuthorityState::Active).count()
-}
-
-/// Polls `condition` until it is true. On timeout, returns an error that includes `description`.
-pub(crate) async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) -> Result<(), BoxError> {
-    let started = Instant::now();
-    while !condition().await {
-        if started.elapsed() > WAIT_TIMEOUT {
-            return Err(format!("timed out waiting for {description}").into());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
 }
 
 /// Sleeps for `duration`. Used to keep a fault active under load when there is no condition to wait for.
@@ -293,9 +207,4 @@ pub(crate) async fn sleep_for(duration: Duration) {
     while Instant::now() < deadline {
         tokio::time::sleep(deadline.saturating_duration_since(Instant::now())).await;
     }
-}
-
-/// Returns the wall-clock time of this machine.
-pub(crate) fn now() -> Result<Time, BoxError> {
-    Ok(Time(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?))
 }

@@ -1,13 +1,12 @@
 //! Injects faults into real clusters and reports any violations: `chaos run`, `chaos power-cut`.
 //!
 //! Each scenario runs in its own process, so that it can be killed if it hangs and can run in another network
-//! namespace. If the machine lacks a prerequisite, the scenario is reported as skipped, never as passed. Nodes run this
-//! same binary as `chaos chancery server …`, which calls the same library entry point as the `chancery` program.
+//! namespace. If the machine lacks a prerequisite, the scenario is reported as skipped, never as passed. Nodes run the
+//! binary that `CHANCERY_BIN` names, or else the `chancery` next to this one.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this program prints measurements and violations")]
 
 mod cluster;
 mod netns;
-mod node;
 mod probes;
 mod report;
 mod runner;
@@ -62,10 +61,6 @@ enum ChaosCommand {
 }
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args_os().skip(1).peekable();
-    if arguments.peek().is_some_and(|first| first == "chancery") {
-        return cli::run(arguments);
-    }
     crypto::tls::install_provider();
     let arguments = Arguments::parse();
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {

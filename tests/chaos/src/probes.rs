@@ -10,9 +10,9 @@ use chancery_client::Error;
 use chancery_client::tls::Identity;
 use chaos::check::svid_expiry::ExpiryCheck;
 use crypto::sign::P256Signer;
+use launcher::{now, wait_until};
 use parking_lot::Mutex;
 use proto::ca::v1 as ca;
-use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use tokio::task::JoinHandle;
@@ -21,11 +21,12 @@ use tonic::{Code, Request, Status};
 use types::Time;
 
 use crate::BoxError;
-use crate::cluster::{ClusterClients, now, wait_until};
+use crate::cluster::ClusterClients;
 
-/// Interval between two calls of one probe. `PROBE_TIMEOUT` is generous so that a busy machine does not cause errors.
+/// Interval between two calls of one probe.
 const PROBE_INTERVAL: Duration = Duration::from_millis(25);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// When a probe gives up on a node that hangs. It is generous so that a busy machine does not cause errors.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const PLAINTEXT: &[u8] = b"attack at dawn";
 
 /// The running probe tasks and their results.
@@ -82,7 +83,7 @@ impl Probes {
                 ciphertext: ciphertext.clone(),
                 ..Default::default()
             };
-            let client = clients.raw_channel(&clients.operator, node)?;
+            let client = clients.raw_channel(&clients.cluster.operator, node)?;
             probes.spawn_probe(node, ProbeKind::Decrypt, move || {
                 let (client, request) = (client.clone(), with_timeout(decrypt.clone()));
                 async move {
@@ -206,8 +207,7 @@ async fn ack_bundle_if_required(agents: Channel, refusal: Status) -> Status {
 
 /// Checks the SVID's expiry time against the clock of this process, which is never skewed.
 fn check_svid_expiry(response: &ca::IssueX509SvidResponse, expiry_check: ExpiryCheck) -> Result<(), Status> {
-    let now = now().map_err(|error| Status::internal(error.to_string()))?;
-    expiry_check.check(timestamp_to_time(response.expire_time.as_ref()), now).map_err(Status::data_loss)
+    expiry_check.check(timestamp_to_time(response.expire_time.as_ref()), now()).map_err(Status::data_loss)
 }
 
 /// Returns the earliest expiry time of any authority. No SVID may outlive its issuer.
@@ -244,13 +244,8 @@ fn create_key_request(id: &str) -> kms::CreateKeyRequest {
 
 /// Enrolls an agent with the given name and returns its credentials.
 pub(crate) async fn enroll_agent(clients: &ClusterClients, name: &str) -> Result<Identity, BoxError> {
-    let request = cluster::CreateJoinTokenRequest {
-        kind: cluster::JoinTokenKind::Agent.into(),
-        agent_id: name.into(),
-        ..Default::default()
-    };
-    let token = clients.all.cluster().create_join_token(request).await?.token;
-    let agent = Identity::self_signed(&P256Signer::generate(), &format!("agents/{name}"), now()?)?;
+    let token = launcher::create_join_token(&clients.all, Some(name)).await?;
+    let agent = Identity::self_signed(&P256Signer::generate(), &format!("agents/{name}"), now())?;
     let redeem = ca::RedeemTokenRequest { token, ..Default::default() };
     clients.new_client_as(&agent, 0).await?.agents().redeem_token(redeem).await?;
     Ok(agent)

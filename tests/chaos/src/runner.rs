@@ -30,9 +30,8 @@ const SHORT_SCENARIOS: [Scenario; 11] = [
 /// Additional scenarios of the long run.
 const LONG_SCENARIOS: [Scenario; 6] =
     [Scenario::Renewals, Scenario::Flap, Scenario::Alone, Scenario::Damage, Scenario::Away, Scenario::Upgrade];
-/// Time allowed for each round. A scenario is killed after `BOOTSTRAP_TIMEOUT` plus this much for each round.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(90);
-const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(240);
+/// A scenario is killed after `WAIT_TIMEOUT` for each round, plus this many for its start and its final checks.
+const EXTRA_ROUNDS: u32 = 5;
 
 /// Arguments of `chaos run`.
 #[derive(Args)]
@@ -152,7 +151,7 @@ fn run_scenario(
     if let Some(hosts) = &hosts {
         argv.extend(["--hosts".into(), hosts.name().into()]);
     }
-    let timeout = BOOTSTRAP_TIMEOUT + ROUND_TIMEOUT * rounds;
+    let timeout = launcher::WAIT_TIMEOUT * (rounds + EXTRA_ROUNDS);
     let (report_path, started) = (dir.path().join("verdict"), Instant::now());
     match run_with_timeout(&argv, env, &report_path, timeout) {
         Ok(()) => report = serde_json::from_str(std::fs::read_to_string(&report_path)?.trim())?,

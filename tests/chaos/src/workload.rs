@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use chancery_client::{Client, Error};
 use chaos::check::{oracle, register};
 use chaos::history::{Call, Nanos, Operation, Outcome};
+use launcher::WAIT_TIMEOUT;
 use parking_lot::{Mutex, MutexGuard};
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
@@ -30,8 +31,6 @@ const UNKNOWN_OUTCOMES_MAX: usize = 6;
 /// Number of clients that create and rotate keys.
 const WRITERS: u32 = 4;
 const CALL_INTERVAL: Duration = Duration::from_millis(8);
-/// Time allowed for checking one history.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of violations to print. A broken cluster produces thousands.
 const VIOLATIONS_SHOWN_MAX: usize = 10;
 const NAMESPACE: &str = "namespaces/default";
@@ -114,9 +113,7 @@ impl Workload {
         report.record("client errors", client_errors);
         // Client errors are expected in a single-node cluster, where there is no node to fail over to.
         if client_errors > 0 && clients.per_node.len() > 1 {
-            let (last_error, deadline) = (self.state.last_error.lock().clone(), crate::cluster::CALL_TIMEOUT);
-            report
-                .fail(format!("{client_errors} writes did not succeed within {deadline:?}, for example: {last_error}"));
+            report.fail(format!("{client_errors} writes failed, for example: {}", self.state.last_error.lock()));
         }
         let mut violations: Vec<String> = self.state.violations.lock().drain(..).collect();
         let (non_linearizable, unchecked) = check_linearizability(&histories).await?;
@@ -146,13 +143,13 @@ async fn check_linearizability(histories: &BTreeMap<u32, Vec<Operation>>) -> Res
     for (key, history) in histories {
         let owned = history.clone();
         let check = tokio::task::spawn_blocking(move || register::check(&owned));
-        match tokio::time::timeout(CHECK_TIMEOUT, check).await {
+        match tokio::time::timeout(WAIT_TIMEOUT, check).await {
             Ok(result) => match result? {
                 Ok(()) => {}
                 Err(register::CheckError::NotLinearizable) => non_linearizable.push(*key),
                 Err(register::CheckError::TooLong(calls)) => unchecked.push(format!("k{key} has {calls} calls")),
             },
-            Err(_) => unchecked.push(format!("k{key} took longer than {CHECK_TIMEOUT:?}")),
+            Err(_) => unchecked.push(format!("k{key} took longer than {WAIT_TIMEOUT:?}")),
         }
     }
     Ok((non_linearizable, unchecked))
@@ -164,7 +161,7 @@ async fn check_final_versions(
     histories: &BTreeMap<u32, Vec<Operation>>,
 ) -> Result<Vec<String>, BoxError> {
     let mut lost = Vec::new();
-    for (node, client) in clients.per_node.iter().enumerate() {
+    for (node, client) in clients.verifying_clients().iter().enumerate() {
         for (key, history) in histories {
             let versions = versions(client, &name(*key)).await?;
             let violations = oracle::check_versions(history, node + 1, &versions);
@@ -256,7 +253,7 @@ impl WorkloadState {
             let request = kms::EnableKeyRequest { name: name(*key), ..Default::default() };
             clients.all.keys().enable(request).await.map_err(|error| error.to_string())?;
         }
-        for (node, client) in clients.per_node.iter().enumerate() {
+        for (node, client) in clients.verifying_clients().iter().enumerate() {
             for (key, ciphertext) in &ciphertexts {
                 let decrypted = client.crypto().decrypt(decrypt_request(ciphertext.clone())).await;
                 match decrypted {

@@ -1,19 +1,20 @@
 //! Runs a real cluster with `chancery dev` in a temporary directory, and stops it when the test ends.
 
-use std::future::ready;
 use std::io::{BufRead, BufReader};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
 
+use launcher::{Node, NodeConfig, WAIT_TIMEOUT};
 use rustix::process::{Pid, Signal, kill_process};
 
 use agent_tests::eventually;
 
 /// A running `chancery dev` cluster, or a second cluster started manually next to it.
 pub struct DevCluster {
-    processes: Vec<Child>,
+    /// `chancery dev`, or the second cluster's agent.
+    process: Option<Child>,
+    /// The second cluster's node.
+    _node: Option<Node>,
     dir: tempfile::TempDir,
     program: PathBuf,
     /// Value for `CHANCERY_ADDR`.
@@ -26,7 +27,7 @@ impl DevCluster {
         // There is no fallback, because any other copy of the binary might be outdated.
         let program = PathBuf::from(std::env::var_os("CHANCERY_BIN").expect("set CHANCERY_BIN, or run `make interop`"));
         let dir = tempfile::tempdir().expect("failed to create temp dir");
-        let mut child = Command::new(&program)
+        let mut child = launcher::command(&program)
             .args(["dev", "--data-dir"])
             .arg(dir.path())
             .stdout(Stdio::piped())
@@ -35,9 +36,9 @@ impl DevCluster {
             .expect("failed to start chancery");
         let stdout = child.stdout.take().expect("piped");
         // From here on, dropping `dev` stops the process, even after a panic.
-        let mut dev = Self { processes: vec![child], dir, program, addresses: String::new() };
+        let mut dev = Self { process: Some(child), _node: None, dir, program, addresses: String::new() };
         let addresses = tokio::task::spawn_blocking(move || read_addresses(BufReader::new(stdout)));
-        let addresses = tokio::time::timeout(Duration::from_secs(120), addresses).await;
+        let addresses = tokio::time::timeout(WAIT_TIMEOUT, addresses).await;
         dev.addresses = addresses.expect("timed out waiting for `chancery dev` to start").expect("reads");
         eventually("the agent socket to exist", || async { dev.socket().exists().then_some(()) }).await;
         dev
@@ -45,22 +46,22 @@ impl DevCluster {
 
     /// Starts a second cluster with one node and one agent. `chancery
     /// dev` cannot be used, because its trust domain is fixed.
-    pub async fn start_second_cluster(&self, trust_domain: &str) -> Self {
+    pub fn start_second_cluster(&self, trust_domain: &str) -> Self {
         let (dir, program) = (tempfile::tempdir().expect("failed to create temp dir"), self.program.clone());
         let path = |name: &str| dir.path().join(name).display().to_string();
         let (data, socket, token, state) = (path("node-1"), path("agent.sock"), path("token"), path("agent"));
-        let admin_socket = dir.path().join("node-1/admin.sock");
-        let ports = ["--api-listen", "--peer-listen", "--health-listen", "--web-listen"];
-        let ports = ports.into_iter().flat_map(|port| [port, "127.0.0.1:0"]);
-        let node = start(Command::new(&program).args(["server", "--seal", "file", "--data-dir", &data]).args(ports));
-        let mut other = Self { processes: vec![node], dir, program, addresses: String::new() };
-        eventually("the node to listen", || ready(UnixStream::connect(&admin_socket).ok())).await;
-        other.addresses = other.listen_address("api");
+        let config = NodeConfig::new(program.clone(), dir.path().join("node-1"));
+        let mut node = Node::new(config.expect("ports should be free"));
+        node.start_with(&["--web-listen", "127.0.0.1:0"]).and_then(|()| node.wait_for_startup()).expect("starts");
+        let addresses = node.config.listen.api.to_string();
+        let mut other = Self { process: None, _node: Some(node), dir, program, addresses };
         other.admin(&["init", "--data-dir", &data, "--trust-domain", trust_domain, "--dangerous-unencrypted-key"]);
         other.admin(&["cluster", "token", "create", "--for", "agent", "--agent", "edge", "--out", &token]);
         let agent = ["agent", "run", "--data-dir", &state, "--socket", &socket, "--join", &token];
-        let agent = start(&mut other.command(&agent));
-        other.processes.push(agent);
+        let mut agent = other.command(&agent);
+        // The agent exits when its stdin closes, so it cannot outlive this process.
+        agent.args(["--until-stdin-closes", "--log-level", "error"]).stdin(Stdio::piped());
+        other.process = Some(agent.spawn().expect("failed to start chancery"));
         other
     }
 
@@ -85,14 +86,8 @@ impl DevCluster {
     /// Returns the web address of the first node, as `host:port`.
     #[must_use]
     pub fn web_address(&self) -> String {
-        self.listen_address("web")
-    }
-
-    fn listen_address(&self, port: &str) -> String {
-        let file =
-            std::fs::read(self.dir.path().join("node-1/addresses.json")).expect("node should write addresses.json");
-        let addresses: serde_json::Value = serde_json::from_slice(&file).expect("JSON");
-        addresses[port].as_str().expect("address should be a string").to_owned()
+        let address = Node::bound_address(&self.dir.path().join("node-1"), "web");
+        address.expect("the node should have a web port").to_string()
     }
 
     /// Returns the issuer URL for JWT relying parties.
@@ -138,7 +133,7 @@ impl DevCluster {
     /// Builds a CLI command that runs as the admin.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = launcher::command(&self.program);
         self.as_administrator(command.args(arguments));
         command
     }
@@ -149,6 +144,7 @@ impl DevCluster {
 
     fn as_administrator<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         let command = command.env("CHANCERY_ADDR", &self.addresses).env("SPIFFE_ENDPOINT_SOCKET", self.endpoint());
+        command.env("CHANCERY_TIMEOUT", launcher::cli_timeout());
         command.env("CHANCERY_IDENTITY", self.dir.path().join("admin")).stdin(Stdio::null())
     }
 
@@ -169,8 +165,8 @@ impl DevCluster {
 
 impl Drop for DevCluster {
     fn drop(&mut self) {
-        // On SIGINT, `chancery dev` stops its own nodes. The reverse order stops an agent before its node.
-        for process in self.processes.iter_mut().rev() {
+        // On SIGINT, `chancery dev` stops its own nodes.
+        if let Some(process) = &mut self.process {
             let interrupted = kill_process(Pid::from_child(process), Signal::INT);
             if interrupted.is_err() {
                 process.kill().ok();
@@ -178,12 +174,6 @@ impl Drop for DevCluster {
             process.wait().ok();
         }
     }
-}
-
-/// Starts a node or an agent. It exits when its stdin closes, so it cannot outlive this process.
-fn start(command: &mut Command) -> Child {
-    let command = command.args(["--until-stdin-closes", "--log-level", "error"]);
-    command.stdin(Stdio::piped()).spawn().expect("failed to start chancery")
 }
 
 /// Reads the output of `chancery dev` up to the `CHANCERY_ADDR` line and returns the addresses. A background thread

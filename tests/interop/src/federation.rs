@@ -17,7 +17,7 @@ const FOREIGN_DOMAIN: &str = "there.example";
 /// the foreign bundle is fetched automatically.
 pub async fn check_trust_until_deleted(dev: &DevCluster) {
     let (foreign, dir) =
-        (dev.start_second_cluster(FOREIGN_DOMAIN).await, tempfile::tempdir().expect("failed to create temp dir"));
+        (dev.start_second_cluster(FOREIGN_DOMAIN), tempfile::tempdir().expect("failed to create temp dir"));
     let files = dir.path();
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     foreign.admin(&["entry", "create", "api", "--parent", "agents/-", "--selector", &uid]);

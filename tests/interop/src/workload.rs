@@ -4,14 +4,12 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use launcher::WAIT_TIMEOUT;
 use spiffe::{JwtSvid, TrustDomain, WorkloadApiClient, X509Source, X509Svid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 
 use agent_tests::eventually;
-
-/// Time allowed for a rotation to be pushed. SVIDs with the minimum TTL are renewed after 30 seconds.
-const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that rust-spiffe's `X509Source` fetches the SVID and follows its rotation.
 pub async fn rust_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
@@ -29,7 +27,7 @@ pub async fn rust_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
             updates.changed().await.expect("update stream ended");
         }
     };
-    let second = tokio::time::timeout(ROTATION_TIMEOUT, rotated).await.expect("timed out waiting for a rotation");
+    let second = tokio::time::timeout(WAIT_TIMEOUT, rotated).await.expect("timed out waiting for a rotation");
     assert_eq!(second.spiffe_id(), first.spiffe_id());
     let domain = TrustDomain::new(first.spiffe_id().trust_domain_name()).expect("invalid trust domain");
     let bundle =
@@ -109,7 +107,7 @@ pub async fn py_spiffe_token(endpoint: &str, id: &str) {
 
 async fn line(lines: &mut Lines<BufReader<ChildStdout>>) -> String {
     let next =
-        tokio::time::timeout(ROTATION_TIMEOUT, lines.next_line()).await.expect("timed out waiting for python output");
+        tokio::time::timeout(WAIT_TIMEOUT, lines.next_line()).await.expect("timed out waiting for python output");
     let line = next.expect("reads").expect("python exited early");
     assert!(line.contains("\"key_matches\": true"), "{line}");
     line

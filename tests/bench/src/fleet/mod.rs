@@ -1,7 +1,6 @@
 //! The fleet benchmark: what many connected agents cost the nodes, how fast a change reaches them, and how fast they
 //! recover from a restart (docs/operate/capacity.md). Each result is printed as soon as it is known.
 
-pub(crate) mod nodes;
 mod simulated_agent;
 
 use std::path::Path;
@@ -11,19 +10,20 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use launcher::Node;
 use proto::access::v1::{ApplyPoliciesRequest, PolicyChanges};
 use proto::ca::v1::{BatchWriteEntriesRequest, CreateEntryRequest, Entry, MeshMode};
-use proto::cluster::v1::{CreateJoinTokenRequest, JoinTokenKind, Namespace, UpdateNamespaceRequest};
+use proto::cluster::v1::{Namespace, UpdateNamespaceRequest};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use types::limits::ENTRIES_LIMIT_DEFAULT;
+use types::limits::{CONNECTIONS_MAX, ENTRIES_LIMIT_DEFAULT};
 
-use self::nodes::Nodes;
 use self::simulated_agent::{Agent, Shared, agent_id};
-use crate::cluster::{NAMESPACE, TRUST_DOMAIN};
+use crate::cluster::{NAMESPACE, TRUST_DOMAIN, new_nodes};
 use crate::load::{as_f64, run_all};
 use crate::report::median;
+use crate::usage::Usage;
 use crate::{BoxError, host};
 
 /// How many agents enroll, and first connect, in one step.
@@ -67,7 +67,7 @@ struct Pace {
 struct Fleet {
     size: FleetSize,
     pace: Pace,
-    nodes: Nodes,
+    nodes: Vec<Node>,
     client: Client,
     shared: Arc<Shared>,
     agents: Vec<Arc<Agent>>,
@@ -94,7 +94,7 @@ async fn measure(dir: &Path, size: FleetSize, pace: Pace) -> Result<(), BoxError
     }
     let spare_files = daemon::raise_open_files_limit(agents + SPARE_FILES_MIN)? - agents - RESERVED_FILES;
     println!("fleet: {agents} agents, {entries} entries, {nodes} node(s); CPU and memory are those of all nodes");
-    let (nodes, client) = Nodes::bootstrap(dir, nodes, agents).await?;
+    let (nodes, client) = start_cluster(dir, size).await?;
     let shared = Arc::new(Shared {
         round: AtomicU64::new(1),
         trust_fetches: Semaphore::new(spare_files.min(agents)),
@@ -102,7 +102,6 @@ async fn measure(dir: &Path, size: FleetSize, pace: Pace) -> Result<(), BoxError
         lost_streams: AtomicU64::new(0),
         last_failure: parking_lot::Mutex::default(),
     });
-    let client = client.with_timeout(Duration::from_secs(60));
     let mut fleet = Fleet { size, pace, nodes, client, shared, agents: Vec::new() };
 
     let empty = fleet.print_memory("memory of the empty cluster").await?;
@@ -121,23 +120,32 @@ async fn measure(dir: &Path, size: FleetSize, pace: Pace) -> Result<(), BoxError
     fleet.print_failures("failed calls and streams since connecting");
     fleet.measure_recovery().await?;
     drop(tasks);
-    fleet.nodes.kill().await
+    Ok(())
+}
+
+/// Starts the voters with room for all agents, and returns them with an admin's client.
+async fn start_cluster(dir: &Path, size: FleetSize) -> Result<(Vec<Node>, Client), BoxError> {
+    let mut nodes = new_nodes(dir, size.nodes)?;
+    // Only three quarters of the connections are protected from eviction.
+    let connections = size.agents.div_ceil(size.nodes) * 7 / 5;
+    if connections > CONNECTIONS_MAX {
+        nodes.iter_mut().for_each(|node| node.config.set_env("CHANCERY_CONNECTIONS_MAX", connections.to_string()));
+    }
+    let client = launcher::Cluster::form(&mut nodes, TRUST_DOMAIN).await?.client;
+    Ok((nodes, client))
 }
 
 impl Fleet {
     async fn enroll(&mut self) -> Result<(), BoxError> {
         self.client.refresh_trust().await?;
         let pins: Vec<_> = self.client.trust_document().pins().collect();
-        for (index, node) in (0..self.size.agents).zip(self.nodes.addresses()?.into_iter().cycle()) {
+        for (index, node) in (0..self.size.agents).zip(self.nodes.iter().map(|node| node.config.listen.api).cycle()) {
             self.agents.push(Arc::new(Agent::new(index, Arc::clone(&self.shared), node, &pins)?));
         }
         let (client, mut progress) = (&self.client, Progress::new("agents enrolled", self.size.agents));
         for step in self.agents.chunks(AGENTS_PER_STEP) {
             let enrollments = step.iter().map(|agent| async move {
-                let (kind, agent_id) = (JoinTokenKind::Agent.into(), agent_id(agent.index));
-                let request = CreateJoinTokenRequest { kind, agent_id, ..Default::default() };
-                let token = client.cluster().create_join_token(request).await?.token;
-                agent.enroll(token).await
+                agent.enroll(launcher::create_join_token(client, Some(&agent_id(agent.index))).await?).await
             });
             run_all(CONCURRENCY, enrollments).await?;
             progress.add(step.len());
@@ -210,19 +218,19 @@ impl Fleet {
 
     /// Kills all nodes, starts them again at once, and times the recovery from that start.
     async fn measure_recovery(&mut self) -> Result<(), BoxError> {
-        self.nodes.kill().await?;
+        self.nodes.iter_mut().try_for_each(Node::kill)?;
         self.shared.round.fetch_add(1, SeqCst);
         self.shared.lost_streams.store(0, SeqCst);
         let started = Instant::now();
-        self.nodes.restart()?;
+        self.nodes.iter_mut().try_for_each(Node::start)?;
         let times = self.wait_for("agents reconnected", &self.agents, &|agent| self.is_serving(agent)).await?;
         for (share, time) in ["the first agent has", "half of the agents have", "all agents have"].iter().zip(times) {
             print(&format!("restart: {share} both streams"), time.duration_since(started).as_secs_f64(), "s");
         }
         self.wait_for("agents reported", &self.agents, &Agent::has_reported).await?;
         print("restart: all agents have sent their reports", started.elapsed().as_secs_f64(), "s");
-        print("restart: CPU time", self.nodes.cpu()?.as_secs_f64(), "s");
-        print("restart: peak memory", self.nodes.memory_kib("VmHWM:")? / 1_024.0, "MiB");
+        print("restart: CPU time", self.total(|usage| usage.cpu)?.as_secs_f64(), "s");
+        print("restart: peak memory", as_f64(self.total(|usage| usage.peak_kib)?) / 1_024.0, "MiB");
         self.print_failures("restart: failed calls and streams");
         println!("{:<52} {:>9}", "restart: streams that were lost again", self.shared.lost_streams.load(SeqCst));
         Ok(())
@@ -231,14 +239,14 @@ impl Fleet {
     /// Prints the resident memory after a pause, and returns it in KiB.
     async fn print_memory(&self, name: &str) -> Result<f64, BoxError> {
         sleep(self.pace.pause).await;
-        let kib = self.nodes.memory_kib("VmRSS:")?;
+        let kib = as_f64(self.total(|usage| usage.resident_kib)?);
         print(name, kib / 1_024.0, "MiB");
         Ok(kib)
     }
 
     async fn print_cpu(&self, name: &str, with_changes: bool) -> Result<(), BoxError> {
         sleep(self.pace.pause).await;
-        let (before, started, mut changes) = (self.nodes.cpu()?, Instant::now(), 0);
+        let (before, started, mut changes) = (self.total(|usage| usage.cpu)?, Instant::now(), 0);
         let mut ticks = tokio::time::interval(CHANGE_INTERVAL);
         while started.elapsed() < self.pace.window {
             ticks.tick().await;
@@ -247,10 +255,15 @@ impl Fleet {
                 changes += 1;
             }
         }
-        let (cpu, seconds) = (self.nodes.cpu()?.saturating_sub(before), started.elapsed().as_secs_f64());
+        let (cpu, seconds) = (self.total(|usage| usage.cpu)?.saturating_sub(before), started.elapsed().as_secs_f64());
         let unit = format!("cores, at {:.0} changes/s", as_f64(changes as u64) / seconds);
         print(name, cpu.as_secs_f64() / seconds, if with_changes { &unit } else { "cores" });
         Ok(())
+    }
+
+    /// Returns the sum of one resource's usage over all nodes.
+    fn total<T: std::iter::Sum>(&self, resource: impl Fn(Usage) -> T) -> Result<T, BoxError> {
+        self.nodes.iter().map(|node| Usage::of(node.pid()?).map(&resource)).sum()
     }
 
     /// Prints the number of failures since the last call.

@@ -18,6 +18,7 @@ use chancery_client::api::request_id;
 use chancery_client::tls::{Identity, KeepAlive, PinSet, PinnedServerVerifier, client_config};
 use crypto::sign::P256Signer;
 use hyper_util::rt::TokioIo;
+use launcher::now;
 use parking_lot::Mutex;
 use proto::access::v1::{ReportPostureRequest, ReportTrafficRequest};
 use proto::ca::v1::{AckBundleRequest, Posture, RedeemTokenRequest, WatchRequest};
@@ -33,7 +34,6 @@ use types::limits::{CALL_TIMEOUT, HANDSHAKE_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use types::{Scope, SpkiHash};
 
 use crate::BoxError;
-use crate::cluster::now;
 
 /// The source address of the first agent. Linux routes all of 127.0.0.0/8 to loopback.
 const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
@@ -100,7 +100,7 @@ impl Agent {
         node: SocketAddr,
         pins: &[SpkiHash],
     ) -> Result<Self, BoxError> {
-        let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{}", agent_id(index)), now()?)?;
+        let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{}", agent_id(index)), now())?;
         let tls = client_config(&identity, PinnedServerVerifier::new(PinSet::new(pins.iter().copied())))?;
         let number = u32::try_from(index)?;
         Ok(Self {

@@ -39,7 +39,7 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         revoked_agent.kill()?;
         for node in &mut cluster.nodes {
             node.kill()?;
-            node.config().env = faketime_env(&shift)?;
+            node.config.env.extend(faketime_env(&shift)?);
         }
         // With three or more nodes, the last node starts only after the others have made progress without it.
         let last = cluster.nodes.len() - 1;
@@ -80,13 +80,13 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
     Ok(())
 }
 
-/// Runs an admin command, retrying for up to 30 seconds while the cluster recovers.
+/// Runs an admin command, retrying while the cluster recovers.
 fn run_with_retries(admin: &Admin, shift: &str, args: &[&str]) -> Result<String, String> {
     let started = Instant::now();
     loop {
         match admin.run(shift, args).map_err(|error| error.to_string())? {
             Ok(output) => return Ok(output),
-            Err(reason) if started.elapsed() > Duration::from_secs(30) => return Err(reason),
+            Err(reason) if started.elapsed() > launcher::WAIT_TIMEOUT => return Err(reason),
             Err(_) => std::thread::sleep(Duration::from_millis(200)),
         }
     }
@@ -138,7 +138,7 @@ async fn encrypt(cluster: &Cluster) -> Result<Vec<u8>, BoxError> {
 /// Checks that every node can still decrypt the ciphertext from before the outage, and returns the violations.
 async fn check_decrypts(cluster: &Cluster, ciphertext: &[u8]) -> Vec<String> {
     let mut violations = Vec::new();
-    for (node, client) in cluster.clients.per_node.iter().enumerate() {
+    for (node, client) in cluster.clients.verifying_clients().iter().enumerate() {
         let request = kms::DecryptRequest {
             parent: "namespaces/default".into(),
             ciphertext: ciphertext.to_vec(),

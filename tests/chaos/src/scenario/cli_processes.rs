@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
+use launcher::wait_until;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as wire;
 
 use crate::BoxError;
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::Cluster;
 use crate::tools::faketime_library;
 
 /// Returns the environment variables that shift a process's wall clock but not its monotonic clock. An empty `shift`
@@ -23,14 +24,10 @@ pub(super) fn faketime_env(shift: &str) -> Result<Vec<(String, String)>, BoxErro
     Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec())
 }
 
-/// Builds a command that runs this binary as `chancery` with a shifted clock and without inherited `CHANCERY_*`
-/// variables.
+/// Builds a `chancery` command with a shifted clock.
 fn chancery_command(shift: &str) -> Result<Command, BoxError> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg("chancery").stdin(Stdio::null());
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CHANCERY_")) {
-        command.env_remove(name);
-    }
+    let mut command = launcher::command(launcher::find_program()?);
+    command.stdin(Stdio::null()).env("CHANCERY_TIMEOUT", launcher::cli_timeout());
     command.envs(faketime_env(shift)?);
     Ok(command)
 }
@@ -58,8 +55,8 @@ impl Admin {
         }
         let profile = Profile {
             name: principal,
-            cluster_id: clients.cluster_id,
-            cluster_key_hash: clients.cluster_key_hash,
+            cluster_id: clients.cluster.id,
+            cluster_key_hash: clients.cluster.key_hash,
             endpoints: clients.addresses.clone(),
         };
         credentials_dir.write_profile(&profile)?;
@@ -85,12 +82,7 @@ impl Agent {
     /// Joins an agent with a join token, creates its entry, and waits until a workload gets an SVID.
     pub(super) async fn join(cluster: &Cluster, name: &str) -> Result<Self, BoxError> {
         let data_dir = cluster.dir().join(format!("agent-{name}"));
-        let request = wire::CreateJoinTokenRequest {
-            kind: wire::JoinTokenKind::Agent.into(),
-            agent_id: name.into(),
-            ..Default::default()
-        };
-        let token = cluster.clients.all.cluster().create_join_token(request).await?.token;
+        let token = launcher::create_join_token(&cluster.clients.all, Some(name)).await?;
         let file = data_dir.with_extension("token");
         chancery_client::private_file::write(&file, token.as_bytes())?;
         let mut agent = Self { data_dir, child: None };

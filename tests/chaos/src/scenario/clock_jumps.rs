@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chancery_client::https::{self, GetRequest, HttpsError};
+use launcher::{now, status, wait_until};
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
@@ -14,7 +15,7 @@ use types::Time;
 use types::limits::CLOCK_SKEW_MAX;
 
 use crate::BoxError;
-use crate::cluster::{ClusterClients, now, sleep_for, status, wait_until};
+use crate::cluster::{ClusterClients, sleep_for};
 use crate::probes::{Outage, ProbeKind};
 use crate::report::ScenarioReport;
 use crate::workload::versions;
@@ -103,7 +104,7 @@ async fn reset_clocks(harness: &mut Harness, clocks: &NodeClocks) -> Result<(), 
         let Some(cluster_status) = status(admin).await else { return false };
         let cluster_time =
             cluster_status.cluster_time.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();
-        let is_ahead = now().is_ok_and(|now| Time(cluster_time * 1_000).since(now) > CLOCK_SKEW_MAX);
+        let is_ahead = Time(cluster_time * 1_000).since(now()) > CLOCK_SKEW_MAX;
         if is_ahead || cluster_status.pending_clock_jump.is_some() || cluster_status.unconfirmed_clock_jump.is_some() {
             // This fails until a majority of nodes have reported their clocks.
             let _ = admin.cluster().reset_time(cluster::ResetTimeRequest::default()).await;

@@ -7,8 +7,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use launcher::NodeConfig;
+
 use crate::BoxError;
-use crate::node::NodeConfig;
 use crate::report::ScenarioReport;
 use crate::tools::faketime_library;
 
@@ -50,7 +51,7 @@ impl NodeClocks {
                 // Leases use the time since boot, which cannot be set.
                 ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
             ];
-            node_config.env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+            pairs.into_iter().for_each(|(name, value)| node_config.set_env(name, value));
         }
         Ok(clocks)
     }

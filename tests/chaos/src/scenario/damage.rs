@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use launcher::wait_until;
 use proto::ca::v1 as ca;
 use proto::kms::v1 as kms;
 use tokio::task::JoinSet;
 use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 
 use crate::BoxError;
-use crate::cluster::{Cluster, sleep_for, wait_until};
+use crate::cluster::{Cluster, sleep_for};
 use crate::report::ScenarioReport;
 use crate::stats::SeededRng;
 use crate::tools::run_command;
@@ -212,7 +213,7 @@ async fn count_missing_keys(cluster: &Cluster, node: usize, newest: &[String]) -
 /// Checks every acknowledged write on every node and returns the violations.
 async fn find_lost_writes(cluster: &Cluster, keys: &BTreeMap<String, u32>) -> Result<Vec<String>, BoxError> {
     let mut violations = Vec::new();
-    for (node, client) in cluster.clients.per_node.iter().enumerate() {
+    for (node, client) in cluster.clients.verifying_clients().iter().enumerate() {
         for (key, version) in keys {
             if versions(client, key).await?.last() != Some(version) {
                 violations.push(format!("node {}: newest version of {key} is not {version}", node + 1));

@@ -8,14 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use launcher::{status, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::BoxError;
-use crate::cluster::{sleep_for, status, wait_until};
-use crate::node::NodeConfig;
+use crate::cluster::sleep_for;
 use crate::report::ScenarioReport;
 use crate::tools::run_command;
 
 use super::ScenarioConfig;
-use super::harness::{Harness, loopback_configs, node_dir};
+use super::harness::{Harness, loopback_configs, node_config, node_dir};
 use super::power::LoopDisk;
 
 /// Size of each disk: large enough to run a node, and small enough to fill quickly.
@@ -30,8 +32,8 @@ const HUNG: &str = "is hung";
 pub(super) async fn full(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
     let disks =
         (1..=config.nodes).map(|number| TmpfsDisk::mount(&config.dir, number)).collect::<Result<Vec<_>, _>>()?;
-    let node_config = |disk: &TmpfsDisk| NodeConfig::on_loopback(disk.mount_point.join("data"));
-    let mut harness = Harness::start(config, disks.iter().map(node_config).collect::<Result<Vec<_>, _>>()?).await?;
+    let node_configs = disks.iter().map(|disk| node_config(disk.mount_point.join("data")));
+    let mut harness = Harness::start(config, node_configs.collect::<Result<_, _>>()?).await?;
     let mut recoveries = Vec::new();
     for round in 0..config.rounds {
         let victim = victim(&harness, round).await?;
@@ -87,8 +89,8 @@ pub(super) async fn eio(config: &ScenarioConfig, report: &mut ScenarioReport) ->
 pub(super) async fn hung(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
     let disks =
         (1..=config.nodes).map(|number| LoopDisk::create(&config.dir, number)).collect::<Result<Vec<_>, _>>()?;
-    let node_config = |disk: &LoopDisk| NodeConfig::on_loopback(disk.mount_point.join("data"));
-    let mut harness = Harness::start(config, disks.iter().map(node_config).collect::<Result<Vec<_>, _>>()?).await?;
+    let node_configs = disks.iter().map(|disk| node_config(disk.mount_point.join("data")));
+    let mut harness = Harness::start(config, node_configs.collect::<Result<_, _>>()?).await?;
     let mut handovers = Vec::new();
     for round in 0..config.rounds {
         let victim = victim(&harness, round + 1).await?;
@@ -108,7 +110,7 @@ pub(super) async fn hung(config: &ScenarioConfig, report: &mut ScenarioReport) -
             harness.probes.last_error(victim).is_some_and(|error| error.contains(HUNG))
         })
         .await?;
-        if !harness.cluster.node(victim)?.has_logged(HUNG) {
+        if !harness.cluster.node(victim)?.log().contains(HUNG) {
             report.fail(format!("node {victim_id} did not log that its disk is hung"));
         }
         harness.measure_write_gap(Instant::now()).await?;
@@ -135,7 +137,7 @@ pub(super) async fn stall(config: &ScenarioConfig, report: &mut ScenarioReport) 
         harness.wait_for_writes(20).await?;
         drop(injector);
         harness.wait_for_writes(20).await?;
-        if harness.cluster.node(victim)?.has_logged(HUNG) {
+        if harness.cluster.node(victim)?.log().contains(HUNG) {
             report.fail(format!("node {} considered its slow disk hung", victim + 1));
         }
     }
@@ -234,7 +236,7 @@ impl Drop for Freeze<'_> {
 struct SyncFaultInjector(Child);
 
 impl SyncFaultInjector {
-    fn attach(pid: u32, injection: &str) -> Result<Self, BoxError> {
+    fn attach(pid: Pid, injection: &str) -> Result<Self, BoxError> {
         let mut command = Command::new("strace");
         command.args(["-qq", "-f", "-o", "/dev/null", "-p", &pid.to_string()]);
         command.args(["-e", "trace=fdatasync,fsync", "-e", &format!("inject=fdatasync,fsync:{injection}")]);
@@ -246,7 +248,7 @@ impl SyncFaultInjector {
 impl Drop for SyncFaultInjector {
     fn drop(&mut self) {
         // SIGTERM lets strace detach cleanly. After SIGKILL, the kernel would resume the traced process instead.
-        let _ = rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), rustix::process::Signal::TERM);
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
         let _ = self.0.wait();
     }
 }

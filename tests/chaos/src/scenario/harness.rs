@@ -1,18 +1,18 @@
 //! The harness that most scenarios share: a cluster with a workload and probes, write outage measurement, and the final
 //! checks.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use launcher::{NodeConfig, WAIT_TIMEOUT, wait_until};
 use proto::audit::v1 as audit;
 use proto::kms::v1 as kms;
 use tokio::task::JoinSet;
 
 use crate::BoxError;
-use crate::cluster::{Cluster, wait_until};
-use crate::node::NodeConfig;
+use crate::cluster::Cluster;
 use crate::probes::{Outage, ProbeResult, Probes, errors_outside_outages};
 use crate::report::ScenarioReport;
 use crate::stats::format_percentiles;
@@ -25,8 +25,6 @@ use super::scheduled_rotation::ScheduledKey;
 const WRITE_ATTEMPT_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of concurrent write attempts.
 const WRITE_ATTEMPTS_MAX: usize = 100;
-/// The scenario fails if no write succeeds within this time after a fault.
-const WRITE_RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A cluster under load.
 pub(super) struct Harness {
@@ -46,11 +44,16 @@ pub(super) struct Harness {
 
 /// Returns a loopback configuration for each node.
 pub(super) fn loopback_configs(config: &ScenarioConfig) -> Result<Vec<NodeConfig>, BoxError> {
-    (1..=config.nodes).map(|number| NodeConfig::on_loopback(node_dir(&config.dir, number))).collect()
+    (1..=config.nodes).map(|number| node_config(node_dir(&config.dir, number))).collect()
+}
+
+/// Returns the configuration of a node on loopback ports with the data directory `dir`.
+pub(super) fn node_config(dir: PathBuf) -> Result<NodeConfig, BoxError> {
+    NodeConfig::new(launcher::find_program()?, dir)
 }
 
 /// Returns the data directory of a node.
-pub(super) fn node_dir(parent_dir: &Path, number: usize) -> std::path::PathBuf {
+pub(super) fn node_dir(parent_dir: &Path, number: usize) -> PathBuf {
     parent_dir.join(format!("node-{number}"))
 }
 
@@ -84,14 +87,14 @@ impl Harness {
     /// Waits until `count` more writes have been acknowledged.
     pub(super) async fn wait_for_writes(&self, count: u64) -> Result<(), BoxError> {
         let before = self.workload.writes();
-        crate::cluster::wait_until("writes", async || self.workload.writes() >= before + count).await
+        wait_until("writes", async || self.workload.writes() >= before + count).await
     }
 
     /// Starts new writes until one is acknowledged, then records and returns the time elapsed since `since`.
     pub(super) async fn measure_write_gap(&mut self, since: Instant) -> Result<Duration, BoxError> {
         let mut in_flight = JoinSet::new();
         let mut gap_clients = self.gap_clients.iter().cycle();
-        while since.elapsed() < WRITE_RECOVERY_TIMEOUT {
+        while since.elapsed() < WAIT_TIMEOUT {
             if in_flight.len() < WRITE_ATTEMPTS_MAX
                 && let Some(client) = gap_clients.next()
             {
@@ -104,7 +107,7 @@ impl Harness {
                 return Ok(gap);
             }
         }
-        Err(format!("no write was acknowledged within {WRITE_RECOVERY_TIMEOUT:?}").into())
+        Err(format!("no write was acknowledged within {WAIT_TIMEOUT:?}").into())
     }
 
     /// Waits until `node` serves again, and records an outage that started at `from`.
@@ -170,7 +173,7 @@ async fn check_audit_roots_agree(cluster: &Cluster) -> Result<(), BoxError> {
     let mut tree_heads = Vec::new();
     let agreed = wait_until("all nodes to agree on the cluster audit log root", async || {
         tree_heads.clear();
-        for client in &cluster.clients.per_node {
+        for client in cluster.clients.verifying_clients() {
             let Ok(heads) = client.audit().get_heads(audit::GetHeadsRequest::default()).await else { return false };
             let cluster_head = |heads: &[audit::TreeHead]| {
                 heads.iter().find(|head| head.log == "cluster").map(|head| (head.size, head.root.clone()))

@@ -58,13 +58,13 @@ pub(super) async fn upgrade(config: &ScenarioConfig, report: &mut ScenarioReport
     let other = other_build().ok_or("no other build given: pass --other")?;
     let mut node_configs = loopback_configs(config)?;
     for node_config in &mut node_configs {
-        node_config.program = Some(other.clone());
+        node_config.program.clone_from(&other);
     }
     let mut harness = Harness::start(config, node_configs).await?;
     let mut gaps = WriteGaps::start(&harness).await?;
     for round in 0..config.rounds {
         for node in &mut harness.cluster.nodes {
-            node.config().program = (round % 2 == 1).then(|| other.clone());
+            node.config.program = if round % 2 == 1 { other.clone() } else { launcher::find_program()? };
         }
         rolling_restart(&mut harness, &mut gaps).await?;
     }

@@ -4,16 +4,17 @@
 
 use std::time::{Duration, Instant};
 
+use launcher::Listen;
+
 use crate::BoxError;
 use crate::cluster::sleep_for;
 use crate::netns::{Network, address};
-use crate::node::NodeConfig;
 use crate::probes::{Outage, ProbeKind};
 use crate::report::ScenarioReport;
 use crate::stats::SeededRng;
 
 use super::ScenarioConfig;
-use super::harness::{Harness, node_dir};
+use super::harness::{Harness, loopback_configs};
 
 /// Duration of a partition: long enough for an election, and much shorter than a lease.
 const PARTITION_DURATION: Duration = Duration::from_secs(5);
@@ -162,21 +163,31 @@ impl PartitionHarness {
         let network = Network::new(
             config.hosts.clone().ok_or("this scenario needs network namespaces: start it with `chaos run`")?,
         );
-        let node_config = |number: usize| -> Result<NodeConfig, BoxError> {
-            Ok(NodeConfig::on_address(node_dir(&config.dir, number), address(number)?, network.command_prefix(number)))
-        };
-        let node_configs = (1..=config.nodes).map(node_config).collect::<Result<Vec<_>, _>>()?;
+        let mut node_configs = loopback_configs(config)?;
+        for (node_config, number) in node_configs.iter_mut().zip(1..) {
+            let ip = address(number)?;
+            let [api, peer, health] = [7443, 7444, 7445].map(|port| (ip, port).into());
+            node_config.listen = Listen { api, peer, health };
+            node_config.command_prefix = network.command_prefix(number);
+        }
         Ok(Self { harness: Harness::start(config, node_configs).await?, network, nodes: config.nodes })
     }
 
-    /// Heals the partition and waits until every node serves reads and probes. No outage is recorded, because nodes
-    /// must keep serving through such a short partition.
+    /// Checks that every node still serves probes, heals the partition, and waits until every node serves reads too.
+    /// No outage is recorded, because nodes must keep serving through such a short partition.
     async fn heal(&mut self) -> Result<(), BoxError> {
+        self.wait_all_serving().await?;
         self.network.heal(self.nodes)?;
         self.harness.cluster.wait_all_caught_up().await?;
-        for node in 0..self.nodes {
-            self.harness.probes.wait_serving(node, Instant::now()).await?;
-        }
+        self.wait_all_serving().await?;
         self.harness.wait_for_writes(20).await
+    }
+
+    async fn wait_all_serving(&self) -> Result<(), BoxError> {
+        let since = Instant::now();
+        for node in 0..self.nodes {
+            self.harness.probes.wait_serving(node, since).await?;
+        }
+        Ok(())
     }
 }

@@ -2,8 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-
 use crate::BoxError;
 use crate::cluster::sleep_for;
 use crate::report::ScenarioReport;
@@ -18,10 +16,10 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
     for _ in 0..config.rounds {
         let leader = harness.cluster.leader().await?;
         let from = Instant::now();
-        harness.cluster.node(leader)?.signal(Signal::STOP)?;
+        harness.cluster.node(leader)?.pause()?;
         let gap = if config.is_single_node() { Ok(PAUSE_DURATION) } else { harness.measure_write_gap(from).await };
         sleep_for(PAUSE_DURATION.saturating_sub(from.elapsed())).await;
-        harness.cluster.node(leader)?.signal(Signal::CONT)?;
+        harness.cluster.node(leader)?.resume()?;
         gap?;
         harness.wait_recovered(leader, from).await?;
         harness.wait_for_writes(20).await?;

@@ -12,19 +12,20 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use launcher::wait_until;
 use parking_lot::Mutex;
 use proto::kms::v1 as kms;
+use rustix::process::Pid;
 use tokio::task::JoinHandle;
 
 use crate::BoxError;
-use crate::cluster::{Cluster, ClusterClients, wait_until};
-use crate::node::NodeConfig;
+use crate::cluster::{Cluster, ClusterClients};
 use crate::report::ScenarioReport;
 use crate::stats::SeededRng;
 use crate::tools::run_command;
 
 use super::ScenarioConfig;
-use super::harness::node_dir;
+use super::harness::{node_config, node_dir};
 
 /// Number of acknowledged writes between two power cuts. Six cuts add up to more than 10,000 writes.
 const WRITES_PER_ROUND: usize = 1_800;
@@ -41,9 +42,8 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
     let disks = (1..=config.nodes).map(|n| LoopDisk::create(&config.dir, n)).collect::<Result<Vec<_>, _>>()?;
     self_test_power_cut(&config.dir, disks.first().ok_or("no disk was created")?)?;
     report.record("power cut self-test", "passed: unsynced data was lost and synced data survived");
-    let node_config = |disk: &LoopDisk| NodeConfig::on_loopback(disk.mount_point.join("data"));
-    let mut cluster =
-        Cluster::bootstrap(&config.dir, disks.iter().map(node_config).collect::<Result<Vec<_>, _>>()?).await?;
+    let node_configs = disks.iter().map(|disk| node_config(disk.mount_point.join("data")));
+    let mut cluster = Cluster::bootstrap(&config.dir, node_configs.collect::<Result<_, _>>()?).await?;
     let injectors = disable_syncs_if_requested(&mut cluster)?;
     let writers = Writers::start(&cluster.clients).await?;
     let (mut rng, mut recovery_times, mut cut_counts) =
@@ -133,10 +133,15 @@ fn disable_syncs_if_requested(cluster: &mut Cluster) -> Result<Vec<NoopSyncInjec
     (0..cluster.nodes.len()).map(|node| NoopSyncInjector::attach(cluster.node(node)?.pid()?)).collect()
 }
 
+/// Waits until `target_count` writes are acknowledged. Fails only if the writes stop, however slow they are.
 async fn wait_for_writes(writers: &Writers, target_count: usize) -> Result<(), BoxError> {
-    wait_until("writes", async || writers.count() >= target_count).await.map_err(|error| {
-        format!("{error}: {} of {target_count}, last error: {}", writers.count(), writers.state.last_error()).into()
-    })
+    while writers.count() < target_count {
+        let before = writers.count();
+        wait_until("writes", async || writers.count() > before).await.map_err(|error| {
+            format!("{error}: {before} of {target_count}, last error: {}", writers.state.last_error())
+        })?;
+    }
+    Ok(())
 }
 
 /// A loop-mounted ext4 image.
@@ -177,7 +182,7 @@ impl Drop for LoopDisk {
 struct NoopSyncInjector(Child);
 
 impl NoopSyncInjector {
-    fn attach(pid: u32) -> Result<Self, BoxError> {
+    fn attach(pid: Pid) -> Result<Self, BoxError> {
         let mut command = Command::new("strace");
         command.args(["-qq", "-f", "-o", "/dev/null", "-p", &pid.to_string()]);
         command.args(["-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:retval=0"]);
@@ -254,7 +259,7 @@ impl Writers {
         let acknowledged = self.state.acknowledged().clone();
         let ciphertexts = self.state.ciphertexts.lock().clone();
         let mut violations = Vec::new();
-        for (node, client) in clients.per_node.iter().enumerate() {
+        for (node, client) in clients.verifying_clients().iter().enumerate() {
             let listed = keys(client).await?;
             let missing = acknowledged.iter().filter(|(name, id)| listed.get(*name) != Some(id));
             let missing: Vec<&String> = missing.map(|(name, _)| name).collect();

@@ -3,11 +3,12 @@
 
 use std::time::{Duration, Instant};
 
+use launcher::wait_until;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 
 use crate::BoxError;
-use crate::cluster::{ClusterClients, wait_until};
+use crate::cluster::ClusterClients;
 use crate::report::ScenarioReport;
 use crate::workload::versions;
 

@@ -46,7 +46,7 @@ impl Baseline {
             .current_dir(self.dir.path())
             .env("CHANCERY_ADDR", self.node.api_address().to_string())
             .env("CHANCERY_IDENTITY", self.dir.path().join("rescue"))
-            .env("CHANCERY_TIMEOUT", "60s")
+            .env("CHANCERY_TIMEOUT", launcher::cli_timeout())
             .stdin(Stdio::null())
             .output()
             .expect("runs");

@@ -7,7 +7,7 @@ use std::process::Output;
 
 use crate::backup_restore::{parse_json, path_str};
 use crate::membership::wait_for_record;
-use crate::node_join::{ShamirCluster, stderr, stdout, wait_for_socket};
+use crate::node_join::{ShamirCluster, stderr, stdout};
 use crate::support::{
     Cluster, ClusterSpec, Node, command, create_join_token, create_key, status, wait_until, write_private_file,
 };
@@ -102,7 +102,6 @@ fn restore(cluster: &ShamirCluster, node: &Node, data_dir: &Path, seal: &[&str])
 
 /// Unseals a node over its API with two shares, and checks that it has the key.
 async fn unseal_remotely(cluster: &ShamirCluster, node: &Node, shares: &Path) {
-    wait_for_socket(node).await;
     let address = node.api_address().to_string();
     for share in ["share-1.txt", "share-2.txt"] {
         stdout(&cluster.cli(&["--addr", &address, "seal", "unseal", "--share-file", path_str(&shares.join(share))]));

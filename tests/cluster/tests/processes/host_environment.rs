@@ -20,7 +20,7 @@ use types::Time;
 
 use crate::backup_restore::path_str;
 use crate::support::{
-    Cluster, ClusterSpec, Node, WAIT_TIMEOUT, command, command_with_ulimit, create_join_token, wait_until,
+    Cluster, ClusterSpec, Node, WAIT_TIMEOUT, command, command_with_ulimit, create_join_token, must, wait_until,
     write_private_file,
 };
 
@@ -104,7 +104,8 @@ fn startup_error_names_insufficient_memory_limit() {
 async fn node_survives_locked_memory_exhaustion() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let one_page = Rlimit { current: Some(4_096), maximum: Some(4_096) };
-    prlimit(Some(node_pid(&cluster.nodes[0])), Resource::Memlock, one_page).expect("should lower the limit");
+    prlimit(Some(must(launcher::Node::pid(&cluster.nodes[0]))), Resource::Memlock, one_page)
+        .expect("should lower the limit");
     // One page holds three of these keys.
     for key in ["a", "b", "c", "d", "e"] {
         let mut output = cluster.cli(&cluster.root, &["key", "create", key, "--algorithm", "rsa-pss-2048-sha-256"]);
@@ -132,8 +133,7 @@ async fn sighup_reloads_log_level_and_certificates() {
     cluster.nodes[0].start(&["--config", path_str(&config)]);
     cluster.wait_for_voters(&cluster.client().await).await;
     let node = &cluster.nodes[0];
-    let (web, send_sighup) =
-        (listen_address(node, "web"), || kill_process(node_pid(node), Signal::HUP).expect("signals"));
+    let (web, send_sighup) = (listen_address(node, "web"), || must(node.signal(Signal::HUP)));
     assert!(serves_certificate(web, &first).await);
 
     let second = write_certificate(&certificate, &key);
@@ -278,13 +278,7 @@ fn flood_socket(path: &Path, connections: usize) -> Vec<UnixStream> {
 }
 
 fn listen_address(node: &Node, port: &str) -> SocketAddr {
-    let addresses = fs::read(node.dir().join("addresses.json")).expect("reads");
-    let addresses: serde_json::Value = serde_json::from_slice(&addresses).expect("JSON");
-    addresses[port].as_str().expect("port should be bound").parse().expect("address should be valid")
-}
-
-fn node_pid(node: &Node) -> Pid {
-    Pid::from_raw(node.pid().cast_signed()).expect("process ID should be valid")
+    must(launcher::Node::bound_address(node.dir(), port))
 }
 
 /// Writes a new self-signed certificate and its key.

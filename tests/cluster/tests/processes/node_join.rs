@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use proto::cluster::v1 as wire;
 
 use crate::backup_restore::{parse_json, path_str};
-use crate::support::{Cluster, ClusterSpec, Node, Operator, command, wait_until, write_private_file};
+use crate::support::{Cluster, ClusterSpec, Node, Operator, cli_timeout, command, wait_until, write_private_file};
 
 /// A single-node cluster with a 2-of-3 Shamir seal, initialized through the CLI.
 pub(crate) struct ShamirCluster {
@@ -23,7 +23,6 @@ impl ShamirCluster {
         let flags = configure(&cluster);
         let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--seal", "shamir"]).collect();
         cluster.node.start(&flags);
-        wait_for_socket(&cluster.node).await;
         let shares = cluster.path("shares");
         let share_flags = ["--seal-shares-dir", path_str(&shares), "--seal-shares", "3", "--seal-threshold", "2"];
         stdout(&cluster.cli(&[&init_args(&cluster.node)[..], &share_flags].concat()));
@@ -43,6 +42,7 @@ impl ShamirCluster {
     pub(crate) fn cli(&self, arguments: &[&str]) -> Output {
         command()
             .args(arguments)
+            .env("CHANCERY_TIMEOUT", cli_timeout())
             .env("CHANCERY_IDENTITY", self.path("root"))
             .stdin(Stdio::null())
             .output()
@@ -62,11 +62,6 @@ pub(crate) fn stdout(output: &Output) -> String {
 pub(crate) fn stderr(output: &Output) -> String {
     assert!(!output.status.success(), "command should have failed: {}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-pub(crate) async fn wait_for_socket(node: &Node) {
-    let socket = node.dir().join("admin.sock");
-    wait_until("the admin socket", async || chancery_client::tls::unix_channel(&socket).await.is_ok()).await;
 }
 
 fn init_args(node: &Node) -> [&str; 6] {
@@ -204,7 +199,6 @@ async fn file_seal_is_never_default() {
     assert!(error.contains("only these seal types: file.") && error.contains("--seal"), "{error}");
 
     node.start(&[]);
-    wait_for_socket(&node).await;
     let identity = cluster.scratch_dir().join("other");
     let error =
         stderr(&command().args(init_args(&node)).args(["--identity", path_str(&identity)]).output().expect("runs"));

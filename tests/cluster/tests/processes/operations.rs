@@ -99,7 +99,7 @@ async fn rolled_back_node_stops_and_harms_no_other() {
     std::fs::rename(&snapshot, &dir).expect("renames");
 
     cluster.nodes[2].start(&[]);
-    assert!(!cluster.nodes[2].wait_for_exit().success());
+    cluster.nodes[2].expect_startup_error();
     assert!(cluster.nodes[2].log().contains("rolled back"), "{}", cluster.nodes[2].log());
     run_ok(&cluster, &["cluster", "remove", "node-3", "--force"]);
     run_ok(&cluster, &["audit", "verify"]);

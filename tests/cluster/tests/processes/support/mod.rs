@@ -10,23 +10,17 @@ pub(crate) mod softhsm;
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chancery_client::tls::unix_channel;
-use chancery_client::{Address, Client, Config, Error};
+use chancery_client::{Client, Error};
 use proto::cluster::v1 as wire;
-use proto::rpc::RpcChannel as _;
 use types::{ClusterId, Reason, SpkiHash};
 
-pub(crate) use node::{Node, command, command_with_ulimit, free_port};
-pub(crate) use operator::{Operator, now};
+pub(crate) use launcher::{WAIT_TIMEOUT, cli_timeout, now, status};
+pub(crate) use node::{Node, command, command_with_ulimit};
+pub(crate) use operator::Operator;
 pub(crate) use secret_scanner::{SecretScanner, files_under};
 use softhsm::SoftHsm;
-
-/// Maximum time to wait for a condition. It is generous because other tests may be loading the machine.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Deadline for a client call, including retries.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings for a test cluster.
 #[derive(Clone, Copy)]
@@ -47,6 +41,7 @@ pub(crate) struct Cluster {
     pub(crate) root: Operator,
     pub(crate) id: ClusterId,
     pub(crate) key_hash: SpkiHash,
+    launched: launcher::Cluster,
     dir: tempfile::TempDir,
     spec: ClusterSpec,
 }
@@ -63,35 +58,17 @@ impl Cluster {
         let dir = tempfile::tempdir().expect("should create a temporary directory");
         let mut nodes: Vec<_> = (1..=spec.nodes).map(|number| Node::new(dir.path(), number, spec)).collect();
         let mut root = Operator::new(&dir.path().join("root"), "operators/root");
-        nodes[0].start(&[]);
-        let admin_socket = nodes[0].dir().join("admin.sock");
-        wait_until("the admin socket", async || unix_channel(&admin_socket).await.is_ok()).await;
-        let request = wire::InitRequest {
-            trust_domain: "test.chancery".into(),
-            operator_spki: root.spki(),
-            seal_passphrase: spec.passphrase.unwrap_or_default().into(),
-            ..Default::default()
-        };
-        let channel = unix_channel(&admin_socket).await.expect("connects");
-        let response = channel.unary(request).await.expect("forms").into_inner();
-        let id = ClusterId::from_hex(&response.cluster_id).expect("cluster ID should be valid hex");
-        let key_hash = SpkiHash::from_hex(&response.cluster_key_hash).expect("cluster key hash should be valid hex");
+        let launched = must(launcher::Cluster::init(&mut nodes[0], "test.chancery", root.signer()).await);
+        let (id, key_hash, client) = (launched.id, launched.key_hash, launched.client.clone());
         root.save_profile(id, key_hash, &nodes);
-        let mut cluster = Self { nodes, root, id, key_hash, dir, spec };
-        let first_client = cluster.client_as(&cluster.root, &[0]).await;
+        let mut cluster = Self { nodes, root, id, key_hash, launched, dir, spec };
         if spec.short_lease {
-            cluster.shorten_lease(&first_client).await;
+            cluster.shorten_lease(&client).await;
         }
-        for index in 1..spec.nodes {
-            let token = create_join_token(&first_client, None).await;
-            cluster.nodes[index].join(&token);
-            // Join one node at a time, because node IDs are assigned in join order.
-            wait_until("the node to be admitted", async || {
-                status(&first_client).await.is_some_and(|status| status.nodes.len() == index + 1)
-            })
-            .await;
+        for node in &mut cluster.nodes[1..] {
+            must(cluster.launched.join(node, &[]).await);
         }
-        cluster.wait_for_voters(&first_client).await;
+        cluster.wait_for_voters(&client).await;
         cluster
     }
 
@@ -144,26 +121,12 @@ impl Cluster {
 
     /// Returns a client for `nodes`, authenticated as `operator`.
     pub(crate) async fn client_as(&self, operator: &Operator, nodes: &[usize]) -> Client {
-        self.connect(operator, nodes, CALL_TIMEOUT).await
+        self.connect(operator, nodes, WAIT_TIMEOUT).await
     }
 
-    /// Retries the connection, because a node that was just started may need longer than a short `deadline`.
     async fn connect(&self, operator: &Operator, nodes: &[usize], deadline: Duration) -> Client {
-        let config = || Config {
-            endpoints: nodes.iter().map(|index| self.nodes[*index].api_address()).collect(),
-            identity: operator.identity(),
-            cluster_key_hash: self.key_hash,
-            trust_cache: None,
-            timeout: deadline,
-        };
-        let started = Instant::now();
-        loop {
-            match Client::connect(config()).await {
-                Ok(client) => return client,
-                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "cannot connect: {error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let endpoints: Vec<_> = nodes.iter().map(|index| self.nodes[*index].api_address()).collect();
+        must(self.launched.connect(&operator.identity(), &endpoints, deadline).await)
     }
 
     /// Enrolls a new operator. If `ttl_secs` is set, the enrollment expires after that many seconds.
@@ -199,6 +162,7 @@ impl Cluster {
         command()
             .args(arguments)
             .env("CHANCERY_ADDR", addresses.join(","))
+            .env("CHANCERY_TIMEOUT", cli_timeout())
             .env("CHANCERY_IDENTITY", operator.credentials_dir())
             .stdin(std::process::Stdio::null())
             .output()
@@ -219,11 +183,9 @@ impl Cluster {
     /// Waits until every node is an unsealed, reachable voter.
     pub(crate) async fn wait_for_voters(&self, client: &Client) {
         let size = self.nodes.len();
-        wait_until("every node to vote", async || {
-            let is_voter = |node: &wire::NodeStatus| {
-                node.reachable && matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower)
-            };
-            status(client).await.is_some_and(|status| status.nodes.len() == size && status.nodes.iter().all(is_voter))
+        must(launcher::wait_for_voters(client, size).await);
+        wait_until("other nodes to be removed", async || {
+            status(client).await.is_some_and(|now| now.nodes.len() == size)
         })
         .await;
     }
@@ -236,20 +198,9 @@ pub(crate) fn run_ok(cluster: &Cluster, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Returns the cluster status, or `None` if the call fails.
-pub(crate) async fn status(client: &Client) -> Option<wire::ClusterStatus> {
-    client.cluster().status(wire::GetStatusRequest {}).await.ok()
-}
-
 /// Creates a join token for the named agent, or for a node if `agent` is `None`.
 pub(crate) async fn create_join_token(client: &Client, agent: Option<&str>) -> String {
-    let kind = if agent.is_some() { wire::JoinTokenKind::Agent } else { wire::JoinTokenKind::Node };
-    let request = wire::CreateJoinTokenRequest {
-        kind: kind.into(),
-        agent_id: agent.unwrap_or_default().into(),
-        ..Default::default()
-    };
-    client.cluster().create_join_token(request).await.expect("should create a join token").token
+    must(launcher::create_join_token(client, agent).await)
 }
 
 /// Creates a key in the `default` namespace and returns its resource name.
@@ -273,11 +224,16 @@ pub(crate) fn expect_refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> (R
 }
 
 /// Polls `condition` until it is true. Panics with `description` after `WAIT_TIMEOUT`.
-pub(crate) async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting for {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+pub(crate) async fn wait_until(description: &str, condition: impl AsyncFnMut() -> bool) {
+    must(launcher::wait_until(description, condition).await);
+}
+
+/// Returns the value, or panics with the launcher's message, which may span several lines.
+#[track_caller]
+pub(crate) fn must<T>(result: Result<T, launcher::BoxError>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
     }
 }
 
@@ -289,9 +245,4 @@ pub(crate) const fn seconds(seconds: i64) -> prost_types::Duration {
 pub(crate) fn write_private_file(path: PathBuf, content: &str) -> PathBuf {
     chancery_client::private_file::write(&path, content.as_bytes()).expect("writes");
     path
-}
-
-/// Returns the loopback address with this port.
-pub(crate) fn loopback(port: u16) -> Address {
-    Address::parse(&format!("127.0.0.1:{port}")).expect("address should be valid")
 }

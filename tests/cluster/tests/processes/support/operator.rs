@@ -1,14 +1,13 @@
 //! A test operator, whose credentials directory is used by both in-process clients and the CLI.
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
-use types::{ClusterId, SpkiHash, Time};
+use types::{ClusterId, SpkiHash};
 
-use super::Node;
+use super::{Node, now};
 
 /// An operator's name and key. The key may or may not be enrolled.
 pub(crate) struct Operator {
@@ -35,6 +34,11 @@ impl Operator {
         self.credentials_dir.path().to_owned()
     }
 
+    /// Returns the private key.
+    pub(crate) const fn signer(&self) -> &P256Signer {
+        &self.signer
+    }
+
     /// Returns the DER-encoded public key.
     pub(crate) fn spki(&self) -> Vec<u8> {
         self.signer.spki_der()
@@ -51,10 +55,4 @@ impl Operator {
         let profile = Profile { name: self.name.clone(), cluster_id, cluster_key_hash, endpoints };
         self.credentials_dir.write_profile(&profile).expect("writes");
     }
-}
-
-/// Returns the current system time.
-pub(crate) fn now() -> Time {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    Time(u64::try_from(since_epoch.as_millis()).expect("fits"))
 }

@@ -3,7 +3,6 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use axum::extract::Path;
 use axum::{Router, routing};
@@ -93,10 +92,7 @@ async fn client_registers_orders_and_revokes() {
     assert_eq!(challenge["type"], "http-01");
     assert_eq!(client.post(finalize, csr(HOST)).await.problem(), "orderNotReady");
     assert_eq!(client.post(text(&challenge["url"]), Some(json!({}))).await.status, 200);
-    wait_until("the validation", Duration::from_secs(30), || async {
-        client.post(&order_url, None).await.body["status"] == "ready"
-    })
-    .await;
+    wait_until("the validation", || async { client.post(&order_url, None).await.body["status"] == "ready" }).await;
     assert_eq!(client.post(finalize, csr("other.shop.example.org")).await.problem(), "badCSR");
     let finalized = client.post(finalize, csr(HOST)).await;
     assert_eq!(finalized.body["status"], "valid", "{finalized:?}");
@@ -136,10 +132,8 @@ async fn policies_govern_orders_and_acme_keys() {
     let order = client.order(HOST).await;
     let authorization = client.post(text(&order.body["authorizations"][0]), None).await;
     client.post(text(&authorization.body["challenges"][0]["url"]), Some(json!({}))).await;
-    wait_until("the validation", Duration::from_secs(30), || async {
-        client.post(&order.created(), None).await.body["status"] == "ready"
-    })
-    .await;
+    wait_until("the validation", || async { client.post(&order.created(), None).await.body["status"] == "ready" })
+        .await;
 
     let forbid = async |principal: &str| {
         let text = format!(

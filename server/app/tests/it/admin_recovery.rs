@@ -2,8 +2,6 @@
 //! running node.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::audit::v1 as audit;
@@ -13,8 +11,6 @@ use server::config::SealKind;
 use types::Reason;
 
 use crate::support::{Cluster, PASSPHRASE, now, wait_until};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn recover_request(name: &str, signer: &P256Signer) -> wire::RecoverOperatorRequest {
     wire::RecoverOperatorRequest {
@@ -50,7 +46,7 @@ async fn expire_only_admin(cluster: &Cluster) {
         ..Default::default()
     };
     client.operators().enroll(enroll).await.expect("shorten enrollment TTL");
-    wait_until("the last admin to expire", WAIT_TIMEOUT, || async {
+    wait_until("the last admin to expire", || async {
         let listed = client.operators().list(wire::ListOperatorsRequest::default()).await;
         listed.is_err_and(|error| error.reason() == Some(Reason::CredentialRejected))
     })
@@ -82,7 +78,7 @@ async fn shamir_shares_recover_admin() {
     // A sealed node has no root key to check the shares against.
     cluster.stop(2).await;
     cluster.start(2).await;
-    wait_until("the node to respond", WAIT_TIMEOUT, || async { cluster.is_listening(2).await }).await;
+    wait_until("the node to respond", || async { cluster.is_listening(2).await }).await;
     let enough = wire::RecoverOperatorRequest { shares: shares[1..4].to_vec(), ..base_request };
     let (reason, text) = recover(&cluster, 2, &enough).await.expect_err("refuses");
     assert_eq!(reason, Some(Reason::Sealed));
@@ -122,7 +118,7 @@ async fn shamir_shares_recover_admin() {
 
     let search = audit::SearchRequest { resource: "operators/rescue".into(), page_size: 100, ..Default::default() };
     let mut records = Vec::new();
-    wait_until("the audit records", WAIT_TIMEOUT, || async {
+    wait_until("the audit records", || async {
         client.audit().search(search.clone()).await.is_ok_and(|page| page.records.len() >= 2)
     })
     .await;
@@ -147,7 +143,7 @@ async fn passphrase_recovers_admin_and_failures_are_audited() {
     recover(&cluster, 0, &correct).await.expect("recovers");
     let client = cluster.client().await;
     let search = audit::SearchRequest { principal: "local-admin".into(), page_size: 100, ..Default::default() };
-    wait_until("the audit record of the failed attempt", WAIT_TIMEOUT, || async {
+    wait_until("the audit record of the failed attempt", || async {
         let page = client.audit().search(search.clone()).await;
         page.is_ok_and(|page| {
             let is_recovery = |record: &&audit::Record| record.action == "SealService.RecoverOperator";

@@ -1,8 +1,6 @@
 //! Tests for agents that join by attestation, with a platform JWT or a machine certificate.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::tls::Identity;
@@ -245,7 +243,7 @@ async fn issuer_keys_are_fetched_by_oidc_discovery() {
     }
     set_attestor(&client, attestor).await.expect("set");
     let machine = unenrolled_client(&nodes).await;
-    wait_until("the issuer's keys to be discovered", Duration::from_secs(20), || async {
+    wait_until("the issuer's keys to be discovered", || async {
         join(&machine, platform.token("agent", "n1")).await.is_ok()
     })
     .await;
@@ -287,8 +285,7 @@ async fn node_selectors_restrict_svid_issuance() {
     let this_node = entry("here", "/ns/default/here", "n1").await;
     let other_node = entry("elsewhere", "/ns/default/elsewhere", "n2").await;
     let templated = entry("each", "/ns/default/{node}/logs", "{node}").await;
-    wait_until("the first SVID to be issued", Duration::from_secs(20), async || issue(&this_node, None).await.is_ok())
-        .await;
+    wait_until("the first SVID to be issued", async || issue(&this_node, None).await.is_ok()).await;
     assert_eq!(reason(issue(&other_node, None).await), Err(Some(Reason::PermissionDenied)));
     assert_eq!(
         issue(&templated, Some("n1")).await.expect("issue SVID for the agent's own node").spiffe_id,

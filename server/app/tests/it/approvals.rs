@@ -1,8 +1,6 @@
 //! Tests for changes that need the approval of other admins, through the API of any node.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::Client;
 use chancery_client::api::request_id;
 use chancery_client::tls::Identity;
@@ -18,7 +16,6 @@ use crate::support::keys::create_request;
 use crate::support::{Cluster, now, wait_until};
 
 const PARENT: &str = "namespaces/default";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Enrolls another admin, and returns its client and signing key.
 async fn enroll_admin(cluster: &Cluster, root: &Client, name: &str) -> (Client, P256Signer) {
@@ -165,12 +162,12 @@ async fn approval_allows_one_export_retryable_on_any_node() {
         let exports = records.iter().filter(|record| record.action == "KeyService.ExportKeyVersion");
         exports.filter_map(|record| record.detail.get(field).cloned()).collect::<Vec<_>>()
     };
-    wait_until("the audit record of the export", WAIT_TIMEOUT, async || {
+    wait_until("the audit record of the export", async || {
         // The first attempt and the retry on another node each have a record.
         audit_details(&name, "approval").await == [approval_name.as_str(); 2]
     })
     .await;
-    wait_until("the audit record of the consumed approval", WAIT_TIMEOUT, async || {
+    wait_until("the audit record of the consumed approval", async || {
         audit_details(&approval_name, "approved_by").await == ["alice"]
     })
     .await;

@@ -3,7 +3,6 @@
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use audit::archive::{ArchiveObject, MANIFEST_NAME, parse_object_name};
 use audit::manifest::Manifest;
@@ -14,8 +13,6 @@ use server::config::ArchiveSettings;
 
 use crate::support::keys::{create_key, encrypt};
 use crate::support::{Cluster, ClusterOptions, wait_until};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_resumes_after_outage_and_leader_change() {
@@ -31,11 +28,11 @@ async fn archive_resumes_after_outage_and_leader_change() {
     let follower = (leader + 1) % 3;
     let client = cluster.node_client(follower).await;
     use_new_key(&client, "before-outage").await;
-    wait_until("the first records to be archived", TIMEOUT, || async { has_key(&root, "before-outage") }).await;
+    wait_until("the first records to be archived", || async { has_key(&root, "before-outage") }).await;
 
     std::fs::remove_file(&root).expect("unmounts");
     use_new_key(&client, "during-outage").await;
-    wait_until("the metrics to report the outage", TIMEOUT, || async {
+    wait_until("the metrics to report the outage", || async {
         metric(&cluster, leader, "chancery_audit_archive_failures_total").await > 0
             && metric(&cluster, follower, "chancery_audit_archive_lag_records").await > 0
     })
@@ -45,7 +42,7 @@ async fn archive_resumes_after_outage_and_leader_change() {
     let transfer = wire::TransferLeaderRequest { node: follower as u64 + 1, ..Default::default() };
     client.cluster().transfer_leader(transfer).await.expect("transfers leadership");
     symlink(&share, &root).expect("mounts");
-    wait_until("the new leader to resume", TIMEOUT, || async { has_key(&root, "during-outage") }).await;
+    wait_until("the new leader to resume", || async { has_key(&root, "during-outage") }).await;
     cluster.stop_all().await;
 }
 

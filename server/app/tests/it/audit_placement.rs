@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use chancery_client::Client;
 use proto::audit::v1 as wire;
@@ -15,7 +14,6 @@ use crate::support::keys::get_key;
 use crate::support::{Cluster, reason, wait_until};
 
 const KEY: &str = "namespaces/default/keys/orders";
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the nodes' logs that are on a node's disk.
 fn stored(nodes: &Cluster, index: usize) -> Vec<String> {
@@ -44,13 +42,13 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     }
     // With one voter, the first two learners keep copies.
     let has_only_its_own = |nodes: &Cluster, index: usize| stored(nodes, index) == [format!("node-{}", index + 1)];
-    wait_until("three nodes to keep all logs", TIMEOUT, async || {
+    wait_until("three nodes to keep all logs", async || {
         (0..3).all(|index| stored(&nodes, index).len() == 4) && has_only_its_own(&nodes, 3)
     })
     .await;
 
     let learner = nodes.client_with_cached_trust(3).await;
-    wait_until("a search of all logs", TIMEOUT, async || found(&learner).await == 4).await;
+    wait_until("a search of all logs", async || found(&learner).await == 4).await;
     let heads = learner.audit().get_heads(wire::GetHeadsRequest { catch_up: true }).await.expect("has heads");
     assert!(heads.keeps_no_copies && heads.gaps.is_empty(), "{heads:?}");
     let wire::TreeHead { log, size, .. } =
@@ -77,10 +75,10 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     nodes.stop(1).await;
     let promote = cluster::PromoteNodeRequest { node: 4, ..Default::default() };
     voter.cluster().promote_node(promote).await.expect("promotes");
-    wait_until("the new voter to copy all logs", TIMEOUT, async || found(&learner).await == 4).await;
+    wait_until("the new voter to copy all logs", async || found(&learner).await == 4).await;
     // Node 3 commits its head, and considers deleting its copies, about once a second each.
     let (former, heads_seen) = (nodes.client_with_cached_trust(2).await, std::sync::Mutex::new(BTreeSet::new()));
-    wait_until("node 3 to know of the promotion for two reports", TIMEOUT, async || {
+    wait_until("node 3 to know of the promotion for two reports", async || {
         let heads = former.audit().get_heads(wire::GetHeadsRequest::default()).await.expect("has heads");
         let own = heads.committed.iter().filter(|head| heads.keeps_no_copies && head.log == "node-3");
         let mut seen = heads_seen.lock().expect("is not poisoned");
@@ -90,7 +88,7 @@ async fn learner_without_copies_relays_and_copies_move_at_a_promotion() {
     .await;
     assert_eq!([stored(&nodes, 2).len(), stored(&nodes, 3).len()], [4, 4]);
     nodes.start(1).await;
-    wait_until("the spare copies to be deleted", TIMEOUT, async || has_only_its_own(&nodes, 2)).await;
+    wait_until("the spare copies to be deleted", async || has_only_its_own(&nodes, 2)).await;
 
     // Without a holder, a learner must not answer from its own log alone.
     let learner = nodes.short_deadline_node_client(2).await;

@@ -1,8 +1,6 @@
 //! Tests for audit logs that reach their disk budget.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use audit::proof::verify_inclusion;
 use audit::{Hash, Head, LogName};
 use chancery_client::Client;
@@ -13,9 +11,8 @@ use proto::rpc::RpcChannel as _;
 use server::config::{AuditConfig, SealKind, WhenFull};
 use types::{Millis, NodeId};
 
-use crate::support::{Cluster, ClusterOptions, wait_until};
+use crate::support::{Cluster, ClusterOptions, WAIT_TIMEOUT, wait_until};
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 const FLOOD: &str = "namespaces/flood/keys/orders";
 const QUIET: &str = "namespaces/default/keys/orders";
 /// Far below the smallest setting, so that few calls fill the logs.
@@ -62,14 +59,14 @@ async fn flood_until_refused(cluster: &Cluster) -> String {
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, refusal).await.expect("a call is refused")
+    tokio::time::timeout(WAIT_TIMEOUT, refusal).await.expect("a call is refused")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_records_are_pruned_and_a_new_node_proves_the_rest() {
     let configure = |audit: &mut AuditConfig| (audit.max_bytes, audit.min_age) = (Some(BUDGET_BYTES), Millis(1));
     let (mut cluster, client) = form(1, configure).await;
-    wait_until("pruning", TIMEOUT, || async {
+    wait_until("pruning", || async {
         for _ in 0..10 {
             // A call may be throttled before the next pruning.
             let _ = encrypt(&cluster, FLOOD, 100).await;
@@ -87,7 +84,7 @@ async fn old_records_are_pruned_and_a_new_node_proves_the_rest() {
         let gaps = heads(&joined).await.gaps;
         !gaps.is_empty() && gaps.iter().all(|gap| (gap.log.as_str(), gap.cause.as_str()) == ("node-1", "pruned"))
     };
-    wait_until("the new node's copies", TIMEOUT, has_only_pruned_gaps).await;
+    wait_until("the new node's copies", has_only_pruned_gaps).await;
     heads(&client).await;
     let committed = heads(&joined).await.committed.into_iter().find(|head| head.log == "node-1").expect("is committed");
     let root = Hash(committed.root.try_into().expect("has 32 bytes"));
@@ -119,7 +116,7 @@ async fn learner_throttles_a_flood_that_fills_the_voters_disks() {
     cluster.wait_caught_up(learner).await;
     let is_throttled = |status: tonic::Status| status.message().contains("`namespaces/flood` is over its share");
     let flood = async { while !encrypt_at(&cluster, learner, FLOOD, 100).await.is_err_and(is_throttled) {} };
-    tokio::time::timeout(TIMEOUT, flood).await.expect("the flood is throttled");
+    tokio::time::timeout(WAIT_TIMEOUT, flood).await.expect("the flood is throttled");
     encrypt_at(&cluster, learner, QUIET, 1).await.expect("another namespace is not throttled");
     cluster.stop_all().await;
 }
@@ -131,7 +128,7 @@ async fn full_logs_refuse_calls_if_configured_but_an_admin_can_still_act() {
     };
     let (cluster, client) = form(1, configure).await;
     flood_until_refused(&cluster).await;
-    wait_until("every call to be refused", TIMEOUT, || async {
+    wait_until("every call to be refused", || async {
         encrypt(&cluster, QUIET, 100).await.is_err_and(|status| status.message().contains("budget is used up"))
     })
     .await;
@@ -150,8 +147,8 @@ async fn node_keeps_the_files_of_young_records_that_another_node_pruned() {
     // Node 1 closes a segment once all its records are pruned, so it must write no more while the test waits.
     let files = || std::fs::read_dir(cluster.dir(0).join("audit/node-1")).expect("lists").flatten();
     let count = || files().filter(|file| file.path().extension().is_some_and(|extension| extension == "zst")).count();
-    wait_until("a pruned segment", TIMEOUT, || async { count() > 0 }).await;
+    wait_until("a pruned segment", || async { count() > 0 }).await;
     assert!(heads(&client).await.gaps.iter().any(|gap| gap.log == "node-1" && gap.cause == "pruned"));
-    wait_until("a second pruned segment beside the first", TIMEOUT, || async { count() > 1 }).await;
+    wait_until("a second pruned segment beside the first", || async { count() > 1 }).await;
     cluster.stop_all().await;
 }

@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use chancery_client::{Client, Error, ResponseStream};
 use proto::audit::v1::{Record, SearchRequest, TailRequest, TailResponse};
@@ -12,11 +11,10 @@ use types::{Reason, limits};
 
 use crate::key_aliases::enroll_operator;
 use crate::support::keys::get_key;
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 
 const KEY: &str = "namespaces/default/keys/orders";
 const OTHER_KEY: &str = "namespaces/default2/keys/orders";
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_node_searches_and_resumes_all_logs() {
@@ -156,7 +154,7 @@ async fn namespace_auditor_sees_only_its_namespace() {
     admin.operators().revoke(revoke).await.expect("revokes");
     assert_eq!(reason(auditor.audit().search(scoped).await), Some(Reason::CredentialRejected));
     let denied = SearchRequest { principal: "operators/eve".into(), outcome: "deny".into(), ..Default::default() };
-    wait_until("the revoked operator to be named", MESSAGE_TIMEOUT, || async {
+    wait_until("the revoked operator to be named", || async {
         let found = admin.audit().search(denied.clone()).await.expect("searches").records;
         found.iter().any(|record| {
             record.detail.get("cause").is_some_and(|cause| cause == "revoked") && record.credential.starts_with("key:")
@@ -183,7 +181,7 @@ async fn grant_encrypter(admin: &Client, scope: &str) {
 }
 
 pub(crate) async fn next_message(stream: &mut ResponseStream<TailResponse>) -> TailResponse {
-    let message = tokio::time::timeout(MESSAGE_TIMEOUT, stream.next()).await.expect("a message should arrive");
+    let message = tokio::time::timeout(WAIT_TIMEOUT, stream.next()).await.expect("a message should arrive");
     message.expect("stream should not fail").expect("stream should not end")
 }
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -20,8 +19,6 @@ use tokio_rustls::TlsAcceptor;
 use crate::federation::own_bundle;
 use crate::support::{Cluster, ClusterOptions, wait_until};
 use crate::svid_revocation::{Workload, issue_certificate};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Events = Arc<Mutex<Vec<Value>>>;
 
@@ -129,21 +126,17 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     let (name, plaintext) = ("namespaces/default/keys/orders".to_owned(), b"an order".to_vec());
     client.crypto().encrypt(kms::EncryptRequest { name, plaintext, ..Default::default() }).await.expect("encrypts");
 
-    wait_until("the outage to be counted", TIMEOUT, || async {
-        metric(&cluster, "failures_total", "otlp").await > Some(0)
-    })
-    .await;
+    wait_until("the outage to be counted", || async { metric(&cluster, "failures_total", "otlp").await > Some(0) })
+        .await;
     is_up.store(true, Ordering::Relaxed);
-    wait_until("every sink to get the records", TIMEOUT, || async {
+    wait_until("every sink to get the records", || async {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let lines: Vec<Value> = text.lines().map_while(|line| serde_json::from_str(line).ok()).collect();
         is_complete(&lines) && is_complete(&syslog_events.lock()) && is_complete(&otlp_events.lock())
     })
     .await;
-    wait_until("the cursors to be committed", TIMEOUT, || async {
-        metric(&cluster, "lag_records", "file").await == Some(0)
-    })
-    .await;
+    wait_until("the cursors to be committed", || async { metric(&cluster, "lag_records", "file").await == Some(0) })
+        .await;
     assert!(metric(&cluster, "lag_records", "hung").await > Some(0));
     cluster.stop_all().await;
 }

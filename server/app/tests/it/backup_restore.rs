@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use crate::support::keys::{create_key, decrypt_request, rotate};
 use crate::support::{Cluster, clear_waiting_period, wait_until};
@@ -59,8 +58,7 @@ async fn backups_under_load_verify_on_every_node() {
         kms::ListKeysRequest { parent: "namespaces/default".into(), page_size: 1_000, ..Default::default() };
     let acknowledged = || async { client.keys().list(list_keys.clone()).await.expect("lists").keys.len() as u64 };
     // The third key is created only after the first rotation.
-    wait_until("the load task to rotate the key", Duration::from_secs(60), || async { acknowledged().await >= 3 })
-        .await;
+    wait_until("the load task to rotate the key", || async { acknowledged().await >= 3 }).await;
     let mut keys = 1;
     for node in 0..3 {
         let path = dir.path().join(format!("{node}.chybackup"));
@@ -101,7 +99,7 @@ async fn scheduled_backup_is_written_and_listed() {
     let cluster = Cluster::form_with_backups(1, backup_settings(&identity, Some(dir.path().to_owned()))).await;
     let client = cluster.client().await;
     let list = || async { client.backups().list(wire::ListBackupsRequest::default()).await.expect("lists") };
-    wait_until("the first backup", Duration::from_secs(60), || async { !list().await.backups.is_empty() }).await;
+    wait_until("the first backup", || async { !list().await.backups.is_empty() }).await;
     let response = list().await;
     assert_eq!((response.retain_count, response.recipients), (7, vec![identity.recipient().to_string()]));
     let name = response.backups.first().map(|backup| backup.name.clone()).expect("a backup should be listed");
@@ -218,7 +216,7 @@ async fn lost_cluster_is_restored_from_backup() {
     let second = cluster.add_node(server::config::SealKind::File).await;
     cluster.wait_for_voters(&client, 2).await;
     let joined = cluster.node_client(second).await;
-    wait_until("the second node to serve", Duration::from_secs(60), || async {
+    wait_until("the second node to serve", || async {
         decrypt(&joined, &new_ciphertext).await.is_ok_and(|plain| plain == b"in the new life")
     })
     .await;
@@ -227,10 +225,7 @@ async fn lost_cluster_is_restored_from_backup() {
     cluster.start(0).await;
     cluster.start(second).await;
     let client = cluster.client().await;
-    wait_until("both nodes to serve again", Duration::from_secs(60), || async {
-        decrypt(&client, &old_ciphertext).await.is_ok()
-    })
-    .await;
+    wait_until("both nodes to serve again", || async { decrypt(&client, &old_ciphertext).await.is_ok() }).await;
     assert_eq!(rotate(&client, KEY).await, next_version + 1);
     cluster.stop_all().await;
 }
@@ -241,7 +236,7 @@ async fn check_quarantine_and_release(client: &Client, old: &[u8]) {
     assert_eq!(error.reason(), Some(Reason::RestoreQuarantine), "{error}");
     let release = wire::ReleaseNamespaceRequest { name: "namespaces/default".into(), ..Default::default() };
     client.namespaces().release(release).await.expect("releases");
-    wait_until("the release to be applied", Duration::from_secs(20), || async {
+    wait_until("the release to be applied", || async {
         decrypt(client, old).await.is_ok_and(|plain| plain == b"under version 1")
     })
     .await;

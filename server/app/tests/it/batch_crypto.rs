@@ -3,7 +3,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use chancery_client::batch::ItemResult;
 use chancery_client::checksums::Checksummed as _;
@@ -17,10 +16,9 @@ use proto::rpc::RpcChannel as _;
 use types::{Reason, Refusal, limits};
 
 use crate::support::keys::{disable, rotate};
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 
 const PARENT: &str = "namespaces/default";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn create_key(client: &Client, id: &str, algorithm: Algorithm, usage_limit: u64) -> String {
     let usage_limit = (usage_limit > 0).then_some(kms::UsageLimits { uses: usage_limit, bytes: 0 });
@@ -67,7 +65,7 @@ pub(crate) async fn records(client: &Client, key: &str, action: &str, count: usi
         let records = client.audit().search(search.clone()).await.expect("searches").records;
         records.into_iter().filter(|record| record.action == action).collect::<Vec<_>>()
     };
-    wait_until("the audit records", WAIT_TIMEOUT, || async { fetch().await.len() >= count }).await;
+    wait_until("the audit records", || async { fetch().await.len() >= count }).await;
     fetch().await
 }
 

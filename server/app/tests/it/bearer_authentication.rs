@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +21,7 @@ use crate::federation::{own_bundle, start_web_server_at};
 use crate::http_api::Http;
 use crate::registration_entries::{enroll_agent, entry};
 use crate::support::issuer::{CLIENT_ID, TestIssuer};
-use crate::support::{Cluster, now, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
 use crate::svid_revocation::issue_certificate;
 
 const ALICE: &str = "users/corp/alice";
@@ -146,7 +145,7 @@ async fn login_works_on_every_node_until_logout() {
             }
         }
     };
-    let end = tokio::time::timeout(Duration::from_secs(20), end).await;
+    let end = tokio::time::timeout(WAIT_TIMEOUT, end).await;
     assert_eq!(end.expect("the stream should end"), Some(Reason::CredentialRejected));
     assert_eq!(follower.login(&id_token).await, Err(Reason::TokenRejected));
     let response = http.send("GET", "/v1/whoami", &[("authorization", &header)], Vec::new()).await;
@@ -158,10 +157,7 @@ async fn login_works_on_every_node_until_logout() {
         let records = client.audit().search(search).await.expect("searches").records;
         records.iter().map(|record| String::from_utf8_lossy(&record.leaf).into_owned()).collect::<String>()
     };
-    wait_until("the cause to be audited", Duration::from_secs(20), || async {
-        leaves().await.contains(r#""cause":{"text":"revoked"}"#)
-    })
-    .await;
+    wait_until("the cause to be audited", || async { leaves().await.contains(r#""cause":{"text":"revoked"}"#) }).await;
     let leaves = leaves().await;
     assert!(leaves.contains(r#""credential":"login:"#) && leaves.contains(r#""credential":"token:"#), "{leaves}");
     assert!(!leaves.contains(&login[login.len() - 64..]), "the secret should not be audited");
@@ -213,12 +209,12 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
     let client = nodes.client().await;
     let name = "CORP\\j\u{f6}rg\",";
     let principal = api.principal(&corp.token(name, &audience)).await.expect("authenticates");
-    wait_until("a name that needs escaping to be found", Duration::from_secs(20), || async {
+    wait_until("a name that needs escaping to be found", || async {
         let search = SearchRequest { principal: principal.clone(), ..Default::default() };
         !client.audit().search(search).await.expect("searches").records.is_empty()
     })
     .await;
-    wait_until("the causes to be audited", Duration::from_secs(20), || async {
+    wait_until("the causes to be audited", || async {
         let search = SearchRequest { principal: "unauthenticated".to_owned(), ..Default::default() };
         let records = client.audit().search(search).await.expect("searches").records;
         let leaves: String = records.iter().map(|record| String::from_utf8_lossy(&record.leaf).into_owned()).collect();
@@ -306,7 +302,7 @@ async fn unknown_key_is_fetched_at_once() {
 
     let url = "https://169.254.169.254".to_owned();
     follower.set_issuer(access::Issuer { url, use_discovery: true, ..old.config("metadata") }).await;
-    wait_until("the fetch to be refused", Duration::from_secs(20), || async {
+    wait_until("the fetch to be refused", || async {
         follower.issuers().await.issuers.iter().any(|issuer| issuer.fetch_error.contains("link-local"))
     })
     .await;

@@ -1,8 +1,6 @@
 //! Tests of plaintext budgets: every action that returns plaintext is charged, and the count holds across nodes.
 #![expect(clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::Client;
@@ -18,7 +16,6 @@ use crate::support::{Cluster, wait_until};
 
 const NAMESPACE: &str = "namespaces/default";
 const ORDERS: &str = "namespaces/default/keys/orders";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn hourly(items: u64) -> Value {
     json!({"items": items, "period": "3600s"})
@@ -155,7 +152,7 @@ async fn only_plaintext_that_is_returned_is_charged() {
     app.must("CryptoService.GenerateDataKey", &json!({"name": ORDERS})).await;
     assert!(cluster.metrics(0).await.contains("chancery_budget_refused_total{source=\"grant\"} 2\n"));
     let search = json!({"principal": "operators/app", "action": "CryptoService.Decrypt"});
-    wait_until("the audit record of the refusal", WAIT_TIMEOUT, || async {
+    wait_until("the audit record of the refusal", || async {
         let response = admin.must("AuditService.Search", &search).await;
         let mut details = response["records"].as_array().into_iter().flatten().map(|record| &record["detail"]);
         details.any(|detail| detail["budget"] == "3/1h" && detail["budget_source"] == "grant")

@@ -63,7 +63,7 @@ async fn drain_completes_and_is_audited_after_disconnect() {
     let client = cluster.client().await;
     let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("should respond");
     for _ in 0..4 {
-        wait_until("a leader to be elected", Duration::from_secs(20), || async { status().await.leader != 0 }).await;
+        wait_until("a leader to be elected", || async { status().await.leader != 0 }).await;
         let leader = cluster.leader().await;
         let node = cluster.channel(leader);
         node.unary(wire::WhoAmIRequest {}).await.expect("connect to the leader");
@@ -74,14 +74,14 @@ async fn drain_completes_and_is_audited_after_disconnect() {
             let _ = tokio::time::timeout(timeout, node.unary(drain)).await;
             timeout += Duration::from_millis(1);
         }
-        wait_until("the node to be drained", Duration::from_secs(20), || async {
+        wait_until("the node to be drained", || async {
             status().await.nodes.iter().any(|node| node.node == drain.node && node.draining)
         })
         .await;
         // Only the drained node serves its own audit log, and it redirects callers until the drain is undone. Undo
         // repeatedly, because a drain call whose caller timed out keeps running and may drain the node again.
         let node_client = cluster.client_with_cached_trust(leader).await;
-        wait_until("the audit record of the drain", Duration::from_secs(20), || async {
+        wait_until("the audit record of the drain", || async {
             let undo = wire::DrainNodeRequest { undo: true, ..drain };
             node.unary(undo).await.expect("undo drain");
             let search = audit::SearchRequest { outcome: "allow".into(), page_size: 1_000, ..Default::default() };
@@ -110,7 +110,7 @@ async fn schedule_rotates_once_per_period() {
     client.keys().create(create).await.expect("creates");
     let name = "namespaces/default/keys/quick";
     let get = || async { client.keys().get(kms::GetKeyRequest { name: name.into() }).await.expect("describes") };
-    wait_until("version 3", Duration::from_secs(20), || async { get().await.primary_version >= 3 }).await;
+    wait_until("version 3", || async { get().await.primary_version >= 3 }).await;
     let versions = kms::ListKeyVersionsRequest { parent: name.into(), ..Default::default() };
     let versions = client.keys().list_versions(versions).await.expect("lists").versions;
     for (newer, older) in versions.iter().zip(versions.iter().skip(1)) {
@@ -157,7 +157,7 @@ async fn restarted_node_follows_leader_that_joined_meanwhile() {
         let status = client.cluster().status(wire::GetStatusRequest {}).await;
         status.is_ok_and(|status| status.nodes.iter().any(|node| node.node == fourth as u64 + 1 && node.voting))
     };
-    wait_until("the new node to become a voter", Duration::from_secs(30), is_voter).await;
+    wait_until("the new node to become a voter", is_voter).await;
     transfer_leadership(&client, fourth as u64 + 1).await;
     create_keys(&client, "since", 70).await;
     cluster.start(2).await;
@@ -185,7 +185,7 @@ async fn transfer_leadership(client: &Client, node: u64) {
     let transferred = || async {
         client.cluster().transfer_leader(transfer).await.is_ok_and(|transferred| transferred.leader == node)
     };
-    wait_until("the node to become leader", Duration::from_secs(30), transferred).await;
+    wait_until("the node to become leader", transferred).await;
 }
 
 async fn create_keys(client: &Client, name: &str, count: usize) {

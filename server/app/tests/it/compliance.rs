@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use ::audit::note::NoteVerifier;
 use ::compliance::report::{MANIFEST_NAME, Manifest};
@@ -15,7 +14,6 @@ use types::Reason;
 use crate::support::json_client::JsonClient;
 use crate::support::{Cluster, ClusterOptions, wait_until};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK: &str = "key-rotation";
 const STATUS: &str = "ComplianceService.GetComplianceStatus";
 const REPORT: &str = "ComplianceService.GenerateComplianceReport";
@@ -36,7 +34,7 @@ async fn findings(client: &JsonClient) -> Vec<Value> {
 /// Waits until the leader has recorded `status` for the check.
 async fn wait_for_status(cluster: &Cluster, status: &str) {
     let sample = format!("chancery_compliance_check{{check=\"{CHECK}\",status=\"{status}\"}} 1");
-    wait_until(&sample, TIMEOUT, || async { cluster.metrics(0).await.contains(&sample) }).await;
+    wait_until(&sample, || async { cluster.metrics(0).await.contains(&sample) }).await;
 }
 
 fn exception(name: &str, duration: &str) -> Value {
@@ -63,7 +61,7 @@ async fn verified_report(cluster: &Cluster, admin: &JsonClient) -> BTreeMap<Stri
     }
     let (search, hash) = (json!({"action": REPORT}), hex::encode(sha256(note.as_bytes())));
     let is_audited = || async { admin.must("AuditService.Search", &search).await.to_string().contains(&hash) };
-    wait_until("the manifest's hash in the audit log", TIMEOUT, is_audited).await;
+    wait_until("the manifest's hash in the audit log", is_audited).await;
     files
 }
 
@@ -142,7 +140,7 @@ async fn broken_control_raises_a_finding_unless_it_is_excepted() {
 
     admin.must(CREATE, &exception("short", "2s")).await;
     admin.must("ComplianceService.DeleteException", &json!({"name": "exceptions/long"})).await;
-    wait_until("the expiry to raise a new finding", TIMEOUT, || async { findings(&admin).await.len() == 2 }).await;
+    wait_until("the expiry to raise a new finding", || async { findings(&admin).await.len() == 2 }).await;
     let listed = admin.must("ComplianceService.ListExceptions", &json!({"filter": "expired = true"})).await;
     assert_eq!(listed["exceptions"][0]["name"], "exceptions/short");
 }

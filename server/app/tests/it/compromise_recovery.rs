@@ -2,8 +2,6 @@
 //! secrets. Each attack is also shown to succeed against what the recovery replaced.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::tls::unix_channel;
 use chancery_client::trust::{self, TrustDocument, TrustStatement};
 use chancery_client::{Client, Error};
@@ -28,7 +26,6 @@ const PARENT: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/orders";
 const ISSUER: &str = "certificateIssuers/corp";
 const PLAINTEXT: &[u8] = b"an order";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The index of the compromised voter.
 const COMPROMISED: usize = 2;
 
@@ -88,7 +85,7 @@ async fn removed_node_cannot_impersonate_the_cluster_or_read_new_keys() {
     assert_ne!(new_pins.audit_verifier_key, old_pins.audit_verifier_key);
     let finish = wire::FinishRecoveryRequest { force: true, ..Default::default() };
     client.recovery().finish(finish).await.expect("finishes");
-    wait_until("a certificate under the new API root", WAIT_TIMEOUT, || async {
+    wait_until("a certificate under the new API root", || async {
         is_trusted(&new_pins, &serving_certificate(&cluster).await)
     })
     .await;
@@ -144,7 +141,7 @@ async fn is_done(client: &Client, id: &str) -> bool {
 }
 
 async fn wait_for_step(client: &Client, id: &str) {
-    wait_until(&format!("the step {id}"), WAIT_TIMEOUT, || is_done(client, id)).await;
+    wait_until(&format!("the step {id}"), || is_done(client, id)).await;
 }
 
 async fn serving_certificate(cluster: &Cluster) -> Vec<u8> {

@@ -1,8 +1,6 @@
 //! Tests of the console on the API port: login links, sessions and their audit records.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use std::time::Duration;
-
 use proto::access::v1::CreateLoginLinkRequest;
 use proto::audit::v1::SearchRequest;
 use serde_json::json;
@@ -43,7 +41,7 @@ async fn login_link_starts_one_audited_session_on_every_node() {
     let follower = 1 - leader;
     for node in [leader, follower] {
         let is_ready = || async { status(&send(&cluster, node, "GET /console/login", "a=b", "").await) == "200" };
-        wait_until("the console", Duration::from_secs(30), is_ready).await;
+        wait_until("the console", is_ready).await;
     }
 
     // This HTTP/2 request presents the admin's client certificate, which must not count as a session.
@@ -98,7 +96,7 @@ async fn login_link_starts_one_audited_session_on_every_node() {
             let records = client.audit().search(search.clone()).await.expect("searches").records;
             records.iter().any(|record| record.credential == credential && record.front_end == "console")
         };
-        wait_until(action, Duration::from_secs(30), is_recorded).await;
+        wait_until(action, is_recorded).await;
     }
     cluster.stop_all().await;
 }

@@ -17,7 +17,7 @@ use crate::support::{Cluster, wait_until_every};
 const NAMESPACE: &str = "namespaces/default";
 
 async fn wait_for<F: Future<Output = bool>>(description: &str, condition: impl FnMut() -> F) {
-    wait_until_every(Duration::from_millis(100), description, Duration::from_secs(40), condition).await;
+    wait_until_every(Duration::from_millis(100), description, condition).await;
 }
 
 /// Returns whether the call succeeded.

@@ -6,7 +6,6 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use crate::support::keys::{create_request, encrypt_request};
 use crate::support::{Cluster, reason, wait_until};
@@ -15,7 +14,6 @@ use proto::kms::v1 as kms;
 use server::config::SealKind;
 use types::Reason;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: u64 = 1_024 * 1_024;
 
 /// A small tmpfs that is unmounted on drop.
@@ -80,10 +78,8 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     }
 
     disk.fill_until_free(40 * MIB);
-    wait_until("writes to be refused", WAIT_TIMEOUT, || async {
-        create_key(&client, "more").await == Err(Some(Reason::DiskFull))
-    })
-    .await;
+    wait_until("writes to be refused", || async { create_key(&client, "more").await == Err(Some(Reason::DiskFull)) })
+        .await;
     encrypt(&client, "orders").await.expect("encryption should keep working");
     let disable = kms::DisableKeyRequest { name: "namespaces/default/keys/stolen".into(), ..Default::default() };
     client.keys().disable(disable).await.expect("a revocation should succeed even when space is low");
@@ -116,14 +112,14 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
         }
     }
     // An API call would need an audit record, so read the lease state from the metrics endpoint.
-    wait_until("the node to give up its lease", WAIT_TIMEOUT, || async {
+    wait_until("the node to give up its lease", || async {
         cluster.metrics(0).await.contains("chancery_node_lease 0")
     })
     .await;
 
     disk.free_space();
-    wait_until("encryption to resume", WAIT_TIMEOUT, || async { encrypt(&client, "orders").await.is_ok() }).await;
-    wait_until("writes to resume", WAIT_TIMEOUT, || async { create_key(&client, "after").await.is_ok() }).await;
+    wait_until("encryption to resume", || async { encrypt(&client, "orders").await.is_ok() }).await;
+    wait_until("writes to resume", || async { create_key(&client, "after").await.is_ok() }).await;
     cluster.stop(0).await;
 }
 
@@ -136,8 +132,7 @@ async fn read_only_data_dir_is_reported_at_startup() {
     cluster.stop(0).await;
     // The remount fails while any process has a file open for writing. That includes a child process of another test
     // between fork and exec.
-    wait_until("the disk to be read-only", WAIT_TIMEOUT, || async { run_mount(&["-o", "remount,ro"], disk.path()) })
-        .await;
+    wait_until("the disk to be read-only", || async { run_mount(&["-o", "remount,ro"], disk.path()) }).await;
     let error = cluster.start_and_fail(0).await;
     assert!(error.contains("read-only file system") && error.contains("mount it read-write"), "{error}");
     assert!(run_mount(&["-o", "remount,rw"], disk.path()), "remounts");

@@ -1,8 +1,6 @@
 //! Tests for the SVIDs of another issuer in the cluster's trust domain, and for where its authorities are published.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ca::{Bundle, JwtKey};
@@ -72,7 +70,7 @@ async fn external_svids_are_published_but_call_the_api_only_as_allowed_workloads
         bundle.authority_names().is_superset(&external.authority_names())
     };
     let url = nodes.web_url(0, "/bundle");
-    wait_until("the bundle endpoint", Duration::from_secs(20), || async {
+    wait_until("the bundle endpoint", || async {
         fetch_json(&url, &tls_trusting(&client).await).await.is_some_and(|bundle| has_external(&bundle.to_string()))
     })
     .await;

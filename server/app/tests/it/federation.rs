@@ -3,7 +3,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chancery_client::Client;
 use chancery_client::https::{self, GetRequest};
@@ -51,7 +50,7 @@ async fn federate_and_wait(client: &Client, relationship: ca::Relationship, othe
     let (name, newest) = (relationship.trust_domain.clone(), own_bundle(other).await.document);
     let set = ca::SetRelationshipRequest { relationship: Some(relationship), ..Default::default() };
     client.federations().set(set).await.expect("set request should succeed");
-    wait_until("the foreign bundle to be fetched", Duration::from_secs(20), || async {
+    wait_until("the foreign bundle to be fetched", || async {
         let list = ca::ListRelationshipsRequest::default();
         let known = client.federations().list(list).await.expect("lists").relationships;
         known.iter().any(|candidate| candidate.trust_domain == name && candidate.bundle == newest)
@@ -63,13 +62,10 @@ async fn federate_and_wait(client: &Client, relationship: ca::Relationship, othe
 async fn p48_p51_p52_p53_p54_p60_clusters_federate_with_both_profiles() {
     let (remote, remote_client) = start_cluster(REMOTE_DOMAIN, WebSettings::default()).await;
     // A new cluster publishes a standby authority automatically.
-    wait_until("a standby authority", Duration::from_secs(30), || async {
-        own_bundle(&remote_client).await.x509_authorities.len() == 2
-    })
-    .await;
+    wait_until("a standby authority", || async { own_bundle(&remote_client).await.x509_authorities.len() == 2 }).await;
     let tls = tls_trusting(&remote_client).await;
     let url = remote.web_url(0, "/bundle");
-    wait_until("the bundle endpoint to serve with a valid certificate", Duration::from_secs(20), || async {
+    wait_until("the bundle endpoint to serve with a valid certificate", || async {
         fetch_json(&url, &tls).await.is_some()
     })
     .await;
@@ -207,8 +203,7 @@ async fn p54_p56_wrong_host_certificate_fails_without_immediate_retry() {
         };
         let set = ca::SetRelationshipRequest { relationship: Some(relationship), ..Default::default() };
         local_client.federations().set(set).await.expect("set request should succeed");
-        wait_until("the endpoint to be polled", Duration::from_secs(20), async || !failures(name).await.is_empty())
-            .await;
+        wait_until("the endpoint to be polled", async || !failures(name).await.is_empty()).await;
     }
     let first = failures("first.example").await;
     assert_eq!(first.len(), 1, "{first:?}");
@@ -241,7 +236,7 @@ async fn p39_p55_redirect_target_must_have_expected_identity() {
         local_client.federations().set(set).await.expect("set request should succeed");
         let url = format!("https://localhost:{port}{path}");
         let last_record = parking_lot::Mutex::new(None);
-        wait_until("the endpoint to be polled", Duration::from_secs(20), || async {
+        wait_until("the endpoint to be polled", || async {
             let response =
                 local_client.audit().search(proto::audit::v1::SearchRequest::default()).await.expect("searches");
             let matching = response.records.into_iter().find(|record| format!("{record:?}").contains(&url));
@@ -299,7 +294,7 @@ async fn relying_party_discovers_jwt_keys_from_issuer() {
 
     let tls = tls_trusting(&client).await;
     let discovery = nodes.web_url(0, "/tenant/.well-known/openid-configuration");
-    wait_until("discovery", Duration::from_secs(20), || async { fetch_json(&discovery, &tls).await.is_some() }).await;
+    wait_until("discovery", || async { fetch_json(&discovery, &tls).await.is_some() }).await;
     let document = fetch_json(&discovery, &tls).await.expect("fetch discovery document");
     assert_eq!(
         (&document["issuer"], &document["jwks_uri"]),

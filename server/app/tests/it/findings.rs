@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
@@ -16,7 +15,6 @@ use types::Reason;
 use crate::support::json_client::{JsonClient, text};
 use crate::support::{Cluster, ClusterOptions, wait_until};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const NAMESPACE: &str = "namespaces/default";
 const CANARY: &str = "namespaces/default/keys/bait";
 const SECRET: [u8; 32] = [7; 32];
@@ -95,7 +93,7 @@ async fn findings_reach_their_readers_and_the_sinks() {
     let workload = agent.with_x509_svid(&admin.create_entry("api").await).await;
     let both = json!({"filter": "rule = rules/canary-key OR rule = rules/random"});
     // The detector loads the new configuration in the background. Denied calls are events too.
-    wait_until("both findings", TIMEOUT, || async {
+    wait_until("both findings", || async {
         let _ = workload.call("CryptoService.Encrypt", &json!({"name": CANARY, "plaintext": "aGk="})).await;
         let _ = workload.call("CryptoService.GenerateRandom", &json!({"parent": NAMESPACE, "lengthBytes": 1})).await;
         list(&admin, both.clone()).await.len() == 2
@@ -121,7 +119,7 @@ async fn findings_reach_their_readers_and_the_sinks() {
 
     let resolve = json!({"name": canary, "verdict": "malicious"});
     assert_eq!(admin.must("FindingService.ResolveFinding", &resolve).await["state"], "resolved");
-    wait_until("both sinks to get the resolution", TIMEOUT, || async {
+    wait_until("both sinks to get the resolution", || async {
         let lines = std::fs::read_to_string(&file).unwrap_or_default();
         lines.contains(r#""type_uid":200403"#) && bodies.lock().iter().any(|body| body["type"] == "finding.resolved")
     })

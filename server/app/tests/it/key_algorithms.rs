@@ -2,8 +2,6 @@
 //! can still do.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::batch::ItemResult as _;
@@ -19,7 +17,6 @@ use crate::support::keys::{create_key_with, create_request};
 use crate::support::{Cluster, clear_waiting_period, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn sign_request(name: &str, message: &[u8]) -> kms::SignRequest {
     kms::SignRequest { name: name.into(), message: message.into(), ..Default::default() }
@@ -341,7 +338,7 @@ async fn rsa_keys_rotate_on_schedule_alongside_others() {
     }
     for id in ["slow-1", "slow-2", "quick"] {
         let name = format!("{namespace}/keys/{id}");
-        wait_until("a scheduled rotation", WAIT_TIMEOUT, || async {
+        wait_until("a scheduled rotation", || async {
             let get = kms::GetKeyRequest { name: name.clone() };
             client.keys().get(get).await.is_ok_and(|key| key.primary_version > 1)
         })

@@ -2,8 +2,6 @@
 //! call, and a missing alias is indistinguishable from a missing key.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::tls::Identity;
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
@@ -19,7 +17,6 @@ use crate::support::{Cluster, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const CURRENT: &str = "namespaces/default/aliases/current";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn create_alias(client: &Client, id: &str, key: &str) -> Result<kms::Alias, Error> {
     let request =
@@ -216,7 +213,7 @@ async fn alias_acts_as_key_and_is_audited() {
         count_records("CryptoService.Encrypt", "allow") == (1, 3)
             && count_records("CryptoService.Sign", "fail") == (1, 2)
     };
-    wait_until("audit records that include the alias", WAIT_TIMEOUT, is_recorded).await;
+    wait_until("audit records that include the alias", is_recorded).await;
     cluster.stop_all().await;
 }
 

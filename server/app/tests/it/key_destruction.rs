@@ -13,8 +13,6 @@ use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use types::Reason;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
 async fn create_key_and_encrypt(client: &Client, id: &str) -> (String, kms::DecryptRequest) {
     let name = create_key(client, id).await;
     let ciphertext = encrypt(client, &name).await.expect("encrypts").ciphertext;
@@ -58,8 +56,7 @@ async fn destroyed_version_is_refused_and_erased_everywhere() {
     assert_eq!(client.keys().enable(enable).await.map_err(|error| error.reason()), Err(Some(Reason::KeyDestroyed)));
 
     // With `erase_now`, every node reports its erasure promptly.
-    wait_until("every node to erase the version", WAIT_TIMEOUT, || async { receipt(&client, &name).await.erased })
-        .await;
+    wait_until("every node to erase the version", || async { receipt(&client, &name).await.erased }).await;
     let receipt = receipt(&client, &name).await;
     for node in &receipt.nodes {
         assert_eq!(node.state(), kms::ErasureState::Erased);
@@ -98,7 +95,7 @@ async fn new_leader_waits_for_removed_node_lease() {
         let status = client.cluster().status(cluster::GetStatusRequest {}).await;
         status.is_ok_and(|status| status.nodes.iter().all(|node| node.node != node_id(removed)))
     };
-    wait_until("the node to leave the membership", WAIT_TIMEOUT, is_removed).await;
+    wait_until("the node to leave the membership", is_removed).await;
     let transfer = cluster::TransferLeaderRequest { node: node_id(successor), ..Default::default() };
     client.cluster().transfer_leader(transfer).await.expect("transfer leadership");
 
@@ -120,19 +117,16 @@ async fn new_leader_waits_for_removed_node_lease() {
         let (service, request) = (service.clone(), request.clone());
         async move { service.unary(request).await.is_ok() }
     };
-    wait_until("the lease to expire", WAIT_TIMEOUT, is_acknowledged).await;
+    wait_until("the lease to expire", is_acknowledged).await;
     // Once the lease expiry is committed, the next leader does not wait for it again.
     let is_expiry_recorded = async || {
         let search = audit::SearchRequest { resource: format!("nodes/{}", node_id(removed)), ..Default::default() };
         let page = client.audit().search(search).await;
         page.is_ok_and(|page| format!("{page:?}").contains("the node's lease has expired"))
     };
-    wait_until("the leader to record the lease expiry", WAIT_TIMEOUT, is_expiry_recorded).await;
+    wait_until("the leader to record the lease expiry", is_expiry_recorded).await;
     let transfer = cluster::TransferLeaderRequest { node: node_id(leader), ..Default::default() };
-    wait_until("leadership to move back", WAIT_TIMEOUT, || async {
-        client.cluster().transfer_leader(transfer).await.is_ok()
-    })
-    .await;
+    wait_until("leadership to move back", || async { client.cluster().transfer_leader(transfer).await.is_ok() }).await;
     let started = Instant::now();
     let enable = kms::EnableKeyRequest { name: name.clone(), ..Default::default() };
     client.keys().enable(enable).await.expect("enables");

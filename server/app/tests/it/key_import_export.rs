@@ -2,8 +2,6 @@
 //! transit, and only authorized callers can export it.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::{Client, key_wrap};
 use crypto::asymmetric::{KeyType, SignatureInput, SignatureScheme};
 use crypto::hash::HashFunction;
@@ -17,7 +15,6 @@ use crate::support::{Cluster, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const WRAPPING_KEY: &str = "namespaces/default/keys/wrapping";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: [u8; 32] = *b"a secret of thirty-two bytes, ah";
 
 fn create_request(id: &str, algorithm: Algorithm) -> kms::CreateKeyRequest {
@@ -113,7 +110,7 @@ async fn imported_key_matches_supplied_material() {
         let imports = records.into_iter().filter(|record| record.action.starts_with("KeyService.ImportKey"));
         imports.filter(|record| !record.detail.contains_key("validate_only")).collect::<Vec<_>>()
     };
-    wait_until("the audit records of three imports", WAIT_TIMEOUT, async || matches().await.len() == 3).await;
+    wait_until("the audit records of three imports", async || matches().await.len() == 3).await;
     for record in matches().await {
         assert_eq!(record.detail.get("wrapping_key"), Some(&format!("{WRAPPING_KEY}/versions/1")));
         assert!(!format!("{:?}", record.detail).contains(&check_value), "{record:?}");
@@ -314,8 +311,7 @@ async fn export_requires_exportable_key_and_wraps_to_recipient() {
         exports.filter(|record| record.detail.get("recipient") == Some(&digest)).count()
     };
     for node in &nodes {
-        wait_until("audit records that name the recipient", WAIT_TIMEOUT, async || count_exports(node).await >= 2)
-            .await;
+        wait_until("audit records that name the recipient", async || count_exports(node).await >= 2).await;
     }
 
     let disable = kms::DisableKeyRequest { name: imported_key.name, version: 1, ..Default::default() };

@@ -3,7 +3,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use chancery_client::Client;
 use proto::cluster::v1 as cluster;
@@ -12,8 +11,6 @@ use types::Reason;
 
 use crate::support::keys::{create_key_with, disable_request, encrypt, get_key};
 use crate::support::{Cluster, reason, wait_until};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds, nanos: 0 })
@@ -115,24 +112,16 @@ async fn destruction_completes_once_despite_leader_crashes() {
     let scheduled = client.keys().destroy(request.clone()).await.expect("schedule destruction");
     assert!(scheduled.scheduled_destroy_time.is_some() && scheduled.destroy_time.is_none(), "{scheduled:?}");
     let first = kill_leader(&mut cluster).await;
-    wait_until("the next leader to destroy the key", WAIT_TIMEOUT, async || {
-        erased_node_count(&client, &name).await.is_some()
-    })
-    .await;
+    wait_until("the next leader to destroy the key", async || erased_node_count(&client, &name).await.is_some()).await;
     // No node has erased the key yet, because erasure takes at least a second.
     let second = kill_leader(&mut cluster).await;
     cluster.start_after_kill(first).await;
-    wait_until("both running nodes to erase the key", WAIT_TIMEOUT, async || {
-        erased_node_count(&client, &name).await >= Some(2)
-    })
-    .await;
+    wait_until("both running nodes to erase the key", async || erased_node_count(&client, &name).await >= Some(2))
+        .await;
     let third = kill_leader(&mut cluster).await;
     cluster.start_after_kill(second).await;
     cluster.start_after_kill(third).await;
-    wait_until("the last node to erase the key", WAIT_TIMEOUT, async || {
-        erased_node_count(&client, &name).await == Some(3)
-    })
-    .await;
+    wait_until("the last node to erase the key", async || erased_node_count(&client, &name).await == Some(3)).await;
 
     let remaining: Vec<_> = log_files.iter().filter(|file| file.exists()).collect();
     assert!(remaining.is_empty(), "the wrapped key is still in {remaining:?}");
@@ -195,7 +184,7 @@ async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
     client.namespaces().restore(restore.clone()).await.expect("restore within the waiting period");
     for node in &clients {
         let is_served = async || decrypt(node, &parent, &ciphertext).await.is_ok();
-        wait_until("the node to apply the restore", WAIT_TIMEOUT, is_served).await;
+        wait_until("the node to apply the restore", is_served).await;
     }
 
     client.namespaces().destroy(close(seconds(1))).await.expect("schedule destruction");
@@ -203,8 +192,7 @@ async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
         let name = parent.clone();
         client.namespaces().get(cluster::GetNamespaceRequest { name }).await.expect("describes")
     };
-    wait_until("the leader to destroy the namespace", WAIT_TIMEOUT, async || describe().await.destroy_time.is_some())
-        .await;
+    wait_until("the leader to destroy the namespace", async || describe().await.destroy_time.is_some()).await;
     for node in &clients {
         assert_eq!(decrypt(node, &parent, &ciphertext).await, Err(Some(Reason::NamespaceClosed)));
     }
@@ -216,7 +204,7 @@ async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
     let create = kms::CreateKeyRequest { parent: parent.clone(), key_id: "more".into(), ..Default::default() };
     assert_eq!(reason(client.keys().create(create).await), Err(Some(Reason::NamespaceClosed)));
     let is_erased = async || describe().await.receipt.is_some_and(|receipt| receipt.erased && receipt.nodes.len() == 3);
-    wait_until("every node to erase the namespace", WAIT_TIMEOUT, is_erased).await;
+    wait_until("every node to erase the namespace", is_erased).await;
     cluster.stop_all().await;
 }
 

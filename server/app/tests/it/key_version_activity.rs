@@ -2,8 +2,6 @@
 //! counts determine whether a version may be destroyed.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::Client;
 use proto::kms::v1 as kms;
 use types::Reason;
@@ -12,7 +10,6 @@ use crate::support::keys::{create_key_with, create_request, disable};
 use crate::support::{Cluster, wait_until};
 
 const PARENT: &str = "namespaces/default";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn encrypt(client: &Client, name: &str) -> kms::DecryptRequest {
     let encrypt = kms::EncryptRequest { name: name.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
@@ -50,10 +47,7 @@ async fn uses_are_counted_once_despite_node_crash() {
     let rewrap =
         kms::ReEncryptRequest { parent: PARENT.into(), ciphertext: first.ciphertext.clone(), ..Default::default() };
     client.crypto().re_encrypt(rewrap).await.expect("rewraps");
-    wait_until("the uses to be counted", WAIT_TIMEOUT, || async {
-        activity_counts(&client, &name, 1).await == [1, 15, 1, 0]
-    })
-    .await;
+    wait_until("the uses to be counted", || async { activity_counts(&client, &name, 1).await == [1, 15, 1, 0] }).await;
     assert_eq!(
         activity_counts(&client, &name, 2).await,
         [1, 0, 0, 0],
@@ -95,10 +89,8 @@ async fn create_key(client: &Client, id: &str, algorithm: kms::Algorithm) -> Str
 
 /// Waits until the cluster has counted `times` refused uses of a version, then asserts that the count is exact.
 async fn wait_for_refusals(client: &Client, name: &str, version: u32, times: u64) {
-    wait_until("the refusals to be counted", WAIT_TIMEOUT, || async {
-        activity_counts(client, name, version).await[3] >= times
-    })
-    .await;
+    wait_until("the refusals to be counted", || async { activity_counts(client, name, version).await[3] >= times })
+        .await;
     assert_eq!(activity_counts(client, name, version).await[3], times, "{name} {version}");
 }
 

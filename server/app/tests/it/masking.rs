@@ -1,8 +1,6 @@
 //! Tests `MaskingService`: pinned versions, the views that policy allows, usage limits and key activity.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use types::Reason;
 
@@ -13,7 +11,6 @@ const NAMESPACE: &str = "namespaces/default";
 const CARDS: &str = "namespaces/default/keys/cards";
 const TOKENS: &str = "namespaces/default/keys/tokens";
 const CARD: &str = "4111 1111 1111 1111";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Calls a method of `MaskingService`, and returns each result's value or error reason.
 async fn results(client: &JsonClient, method: &str, request: Value) -> Vec<String> {
@@ -86,7 +83,7 @@ async fn values_are_masked_with_pinned_versions_and_shown_as_policy_allows() {
     assert_eq!(results(&admin, "Unmask", best_view).await, [CARD]);
 
     let search = json!({"principal": "operators/support", "action": "MaskingService.Unmask", "outcome": "allow"});
-    wait_until("the audit records of both views", WAIT_TIMEOUT, || async {
+    wait_until("the audit records of both views", || async {
         let response = admin.must("AuditService.Search", &search).await;
         assert!(!response.to_string().contains(masked));
         ["partial", "redacted"].into_iter().all(|view| {
@@ -97,7 +94,7 @@ async fn values_are_masked_with_pinned_versions_and_shown_as_policy_allows() {
     .await;
 
     // The redacted view does not use the key. Versions are listed newest first.
-    wait_until("the key activity", WAIT_TIMEOUT, || async {
+    wait_until("the key activity", || async {
         let response = admin.must("KeyService.ListKeyVersions", &json!({"parent": CARDS})).await;
         let (new, old) = (&response["versions"][0]["activity"], &response["versions"][1]["activity"]);
         [&old["protectCount"], &old["processCount"], &old["rewrapCount"], &new["protectCount"]].map(Value::as_str)
@@ -126,7 +123,7 @@ async fn sketch_of_masked_values_depends_on_the_key() {
         let records = response["records"].as_array().into_iter().flatten();
         records.map(|record| record["detail"]["sketch"].as_str().expect("has a sketch").to_owned()).collect::<Vec<_>>()
     };
-    wait_until("the three audit records", WAIT_TIMEOUT, || async { sketches().await.len() == 3 }).await;
+    wait_until("the three audit records", || async { sketches().await.len() == 3 }).await;
     let sketches = sketches().await;
     assert!(sketches[0] == sketches[2] && sketches[0] != sketches[1], "{sketches:?}");
     cluster.stop_all().await;

@@ -21,7 +21,6 @@ use crate::support::{Cluster, wait_until_every};
 const KEY_COUNT: usize = 4_000;
 /// Rotation period, chosen so that creating all keys takes little more than one period.
 const ROTATION_PERIOD: Duration = Duration::from_secs(30);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONCURRENCY: usize = 64;
 const NAMESPACE: &str = "namespaces/storm";
@@ -115,7 +114,7 @@ async fn thousands_of_due_keys_each_rotate_once() {
     let close = cluster::DestroyNamespaceRequest { name: NAMESPACE.into(), force: true, ..Default::default() };
     client.namespaces().destroy(close).await.expect("closes");
     let all_due = created_at + ROTATION_PERIOD + Duration::from_secs(2);
-    wait_until_every(POLL_INTERVAL, "all keys to become due", WAIT_TIMEOUT, async || Instant::now() > all_due).await;
+    wait_until_every(POLL_INTERVAL, "all keys to become due", async || Instant::now() > all_due).await;
     let restore = cluster::RestoreNamespaceRequest { name: NAMESPACE.into(), ..Default::default() };
     client.namespaces().restore(restore).await.expect("opens");
 
@@ -130,7 +129,7 @@ async fn thousands_of_due_keys_each_rotate_once() {
         let node_client = cluster.node_client(node).await;
         workers.push(tokio::spawn(use_keys(node_client, Arc::clone(&ciphertexts), Arc::clone(&stop))));
     }
-    wait_until_every(POLL_INTERVAL, "all keys to be rotated", WAIT_TIMEOUT, async || {
+    wait_until_every(POLL_INTERVAL, "all keys to be rotated", async || {
         let current = primary_versions(&client).await;
         current.iter().all(|(key, version)| *version > before[key])
     })

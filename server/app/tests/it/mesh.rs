@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use ::ca::mesh::MeshChange;
 use chancery_client::{Client, Error, ResponseStream};
@@ -14,9 +13,7 @@ use tokio::time::timeout;
 use types::Reason;
 
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::{Cluster, wait_until};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 
 fn reason<T>(result: Result<T, Error>) -> Option<Reason> {
     result.err().and_then(|error| error.reason())
@@ -110,7 +107,7 @@ async fn agent_receives_policy_and_reports_only_its_own_services() {
             .expect("searches")
             .records
     };
-    wait_until("the denial is searchable", WAIT_TIMEOUT, async || !search().await.is_empty()).await;
+    wait_until("the denial is searchable", async || !search().await.is_empty()).await;
     let records = search().await;
     let record = records.first().expect("has one");
     assert_eq!((records.len(), record.principal.as_str(), record.outcome.as_str()), (1, "agents/edge", "deny"));
@@ -153,12 +150,12 @@ async fn svids_name_the_agent_whose_posture_is_listed() {
         let request = ca::IssueX509SvidRequest { entry: entry.clone(), csr: csr.clone(), ..Default::default() };
         agent.svids().issue_x509(request).await.ok()?.chain.into_iter().next()
     };
-    wait_until("an authority signs", WAIT_TIMEOUT, async || issue().await.is_some()).await;
+    wait_until("an authority signs", async || issue().await.is_some()).await;
     let leaf = issue().await.expect("issues");
     assert_eq!(::ca::delivering_agent(&leaf).map(String::from).as_deref(), Some("edge"));
     let search = SearchRequest { action: "SvidService.IssueX509Svid".to_owned(), ..Default::default() };
     let hash = format!("sha256:{}", hex::encode(crypto::hash::sha256(&leaf)));
-    wait_until("a record with the certificate's hash", WAIT_TIMEOUT, async || {
+    wait_until("a record with the certificate's hash", async || {
         let records = client.audit().search(search.clone()).await.expect("searches").records;
         records.iter().any(|record| record.detail.get("certificate") == Some(&hash))
     })
@@ -176,14 +173,14 @@ async fn agent_prefers_another_node_only_while_it_is_ready() {
     let agent = agent.for_addresses(&addresses).expect("valid addresses");
     let open = async || agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
     assert_eq!(*open().await.address(), addresses[0]);
-    wait_until("the agent to learn of the node", WAIT_TIMEOUT, async || {
+    wait_until("the agent to learn of the node", async || {
         agent.refresh_trust().await.is_ok() && agent.prefer(&addresses[1]).await
     })
     .await;
     assert_eq!(*open().await.address(), addresses[1]);
     // After a change of the membership, the agent's pins could include a removed node.
     nodes.add_learner().await;
-    wait_until("the agent to refuse a move", WAIT_TIMEOUT, async || !agent.prefer(&addresses[1]).await).await;
+    wait_until("the agent to refuse a move", async || !agent.prefer(&addresses[1]).await).await;
     agent.refresh_trust().await.expect("refreshes");
     nodes.stop(learner).await;
     assert!(!agent.prefer(&addresses[1]).await);

@@ -14,8 +14,6 @@ use types::Reason;
 
 use crate::support::{Cluster, wait_until};
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
 async fn set_peer_unseal(cluster: &Cluster, on: bool) {
     let request = wire::SetPeerUnsealRequest { enabled: on, ..Default::default() };
     let set = cluster.client().await.seal().set_peer_unseal(request).await.expect("switches");
@@ -33,14 +31,12 @@ async fn approve_unseal(
 async fn restart_sealed(cluster: &mut Cluster, index: usize) {
     cluster.stop(index).await;
     cluster.start(index).await;
-    wait_until("the node to respond", WAIT_TIMEOUT, || cluster.is_listening(index)).await;
+    wait_until("the node to respond", || cluster.is_listening(index)).await;
 }
 
 async fn wait_unsealed(cluster: &Cluster, index: usize) {
-    wait_until("the node to unseal", WAIT_TIMEOUT, || async {
-        cluster.is_listening(index).await && !cluster.is_sealed(index).await
-    })
-    .await;
+    wait_until("the node to unseal", || async { cluster.is_listening(index).await && !cluster.is_sealed(index).await })
+        .await;
 }
 
 /// Requests the root key from the leader using only a node's disk (its identity key and seal.json), as an attacker with
@@ -92,7 +88,7 @@ async fn restarted_voter_is_unsealed_by_peers_when_enabled() {
     let client = cluster.node_client(restarted).await;
     let search =
         audit::SearchRequest { resource: format!("nodes/{}", restarted + 1), page_size: 100, ..Default::default() };
-    wait_until("both audit records", WAIT_TIMEOUT, || async {
+    wait_until("both audit records", || async {
         let Ok(page) = client.audit().search(search.clone()).await else { return false };
         let has_record = |action: &str, needle: &str| {
             page.records.iter().any(|record| record.action == action && format!("{record:?}").contains(needle))
@@ -115,7 +111,7 @@ async fn copied_disk_and_learner_are_denied_root_key() {
     assert!(text.contains("another open connection"), "{text}");
 
     // The leader accepts the approval if the node is slow to report that it is unsealed.
-    wait_until("the approval for an unsealed node to be refused", WAIT_TIMEOUT, || async {
+    wait_until("the approval for an unsealed node to be refused", || async {
         approve_unseal(&cluster, copied).await.is_err_and(|error| {
             error.reason() == Some(Reason::PreconditionFailed) && error.to_string().contains("is already unsealed")
         })
@@ -149,11 +145,8 @@ async fn copied_disk_and_learner_are_denied_root_key() {
     let remove = wire::RemoveNodeRequest { node: learner as u64 + 1, force: true, request_id, ..Default::default() };
     let client = cluster.client().await;
     // If the node's shutdown notice was lost, the removal has to wait for its lease to expire.
-    wait_until("the node to be removed", WAIT_TIMEOUT, || async {
-        client.cluster().remove_node(remove.clone()).await.is_ok()
-    })
-    .await;
-    wait_until("the removed node to be rejected", WAIT_TIMEOUT, || async {
+    wait_until("the node to be removed", || async { client.cluster().remove_node(remove.clone()).await.is_ok() }).await;
+    wait_until("the removed node to be rejected", || async {
         let leader = cluster.leader().await;
         cluster.peer_client(learner, leader).hello(member::HelloRequest {}).await.is_err()
     })
@@ -178,7 +171,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
     for _ in 0..2 {
         // The node is not running, so this looks like its disk being used from another address.
         // The leader refuses for another reason until it notices that the node's connections have closed.
-        wait_until("the refusal of the address", WAIT_TIMEOUT, || async {
+        wait_until("the refusal of the address", || async {
             let (reason, text) = expect_refusal(request_root_key_as(&cluster, moved).await);
             assert_eq!(reason, Some(Reason::PermissionDenied));
             text.contains("is not connecting from its registered address")
@@ -199,7 +192,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
             assert_eq!(expect_refusal(result).0, Some(reason));
         }
         cluster.start(moved).await;
-        wait_until("the node to respond", WAIT_TIMEOUT, || cluster.is_listening(moved)).await;
+        wait_until("the node to respond", || cluster.is_listening(moved)).await;
         wait_unsealed(&cluster, moved).await;
         cluster.wait_caught_up(moved).await;
         // The approval is valid only once.
@@ -207,7 +200,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
     }
     let search =
         audit::SearchRequest { resource: format!("nodes/{}", moved + 1), page_size: 100, ..Default::default() };
-    wait_until("the audit records", WAIT_TIMEOUT, || async {
+    wait_until("the audit records", || async {
         let matches = client.audit().search(search.clone()).await.map(|matches| matches.records).unwrap_or_default();
         let is_approved = |record: &&audit::Record| format!("{record:?}").contains("an admin approved it");
         matches.iter().filter(is_approved).count() == 2
@@ -226,7 +219,7 @@ async fn manually_sealed_node_stays_sealed_across_restart() {
     assert!(response.sealed);
     assert!(cluster.dir(sealed).join("sealed-manually").exists(), "the marker should be written before the response");
     let others = cluster.client().await;
-    wait_until("the other nodes to see the node as sealed", WAIT_TIMEOUT, || async {
+    wait_until("the other nodes to see the node as sealed", || async {
         let Ok(status) = others.cluster().status(wire::GetStatusRequest {}).await else { return false };
         let node = status.nodes.iter().find(|node| node.node == sealed as u64 + 1);
         node.is_some_and(|node| node.reachable && node.sealed)

@@ -1,7 +1,7 @@
 //! Tests that the request pipeline enforces scoped roles and policies, and gives policies the right inputs.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,13 +11,12 @@ use serde_json::{Value, json};
 use types::{Millis, Reason, Refusal};
 
 use crate::support::json_client::{JsonClient, Responses, entry_request, text};
-use crate::support::{Cluster, now, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
 
 const NAMESPACE: &str = "namespaces/default";
 const CARDS: &str = "namespaces/default/keys/cards";
 const PAYROLL: &str = "namespaces/default/keys/payroll";
 const FOREIGN: &str = "namespaces/other/keys/cards";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Forms a cluster with the keys [`CARDS`] (label `team=a`), [`PAYROLL`] (`team=b`) and [`FOREIGN`].
 async fn set_up() -> (Cluster, JsonClient) {
@@ -52,7 +51,7 @@ async fn assert_forbidden(client: &JsonClient, rpc: &str, request: &Value, id: &
 async fn assert_audited(admin: &JsonClient, key: &str, outcome: &str, policy: Option<&str>) {
     let search =
         json!({"principal": "operators/app", "action": "CryptoService.Decrypt", "resource": key, "outcome": outcome});
-    wait_until(&format!("an `{outcome}` record for {key} by {policy:?}"), WAIT_TIMEOUT, || async {
+    wait_until(&format!("an `{outcome}` record for {key} by {policy:?}"), || async {
         let response = admin.must("AuditService.Search", &search).await;
         response["records"].as_array().into_iter().flatten().any(|record| record["detail"]["policy"].as_str() == policy)
     })
@@ -126,7 +125,7 @@ async fn check_pinned_recipient(cluster: &Cluster, admin: &JsonClient, decryptio
     assert_eq!(decrypt_value(&keys, &binding, &envelope).await.expect("decrypts").expose(), large.as_slice());
 
     let search = json!({"action": "CryptoService.Decrypt", "resource": CARDS, "outcome": "allow"});
-    wait_until("a record that names the recipient", WAIT_TIMEOUT, || async {
+    wait_until("a record that names the recipient", || async {
         let response = admin.must("AuditService.Search", &search).await;
         response["records"].as_array().into_iter().flatten().any(|record| {
             let has = |name: &str| record["detail"][name].as_str().is_some_and(|value| value.ends_with(&fingerprint));
@@ -271,7 +270,7 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
     refusal(&outsider, "EntryService.BatchWriteEntries", &json!({"parent": NAMESPACE, "deletes": [{"name": denied}]}))
         .await;
     let search = json!({"principal": "operators/outsider", "outcome": "deny"});
-    wait_until("a record that names the denied entry", WAIT_TIMEOUT, || async {
+    wait_until("a record that names the denied entry", || async {
         let response = admin.must("AuditService.Search", &search).await;
         response["records"].as_array().into_iter().flatten().any(|record| record["detail"]["denied_resource"] == denied)
     })

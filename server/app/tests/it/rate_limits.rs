@@ -1,8 +1,6 @@
 //! Tests for rate limits and the quota of key versions, set for one namespace.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::Client;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
@@ -51,7 +49,7 @@ async fn limits_of_one_namespace_leave_others_and_admins_unaffected() {
     raw.unary(encrypt_request(OTHER)).await.expect("another namespace has its own budget");
 
     let http = Http { cluster: &cluster, node: 0, protocol: "h2", has_certificate: true };
-    wait_until("HTTP status 429", Duration::from_secs(30), || async {
+    wait_until("HTTP status 429", || async {
         let response = http.post(&format!("/v1/{LIMITED}:encrypt"), json!({ "plaintext": "aGk=" })).await;
         response.status() == 429 && response.headers().contains_key("retry-after")
     })
@@ -64,7 +62,7 @@ async fn limits_of_one_namespace_leave_others_and_admins_unaffected() {
         let records = client.audit().search(search).await.expect("searches").records;
         records.iter().filter(|record| String::from_utf8_lossy(&record.leaf).contains("RATE_LIMITED")).count()
     };
-    wait_until("the counted event", Duration::from_secs(30), || async { recorded_rejections().await > 0 }).await;
+    wait_until("the counted event", || async { recorded_rejections().await > 0 }).await;
     assert_eq!(recorded_rejections().await, 1);
 
     // An admin's changes are not rate limited, but quotas apply.

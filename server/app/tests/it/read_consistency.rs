@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::Cluster;
 use crate::support::keys::create_key;
+use crate::support::{Cluster, WAIT_TIMEOUT};
 use chancery_client::Client;
 use chancery_client::freshness::{INDEX_HEADER, IndexToken};
 use proto::kms::v1 as kms;
@@ -88,7 +88,7 @@ async fn isolated_node_serves_stale_reads_until_lease_expires() {
             }
             Err(reason) => break reason,
         }
-        assert!(killed_at.elapsed() < Duration::from_secs(60), "lease did not expire");
+        assert!(killed_at.elapsed() < WAIT_TIMEOUT, "lease did not expire");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
     assert_eq!(refusal_reason, Some(Reason::NodeNotReady));

@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use chancery_client::tls::Identity;
 use chancery_client::{Client, ResponseStream};
@@ -14,10 +13,8 @@ use types::Reason;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX};
 
 use crate::support::json_client::JsonClient;
-use crate::support::{Cluster, now, reason, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, now, reason, wait_until};
 use crate::svid_revocation::Workload;
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Enrolls an agent that may serve identities of the given namespaces, and returns its client.
 pub(crate) async fn enroll_agent(nodes: &Cluster, client: &Client, name: &str, allowed_namespaces: &[&str]) -> Client {
@@ -273,8 +270,7 @@ async fn jwt_svids_verify_against_cluster_bundle() {
         audience: audience.iter().map(|value| (*value).to_owned()).collect(),
         ..Default::default()
     };
-    wait_until("the first JWT-SVID", WAIT_TIMEOUT, async || agent.svids().issue_jwt(request(&["db"])).await.is_ok())
-        .await;
+    wait_until("the first JWT-SVID", async || agent.svids().issue_jwt(request(&["db"])).await.is_ok()).await;
     let issued = agent.svids().issue_jwt(request(&["db"])).await.expect("issue second JWT-SVID");
     let bundle = client.bundles().get(ca::GetBundleRequest {}).await.expect("get bundle");
     let trust_domain = types::TrustDomain::parse(&bundle.trust_domain).expect("parse trust domain");
@@ -296,7 +292,7 @@ async fn jwt_audit_record_includes_every_audience() {
     let entry = client.entries().create(web).await.expect("registers").name;
     let audience = (0..AUDIENCES_MAX).map(|n| n.to_string().repeat(AUDIENCE_BYTES_MAX)).collect();
     let request = ca::IssueJwtSvidRequest { entry, audience, ..Default::default() };
-    wait_until("a JWT-SVID", WAIT_TIMEOUT, async || agent.svids().issue_jwt(request.clone()).await.is_ok()).await;
+    wait_until("a JWT-SVID", async || agent.svids().issue_jwt(request.clone()).await.is_ok()).await;
     let records = crate::batch_crypto::records(&client, &request.entry, types::Action::IssueJwtSvid.as_str(), 1).await;
     let parts = records[0].detail.iter().filter(|(name, _)| name.starts_with("audience"));
     assert_eq!(parts.map(|(_, part)| part.as_str()).collect::<String>(), request.audience.join(" "));
@@ -314,7 +310,7 @@ async fn tainted_authority_stops_signing_and_is_removed() {
     let list_authorities =
         async || client.authorities().list(ca::ListAuthoritiesRequest {}).await.expect("lists").authorities;
     let find_in_state = async |state| list_authorities().await.into_iter().find(|authority| authority.state() == state);
-    wait_until("an active and a standby authority", WAIT_TIMEOUT, async || {
+    wait_until("an active and a standby authority", async || {
         find_in_state(S::Active).await.is_some() && find_in_state(S::Published).await.is_some()
     })
     .await;
@@ -357,18 +353,14 @@ async fn tainted_authority_stops_signing_and_is_removed() {
         csr: csr.clone(),
         ..Default::default()
     };
-    wait_until("the standby authority to sign", WAIT_TIMEOUT, async || {
-        agent.svids().issue_x509(issue_request()).await.is_ok()
-    })
-    .await;
+    wait_until("the standby authority to sign", async || agent.svids().issue_x509(issue_request()).await.is_ok()).await;
     assert_eq!(find_in_state(S::Active).await.map(|authority| authority.name), Some(standby.name));
     assert!(
         find_in_state(S::Tainted).await.is_some(),
         "the tainted root should stay while the agent still has SVIDs from it"
     );
     acknowledge(watch.bundle.sequence, false).await;
-    wait_until("the tainted root to be removed", WAIT_TIMEOUT, async || find_in_state(S::Tainted).await.is_none())
-        .await;
+    wait_until("the tainted root to be removed", async || find_in_state(S::Tainted).await.is_none()).await;
     while !watch.bundle.tainted_x509_authorities.is_empty() {
         watch.next().await;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::key_aliases::enroll_operator;
 use crate::support::keys::create_request;
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::audit::v1::TailRequest;
@@ -73,7 +73,7 @@ async fn audit_tail_ends_when_reader_is_revoked() {
     let revoke = wire::RevokeOperatorRequest { name: "operators/reader".into(), ..Default::default() };
     client.operators().revoke(revoke).await.expect("revokes");
     create_key(&cluster).await;
-    let ended = tokio::time::timeout(Duration::from_secs(10), async {
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
             match tail.next().await {
                 Ok(Some(_)) => {}
@@ -106,7 +106,7 @@ async fn learner_with_lost_log_refuses_to_start() {
     let learner = cluster.add_learner().await;
     cluster.wait_caught_up(learner).await;
     let dir = cluster.dir(learner);
-    wait_until("the learner to store the voter list", Duration::from_secs(10), || async {
+    wait_until("the learner to store the voter list", || async {
         std::fs::read_to_string(dir.join("members.json")).is_ok_and(|text| text.contains("true"))
     })
     .await;
@@ -124,7 +124,7 @@ async fn file_seal_unseals_only_locally() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     client.seal().seal(wire::SealRequest::default()).await.expect("seals");
-    wait_until("the node to be sealed", Duration::from_secs(10), || async {
+    wait_until("the node to be sealed", || async {
         client.seal().status(wire::SealServiceGetStatusRequest {}).await.is_ok_and(|status| status.sealed)
     })
     .await;

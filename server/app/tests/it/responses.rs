@@ -1,8 +1,6 @@
 //! Tests an automated response from the attack to its undoing, on three nodes.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use ::ca::mesh::MeshChange;
 use chancery_client::Client;
 use chancery_client::tls::Identity;
@@ -15,12 +13,11 @@ use proto::security::v1 as security;
 use types::Reason;
 
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::svid_revocation::Workload;
 
 const API: &str = "spiffe://test.chancery/ns/default/api";
 const CANARY: &str = "namespaces/default/keys/payroll";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn responses(admin: &Client) -> Vec<security::Response> {
     admin.responses().list(security::ListResponsesRequest::default()).await.expect("lists").responses
@@ -51,7 +48,7 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     admin.detection().create_canary(canary).await.expect("marks the key");
     let enforce = security::UpdateSecuritySettingsRequest { mode: Some("enforce".to_owned()), ..Default::default() };
     admin.security().update_settings(enforce).await.expect("enforces");
-    wait_until("an SVID is issued", WAIT_TIMEOUT, async || Workload::issue(&agent).await.is_ok()).await;
+    wait_until("an SVID is issued", async || Workload::issue(&agent).await.is_ok()).await;
     let workload = Workload::issue(&agent).await.expect("issues");
     let identity = Identity::from_chain(workload.key.to_pkcs8().expose(), workload.chain.clone()).expect("matches");
     let mut mesh = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
@@ -76,7 +73,7 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     let report = access::ReportTrafficRequest { acknowledged_sequence: update.sequence, ..Default::default() };
     agent.mesh().report_traffic(report).await.expect("acknowledges");
     let is_effective = async || responses(&admin).await.iter().any(|response| response.effective_time.is_some());
-    wait_until("the response is confirmed", WAIT_TIMEOUT, is_effective).await;
+    wait_until("the response is confirmed", is_effective).await;
 
     let response = responses(&admin).await.pop().expect("has a response");
     assert_eq!((response.subject.as_str(), response.state.as_str()), (API, "active"));
@@ -90,11 +87,11 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
 
     let undo = security::UndoResponseRequest { name: response.name, ..Default::default() };
     assert_eq!(admin.responses().undo(undo).await.expect("undoes").state, "undone");
-    wait_until("the SVID works again", WAIT_TIMEOUT, async || rejections(&nodes, &identity).await == [None; 3]).await;
+    wait_until("the SVID works again", async || rejections(&nodes, &identity).await == [None; 3]).await;
     Workload::issue(&agent).await.expect("issues again");
     let leader = nodes.leader().await;
     let is_counted = async || nodes.metrics(leader).await.contains(r#"chancery_responses_total{state="undone"} 1"#);
-    wait_until("the response is counted", WAIT_TIMEOUT, is_counted).await;
+    wait_until("the response is counted", is_counted).await;
     assert_eq!(responses(&admin).await.len(), 1, "the rejected calls cause no further response");
     drop(mesh);
     nodes.stop_all().await;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt, rotate};
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
@@ -125,7 +125,7 @@ async fn dead_node_delays_disable_until_lease_expires() {
         client.crypto().decrypt(decrypt_request(&ciphertext)).await.expect_err("key is already disabled on the leader");
     assert_eq!(decrypt_error.reason(), Some(Reason::KeyDisabled));
     let pending = AtomicU64::new(0);
-    wait_until("the fence to complete", Duration::from_secs(60), || async {
+    wait_until("the fence to complete", || async {
         let result = raw_disable(&cluster, leader, &request).await;
         if let Err((_, reason)) = &result {
             assert_eq!(reason, "PROPAGATION_PENDING");
@@ -170,7 +170,7 @@ async fn new_leader_waits_for_leases_of_predecessor() {
             Err((_, reason)) if reason == "PROPAGATION_PENDING" => pending += 1,
             Err((_, reason)) => assert_eq!(reason, "NO_QUORUM", "only NO_QUORUM is expected during the election"),
         }
-        assert!(killed_at.elapsed() < Duration::from_secs(60), "fence did not complete");
+        assert!(killed_at.elapsed() < WAIT_TIMEOUT, "fence did not complete");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     println!("acknowledged {:?} after the leader was killed, {pending} pending responses", killed_at.elapsed());
@@ -213,7 +213,7 @@ async fn raw_disable(
 ) -> Result<(), (tonic::Code, String)> {
     use tonic_types::StatusExt as _;
     let service = cluster.channel(node);
-    let result = tokio::time::timeout(Duration::from_secs(10), service.unary(request.clone())).await;
+    let result = tokio::time::timeout(WAIT_TIMEOUT, service.unary(request.clone())).await;
     let Ok(result) = result else { return Err((tonic::Code::Unavailable, "NO_QUORUM".to_owned())) };
     result.map(drop).map_err(|status| {
         let reason = status.get_details_error_info().map_or_else(String::new, |info| info.reason);

@@ -2,7 +2,6 @@
 //! while the journal is unwritable.
 
 use std::path::Path;
-use std::time::Duration;
 
 use audit::JournalEvent;
 use proto::cluster::v1 as cluster;
@@ -11,8 +10,6 @@ use types::Reason;
 
 use crate::support::keys::{create_key, disable_request};
 use crate::support::{Cluster, clear_waiting_period, wait_until};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn read_journal(path: &Path) -> Vec<JournalEvent> {
     let bytes = std::fs::read(path).unwrap_or_default();
@@ -41,7 +38,7 @@ async fn revocation_is_journaled_before_acknowledgment() {
         "the journal should be written before the response"
     );
     assert!(!client.has_unjournaled_revocation());
-    wait_until("the followers to write their journals", WAIT_TIMEOUT, || async {
+    wait_until("the followers to write their journals", || async {
         (0..3).all(|node| journal_contains(&journal(node), |fact| matches!(fact, JournalEvent::Disabled { .. })))
     })
     .await;
@@ -64,7 +61,7 @@ async fn revocation_is_journaled_before_acknowledgment() {
     assert!(!error.to_string().contains(".journal"), "tenants should not see the journal's location: {error}");
     let key = client.keys().get(kms::GetKeyRequest { name: name.clone() }).await.expect("describes");
     assert_eq!(key.receipts.len(), 1, "the key should be destroyed even so");
-    wait_until("the status to report the lagging journal", WAIT_TIMEOUT, || async {
+    wait_until("the status to report the lagging journal", || async {
         let status = client.cluster().status(cluster::GetStatusRequest {}).await.expect("should respond");
         let journals = status.nodes.into_iter().filter_map(|node| node.journal.map(|journal| (node.node, journal)));
         journals.filter(|(_, journal)| journal.failure_start_time.is_some()).any(|(node, _)| node == leader as u64 + 1)
@@ -89,7 +86,7 @@ async fn new_leader_writes_backlog_and_missing_journal_is_reported() {
     let name = create_key(&client, "orders").await;
     let old_leader = cluster.leader().await;
     let journal = |node: usize| dir.path().join(format!("{}.journal", node + 1));
-    wait_until("all journals to be initialized", WAIT_TIMEOUT, || async {
+    wait_until("all journals to be initialized", || async {
         (0..3).all(|node| !read_journal(&journal(node)).is_empty())
     })
     .await;

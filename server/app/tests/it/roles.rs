@@ -1,8 +1,6 @@
 //! Tests of policy storage, groups and role bindings through the API.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::{Client, Error};
 use proto::access::v1 as access;
 use proto::cluster::v1 as wire;
@@ -84,7 +82,7 @@ async fn tenant_administers_only_its_namespace() {
     };
     assert_eq!((list(PARENT).await.ok(), reason(list("").await)), (Some(2), DENIED));
     grant(&tenant, on_cards, Some(1)).await.expect("shortens the role");
-    wait_until("the role to expire", Duration::from_secs(60), || async { !encrypt("cards").await }).await;
+    wait_until("the role to expire", || async { !encrypt("cards").await }).await;
     assert_eq!(list(PARENT).await.ok(), Some(1));
 
     // Policies.

@@ -20,7 +20,6 @@ use server::config::SealKind;
 use types::{ClusterId, Reason};
 
 const KEY: &str = "namespaces/default/keys/orders";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PLAINTEXT: &[u8] = b"an order";
 
 async fn encrypt(client: &Client) -> Vec<u8> {
@@ -41,7 +40,7 @@ async fn root_key(client: &Client) -> Option<wire::RootKey> {
 }
 
 pub(crate) async fn wait_for_active_epoch(client: &Client, epoch: u32) {
-    wait_until(&format!("root key {epoch} to become active"), WAIT_TIMEOUT, || async {
+    wait_until(&format!("root key {epoch} to become active"), || async {
         root_key(client).await.is_some_and(|key| key.epoch == epoch && key.staged.is_none())
     })
     .await;
@@ -66,7 +65,7 @@ fn epochs(dir: &Path) -> Vec<u64> {
 async fn wait_for_only_epoch(cluster: &Cluster, size: usize, epoch: u64) {
     for index in 0..size {
         let dir = cluster.dir(index);
-        wait_until(&format!("node {index} to delete the root keys before epoch {epoch}"), WAIT_TIMEOUT, || async {
+        wait_until(&format!("node {index} to delete the root keys before epoch {epoch}"), || async {
             epochs(&dir) == [epoch]
         })
         .await;
@@ -132,7 +131,7 @@ async fn rotation_waits_for_stopped_node_and_is_cancelable() {
     let is_waiting_for_node_3 = || async {
         root_key(&client).await.and_then(|key| key.staged).is_some_and(|staged| staged.pending_nodes == [3])
     };
-    wait_until("the other nodes to store the new root key", WAIT_TIMEOUT, is_waiting_for_node_3).await;
+    wait_until("the other nodes to store the new root key", is_waiting_for_node_3).await;
     let (reason, text) = expect_refusal(client.seal().rotate_root_key(wire::RotateRootKeyRequest::default()).await);
     assert_eq!(reason, Reason::PreconditionFailed);
     assert!(text.contains("root key 2 is already in progress (waiting for node-3)"), "{text}");
@@ -150,7 +149,7 @@ async fn rotation_waits_for_stopped_node_and_is_cancelable() {
     assert_eq!(reason, Reason::PreconditionFailed);
     // Start another rotation, and bring the stopped node back.
     rotate_root_key(&client).await;
-    wait_until("the other nodes to store the new root key", WAIT_TIMEOUT, is_waiting_for_node_3).await;
+    wait_until("the other nodes to store the new root key", is_waiting_for_node_3).await;
     cluster.start(2).await;
     wait_for_active_epoch(&client, 2).await;
     cluster.wait_caught_up(2).await;
@@ -234,7 +233,7 @@ async fn node_killed_at_any_rotation_step_recovers() {
 
 /// Polls every millisecond, so that the caller can act right after the condition becomes true.
 async fn wait_until_promptly<F: Future<Output = bool>>(description: &str, condition: impl FnMut() -> F) {
-    wait_until_every(Duration::from_millis(1), description, WAIT_TIMEOUT, condition).await;
+    wait_until_every(Duration::from_millis(1), description, condition).await;
 }
 
 async fn submit_shares(cluster: &Cluster, index: usize, shares: &[String]) -> Result<wire::SealStatus, tonic::Status> {
@@ -272,7 +271,7 @@ async fn new_shares_unseal_and_old_shares_fail() {
     for index in 0..2 {
         cluster.stop(index).await;
         cluster.start(index).await;
-        wait_until("the admin socket", WAIT_TIMEOUT, || async { cluster.is_listening(index).await }).await;
+        wait_until("the admin socket", || async { cluster.is_listening(index).await }).await;
         let error =
             submit_shares(&cluster, index, &cluster.shares[..3]).await.expect_err("old shares should be rejected");
         assert!(error.message().contains("older set of shares"), "{}", error.message());

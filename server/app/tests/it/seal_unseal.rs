@@ -16,12 +16,11 @@ use tokio_util::sync::CancellationToken;
 use types::Reason;
 
 const KEY: &str = "namespaces/default/keys/orders";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn seal(cluster: &Cluster, index: usize) {
     let client = cluster.client_with_cached_trust(index).await;
     client.seal().seal(wire::SealRequest::default()).await.expect("seals");
-    wait_until("the node to be sealed", WAIT_TIMEOUT, || async { is_sealed(cluster, index).await }).await;
+    wait_until("the node to be sealed", || async { is_sealed(cluster, index).await }).await;
 }
 
 async fn is_sealed(cluster: &Cluster, index: usize) -> bool {
@@ -37,7 +36,7 @@ async fn failed_init_can_be_retried() {
     let (dir, stop) = (config.data_dir.clone(), CancellationToken::new());
     let running = tokio::spawn(server::run(config, None, stop.clone()));
     let socket = dir.join("admin.sock");
-    wait_until("the admin socket", WAIT_TIMEOUT, || async { unix_channel(&socket).await.is_ok() }).await;
+    wait_until("the admin socket", || async { unix_channel(&socket).await.is_ok() }).await;
     let admin = unix_channel(&socket).await.expect("connects");
     let init = wire::InitRequest {
         trust_domain: "test.chancery".into(),
@@ -60,7 +59,7 @@ async fn unseal_completes_after_caller_disconnects() {
     let cluster = Cluster::form_with_seal(1, SealKind::Passphrase).await;
     seal(&cluster, 0).await;
     // Every call times out on purpose: Argon2id alone takes longer than the timeout.
-    wait_until("the node to unseal", WAIT_TIMEOUT, || async {
+    wait_until("the node to unseal", || async {
         let local = cluster.local_seal_client(0).await;
         let call = local.unary(wire::UnsealRequest { passphrase: PASSPHRASE.to_vec(), ..Default::default() });
         let outcome = tokio::time::timeout(Duration::from_millis(10), call).await;
@@ -77,7 +76,7 @@ async fn unseal_completes_after_caller_disconnects() {
 async fn failed_unseal_leaves_nothing_running() {
     let cluster = Cluster::form(1).await;
     let file = cluster.dir(0).join("authority.sealed");
-    wait_until("the node's authority keys", WAIT_TIMEOUT, || async { file.exists() }).await;
+    wait_until("the node's authority keys", || async { file.exists() }).await;
     seal(&cluster, 0).await;
     let intact = std::fs::read(&file).expect("reads");
     let mut damaged = intact.clone();
@@ -161,7 +160,7 @@ async fn anonymous_guesses_do_not_make_a_remote_unseal_fail() {
 async fn joining_node_passphrase_must_be_set_locally() {
     let mut cluster = Cluster::form_with_seal(1, SealKind::Passphrase).await;
     let joined = cluster.add_node(SealKind::Passphrase).await;
-    wait_until("the node to be admitted", WAIT_TIMEOUT, || async {
+    wait_until("the node to be admitted", || async {
         let client = cluster.client().await;
         let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
         status.nodes.iter().any(|node| node.node == 2 && node.sealed && node.reachable)
@@ -243,10 +242,8 @@ async fn three_of_five_shares_unseal_every_node() {
     // After a restart, the node needs the shares again.
     cluster.stop(1).await;
     cluster.start(1).await;
-    wait_until("the node to be sealed", WAIT_TIMEOUT, || async {
-        cluster.is_listening(1).await && is_sealed(&cluster, 1).await
-    })
-    .await;
+    wait_until("the node to be sealed", || async { cluster.is_listening(1).await && is_sealed(&cluster, 1).await })
+        .await;
     for share_index in 0..3 {
         let request = wire::UnsealRequest { share: cluster.shares[share_index].clone(), ..Default::default() };
         cluster.local_seal_client(1).await.unary(request).await.expect("share should be accepted");

@@ -3,7 +3,6 @@
 
 use std::io::Write as _;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::routing::post;
@@ -125,7 +124,7 @@ async fn a_polled_event_is_acknowledged_only_after_it_is_applied() {
     let client = cluster.client().await;
 
     // The issuer is not trusted yet, so each poll fails. The second one would have carried an acknowledgment.
-    wait_until("two failed polls", Duration::from_secs(20), || async {
+    wait_until("two failed polls", || async {
         let metrics = cluster.metrics(0).await;
         let count =
             metrics.lines().find_map(|line| line.strip_prefix("chancery_signal_poll_failures_total{issuer=\"corp\"} "));
@@ -135,7 +134,7 @@ async fn a_polled_event_is_acknowledged_only_after_it_is_applied() {
     assert_eq!(pending.lock().len(), 1);
 
     corp.register(&client, SIGNALS_AUDIENCE).await;
-    wait_until("the acknowledgment", Duration::from_secs(20), || async { pending.lock().is_empty() }).await;
+    wait_until("the acknowledgment", || async { pending.lock().is_empty() }).await;
     assert_eq!(high_risk_principals(&client).await, ["users/corp/id-alice"]);
     cluster.stop_all().await;
 }

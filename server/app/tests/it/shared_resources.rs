@@ -1,8 +1,6 @@
 //! Tests that one tenant gets only a share of what a node's tenants have in common, and that the others are still served.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
@@ -14,9 +12,8 @@ use tokio_stream::StreamExt as _;
 use types::{Reason, Refusal};
 
 use crate::support::json_client::{JsonClient, entry_request};
-use crate::support::{Cluster, now};
+use crate::support::{Cluster, WAIT_TIMEOUT, now};
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const EVIL: &str = "namespaces/evil";
 const PAY: &str = "namespaces/pay";
 const APPLY: &str = "PolicyService.ApplyPolicies";

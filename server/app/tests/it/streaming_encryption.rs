@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use chancery_client::checksums::Checksummed as _;
 use chancery_client::{Client, Error};
@@ -21,7 +20,6 @@ use crate::support::keys::create_request;
 use crate::support::{Cluster, wait_until};
 
 const PARENT: &str = "namespaces/default";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SEGMENT_BYTES: usize = 65_536;
 
 async fn create_key(client: &Client, id: &str, usage_limit: Option<kms::UsageLimits>) -> String {
@@ -238,7 +236,7 @@ async fn unread_response_applies_backpressure() {
     let response = raw.streaming(messages).await;
     // Wait until no message has been consumed for a while.
     let (mut last, mut idle_polls) = (0, 0);
-    wait_until("the stream to stall", WAIT_TIMEOUT, || {
+    wait_until("the stream to stall", || {
         let now = consumed.load(Ordering::Relaxed);
         idle_polls = if now == last { idle_polls + 1 } else { 0 };
         last = now;

@@ -2,7 +2,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::path::Path;
-use std::time::Duration;
 
 use audit::note::NoteVerifier;
 use audit::receipt::Receipt;
@@ -20,7 +19,6 @@ const HOLD: &str = "namespaces/default/holds/case-17";
 const ANN: &str = "ann@example.org";
 const BOB: &str = "bob@example.org";
 const PLAINTEXT: &[u8] = b"12 Main Street";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn encrypt(client: &Client, ids: &[&str]) -> Vec<Result<Vec<u8>, Reason>> {
     let item = |id: &&str| kms::SubjectPlaintext {
@@ -103,10 +101,9 @@ async fn subject_is_created_held_erased_and_created_again() {
     without_retries.unary(erase_request(true)).await.expect_err("is urgent now, but still not journaled");
     let waits_for_journal =
         || async { get_receipt(ANN).await.is_ok_and(|response| response.pending.contains("journal")) };
-    wait_until("every node to erase its disk", WAIT_TIMEOUT, waits_for_journal).await;
+    wait_until("every node to erase its disk", waits_for_journal).await;
     std::fs::rename(&moved, &journal).expect("moves the journal back");
-    wait_until("the receipt", WAIT_TIMEOUT, || async { get_receipt(ANN).await.is_ok_and(|r| !r.receipt.is_empty()) })
-        .await;
+    wait_until("the receipt", || async { get_receipt(ANN).await.is_ok_and(|r| !r.receipt.is_empty()) }).await;
     assert_eq!(get_receipt(BOB).await.expect_err("is another ID").reason(), Some(Reason::InvalidArgument));
     let note = get_receipt(ANN).await.expect("issues the receipt").receipt;
     let heads = first.audit().get_heads(GetHeadsRequest::default()).await.expect("returns the key");

@@ -3,7 +3,6 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use chancery_client::freshness::IndexToken;
 use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
@@ -19,7 +18,7 @@ use types::{Profile, Reason};
 
 use crate::key_aliases::enroll_operator;
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::{Cluster, reason};
+use crate::support::{Cluster, WAIT_TIMEOUT, reason};
 
 const API: &str = "spiffe://test.chancery/ns/default/api";
 
@@ -189,7 +188,7 @@ async fn next_trust_update(stream: &mut ResponseStream<ca::WatchResponse>) -> ca
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), next).await.expect("trust update should arrive in time")
+    tokio::time::timeout(WAIT_TIMEOUT, next).await.expect("trust update should arrive in time")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

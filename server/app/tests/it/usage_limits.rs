@@ -2,16 +2,12 @@
 //! still do.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::time::Duration;
-
 use chancery_client::{Client, Error};
 use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::support::keys::{encrypt, get_key};
 use crate::support::{Cluster, reason, wait_until};
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn limits(uses: u64) -> Option<kms::UsageLimits> {
     Some(kms::UsageLimits { uses, bytes: 0 })
@@ -298,6 +294,6 @@ async fn isolated_node_uses_only_its_allocated_quota() {
     assert_eq!(refusal_reason, Some(Reason::NoQuorum));
     decrypt(&isolated, &ciphertext).await.expect("decryption should work while the lease is valid");
     cluster.start_after_kill(0).await;
-    wait_until("a quorum", WAIT_TIMEOUT, async || encrypt(&isolated, &name).await.is_ok()).await;
+    wait_until("a quorum", async || encrypt(&isolated, &name).await.is_ok()).await;
     cluster.stop_all().await;
 }

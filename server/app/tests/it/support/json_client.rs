@@ -20,9 +20,7 @@ use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
 use types::{Reason, Refusal, SpkiHash};
 
-use super::{Cluster, now};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use super::{Cluster, WAIT_TIMEOUT, now};
 
 /// Every RPC that clients can call, with its name in the form `Service.Method`.
 pub(crate) static PUBLIC_RPCS: LazyLock<Vec<(String, MethodDescriptor)>> = LazyLock::new(|| {
@@ -107,7 +105,7 @@ impl JsonClient {
         loop {
             match self.call(name, request).await {
                 Err(Refusal { reason: Reason::NodeNotReady | Reason::NoAuthority, .. })
-                    if started.elapsed() < TIMEOUT =>
+                    if started.elapsed() < WAIT_TIMEOUT =>
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -192,7 +190,7 @@ impl JsonClient {
 impl Responses {
     /// Returns the next response, or `None` after the last one.
     pub(crate) async fn next(&mut self) -> Result<Option<Value>, Refusal> {
-        let message = tokio::time::timeout(TIMEOUT, self.0.message()).await.expect("the node should respond");
+        let message = tokio::time::timeout(WAIT_TIMEOUT, self.0.message()).await.expect("the node should respond");
         message.map_err(|status| refusal(&status))
     }
 }

@@ -29,6 +29,9 @@ use types::{ClusterId, LimitValues, NodeId, Reason, SpkiHash, Time};
 
 use self::node::Node;
 
+/// The deadline of every wait, and of every call that is expected to succeed. It only ends a test that hangs, so it is
+/// far longer than anything takes on a busy machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Passphrase of every node that uses the passphrase seal.
 pub(crate) const PASSPHRASE: &[u8] = b"correct horse battery staple";
 
@@ -166,7 +169,7 @@ impl Cluster {
         let mut cluster = Self { temp_dir: dir, nodes, operator, operator_spki, cluster_key_hash, shares: Vec::new() };
         cluster.nodes[0].start(None);
         let socket = cluster.nodes[0].dir.join("admin.sock");
-        wait_until("the admin socket", Duration::from_secs(10), || async { unix_channel(&socket).await.is_ok() }).await;
+        wait_until("the admin socket", || async { unix_channel(&socket).await.is_ok() }).await;
         let admin = unix_channel(&socket).await.expect("connects");
         let init = wire::InitRequest {
             trust_domain: trust_domain.into(),
@@ -201,7 +204,7 @@ impl Cluster {
         client.cluster().set_lease(request).await.expect("sets the lease duration");
         self.stop(0).await;
         self.start(0).await;
-        wait_until("the longer lease to be cleared", Duration::from_secs(60), || async {
+        wait_until("the longer lease to be cleared", || async {
             let status = client.cluster().status(wire::GetStatusRequest {}).await;
             status.is_ok_and(|status| status.previous_lease_duration.is_none())
         })
@@ -288,7 +291,7 @@ impl Cluster {
 
     /// Waits until a node needs its passphrase, then unseals it over its admin socket.
     pub(crate) async fn unseal_locally(&self, index: usize, passphrase: &[u8]) {
-        wait_until("the node to wait for its passphrase", Duration::from_secs(10), || async {
+        wait_until("the node to wait for its passphrase", || async {
             let Ok(channel) = unix_channel(&self.nodes[index].dir.join("admin.sock")).await else { return false };
             let status = channel.unary(wire::SealServiceGetStatusRequest {}).await;
             status.is_ok_and(|status| status.get_ref().sealed && status.get_ref().initialized)
@@ -309,7 +312,7 @@ impl Cluster {
 
     /// Waits until the cluster has exactly `size` nodes and all are reachable voters.
     pub(crate) async fn wait_for_voters(&self, client: &Client, size: usize) {
-        wait_until("every node to become a voter", Duration::from_secs(90), || async {
+        wait_until("every node to become a voter", || async {
             let exited = self.nodes.iter().find_map(|node| Some((&node.dir, node.exit_result.get()?)));
             assert!(exited.is_none(), "a node exited before becoming a voter: {exited:?}");
             let Ok(status) = client.cluster().status(wire::GetStatusRequest {}).await else { return false };
@@ -491,7 +494,7 @@ impl Cluster {
     pub(crate) async fn kill(&mut self, index: usize) {
         self.nodes[index].kill();
         let address = ("127.0.0.1", self.nodes[index].ports[0]);
-        wait_until("the killed node's API port to close", Duration::from_secs(10), || async {
+        wait_until("the killed node's API port to close", || async {
             tokio::net::TcpStream::connect(address).await.is_err()
         })
         .await;
@@ -506,7 +509,7 @@ impl Cluster {
     }
 
     async fn connect(&self, nodes: &[usize], identity: Identity, trust_cache: Option<TrustCache>) -> Client {
-        self.connect_with_deadline(nodes, identity, trust_cache, Duration::from_secs(20)).await
+        self.connect_with_deadline(nodes, identity, trust_cache, WAIT_TIMEOUT).await
     }
 
     async fn connect_with_deadline(
@@ -517,14 +520,22 @@ impl Cluster {
         deadline: Duration,
     ) -> Client {
         let endpoint = |index: &usize| Address::parse(&format!("127.0.0.1:{}", self.nodes[*index].ports[0]));
-        let config = ClientConfig {
+        let config = || ClientConfig {
             endpoints: nodes.iter().map(|index| endpoint(index).expect("parse address")).collect(),
-            identity,
+            identity: identity.clone(),
             cluster_key_hash: self.cluster_key_hash,
-            trust_cache,
+            trust_cache: trust_cache.clone(),
             timeout: deadline,
         };
-        Client::connect(config).await.expect("connects")
+        // A client gives up after two seconds if no node listens yet.
+        let started = Instant::now();
+        loop {
+            match Client::connect(config()).await {
+                Err(error) if error.is_outage() && started.elapsed() < WAIT_TIMEOUT => {}
+                result => return result.expect("connects"),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Returns the index of the current leader.
@@ -551,18 +562,22 @@ impl Cluster {
         task.await.expect("should finish").expect("node should exit cleanly");
     }
 
-    /// Restarts a stopped node.
+    /// Restarts a stopped node, and waits until it accepts connections or has exited.
     pub(crate) async fn start(&mut self, index: usize) {
         self.nodes[index].kill();
         self.wait_for_free_ports(index).await;
         self.nodes[index].start(None);
+        wait_until("the node to listen or exit", || async {
+            self.nodes[index].exit_result.get().is_some() || self.is_listening(index).await
+        })
+        .await;
     }
 
     /// Waits until a node's ports are free. Its old runtime shuts down in the background and holds them until then.
     async fn wait_for_free_ports(&self, index: usize) {
         let addresses = self.nodes[index].addresses();
         let are_free = async || addresses.iter().all(|address| std::net::TcpListener::bind(address).is_ok());
-        wait_until("the stopped node's ports to be released", Duration::from_secs(30), are_free).await;
+        wait_until("the stopped node's ports to be released", are_free).await;
     }
 
     /// Restarts a killed node, retrying until its old tasks have released the data directory. Panics with the node's
@@ -570,10 +585,7 @@ impl Cluster {
     pub(crate) async fn start_after_kill(&mut self, index: usize) {
         let started = Instant::now();
         // Otherwise the killed node's leftover tasks could respond in place of the new node.
-        wait_until("the killed node's socket to close", Duration::from_secs(30), || async {
-            !self.is_listening(index).await
-        })
-        .await;
+        wait_until("the killed node's socket to close", || async { !self.is_listening(index).await }).await;
         // A node unseals before it binds its ports. If a port were still in use, the node would exit after it had been
         // seen unsealed.
         self.wait_for_free_ports(index).await;
@@ -587,7 +599,7 @@ impl Cluster {
                 if self.is_listening(index).await && !self.is_sealed(index).await {
                     break true;
                 }
-                assert!(started.elapsed() < Duration::from_secs(60), "killed node did not unseal after restart");
+                assert!(started.elapsed() < WAIT_TIMEOUT, "killed node did not unseal after restart");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             };
             if unsealed {
@@ -608,7 +620,7 @@ impl Cluster {
     /// Waits until a node is reachable, unsealed and fewer than 10 log entries behind.
     pub(crate) async fn wait_caught_up(&self, index: usize) {
         let client = self.client().await;
-        wait_until("the node to catch up", Duration::from_secs(30), || async {
+        wait_until("the node to catch up", || async {
             let running = self.nodes[index].running.as_ref();
             assert!(running.is_some_and(|(_, task)| !task.is_finished()), "node {} has exited", index + 1);
             let Ok(status) = client.cluster().status(wire::GetStatusRequest {}).await else { return false };
@@ -634,25 +646,20 @@ async fn create_join_token(client: &Client) -> String {
     client.cluster().create_join_token(request).await.expect("create join token").token
 }
 
-/// Polls `condition` until it is true. Panics with `description` after `timeout`.
-pub(crate) async fn wait_until<F: Future<Output = bool>>(
-    description: &str,
-    timeout: Duration,
-    condition: impl FnMut() -> F,
-) {
-    wait_until_every(Duration::from_millis(20), description, timeout, condition).await;
+/// Polls `condition` until it is true. Panics with `description` after [`WAIT_TIMEOUT`].
+pub(crate) async fn wait_until<F: Future<Output = bool>>(description: &str, condition: impl FnMut() -> F) {
+    wait_until_every(Duration::from_millis(20), description, condition).await;
 }
 
 /// Like [`wait_until`], but polls at the given interval.
 pub(crate) async fn wait_until_every<F: Future<Output = bool>>(
     interval: Duration,
     description: &str,
-    timeout: Duration,
     mut condition: impl FnMut() -> F,
 ) {
     let started = Instant::now();
     while !condition().await {
-        assert!(started.elapsed() < timeout, "timed out waiting for {description}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting for {description}");
         tokio::time::sleep(interval).await;
     }
 }

@@ -3,7 +3,6 @@
 //! The first node serves all calls and leads. The other nodes only copy its audit records, if they keep copies.
 
 use std::path::Path;
-use std::time::Duration;
 
 use proto::kms::v1 as wire;
 
@@ -12,18 +11,14 @@ use crate::report::Row;
 use crate::unary::{Call, micros_per_call};
 use crate::{BenchConfig, BoxError, load};
 
-/// The numbers of voters and learners.
-const SIZES: [(usize, usize); 4] = [(1, 0), (3, 0), (5, 0), (3, 2)];
 const CALLS_IN_FLIGHT: usize = 16;
-/// How long the nodes get to copy, compress and evaluate the last records.
-const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// Returns the cost of the first node, of the last node and of all nodes, each compared with that of a single node.
 pub(crate) async fn compare(dir: &Path, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     let (mut rows, mut single_node) = (Vec::new(), None);
-    for (voters, learners) in SIZES {
+    for &(voters, learners) in bench_config.cluster_sizes {
         let cluster = Cluster::with_learners(&dir.join(format!("size-{voters}-{learners}")), voters, learners).await?;
-        let costs = measure(&cluster, bench_config.window * u32::try_from(bench_config.runs)?).await?;
+        let costs = measure(&cluster, bench_config).await?;
         cluster.stop()?;
         let total: f64 = costs.iter().sum();
         let baseline_value = *single_node.get_or_insert(total);
@@ -44,13 +39,14 @@ pub(crate) async fn compare(dir: &Path, bench_config: BenchConfig) -> Result<Vec
 }
 
 /// Returns each node's CPU time per call in microseconds. It includes what the node would also use while idle.
-async fn measure(cluster: &Cluster, duration: Duration) -> Result<Vec<f64>, BoxError> {
+async fn measure(cluster: &Cluster, bench_config: BenchConfig) -> Result<Vec<f64>, BoxError> {
     let create = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id: "bench".into(), ..Default::default() };
     cluster.client.keys().create(create).await?;
     let call = Call::Encrypt(wire::EncryptRequest { name: KEY.into(), plaintext: vec![7; 32], ..Default::default() });
+    let duration = bench_config.window * u32::try_from(bench_config.runs)?;
     let (channel, before) = (cluster.channel()?, cluster.usage_by_node()?);
     let calls = load::closed_loop(CALLS_IN_FLIGHT, duration, || call.send(&channel)).await?.calls;
-    tokio::time::sleep(SETTLE_TIME).await;
+    tokio::time::sleep(bench_config.settle_time).await;
     let after = cluster.usage_by_node()?;
     Ok(after.iter().zip(&before).map(|(after, before)| micros_per_call(after.cpu_since(before), calls)).collect())
 }

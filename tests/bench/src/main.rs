@@ -140,6 +140,10 @@ pub(crate) struct BenchConfig {
     pub(crate) subjects: usize,
     /// Number of keys in the compliance report benchmark.
     pub(crate) report_keys: usize,
+    /// The numbers of voters and learners in the cluster size benchmark. The first is its baseline.
+    pub(crate) cluster_sizes: &'static [(usize, usize)],
+    /// How long the nodes get to copy, compress and evaluate the last records in that benchmark.
+    pub(crate) settle_time: Duration,
 }
 
 impl BenchConfig {
@@ -166,6 +170,8 @@ const FULL: BenchConfig = BenchConfig {
     policies: 1_000,
     subjects: 1_000_000,
     report_keys: 100_000,
+    cluster_sizes: &[(1, 0), (3, 0), (5, 0), (3, 2)],
+    settle_time: Duration::from_secs(3),
 };
 /// The configuration for `--short`.
 const SHORT: BenchConfig = if cfg!(debug_assertions) { SMOKE_TEST } else { SHORT_OPTIMIZED };
@@ -184,24 +190,27 @@ const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     policies: 1_000,
     subjects: 20_000,
     report_keys: 2_000,
+    ..FULL
 };
 /// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
 /// work.
 const SMOKE_TEST: BenchConfig = BenchConfig {
     runs: 1,
     window: Duration::from_millis(100),
-    warm_up_calls: 50,
-    file_bytes: [16 * MIB, 8 * MIB],
-    keys: 2_000,
-    unseal_keys: 500,
-    versions: 50,
-    renewals: 200,
-    workloads: 50,
-    agents: 5,
-    audit_records: 3_000,
-    policies: 50,
-    subjects: 1_000,
-    report_keys: 500,
+    warm_up_calls: 10,
+    file_bytes: [2 * MIB, MIB],
+    keys: 200,
+    unseal_keys: 20,
+    versions: 10,
+    renewals: 20,
+    workloads: 10,
+    agents: 2,
+    audit_records: 1_000,
+    policies: 10,
+    subjects: 100,
+    report_keys: 20,
+    cluster_sizes: &[(1, 0), (1, 1)],
+    settle_time: Duration::ZERO,
 };
 /// The configuration for `--scale` and `--unseal`, where each run is slow.
 const AT_SCALE: BenchConfig = BenchConfig { runs: 3, ..FULL };
@@ -334,7 +343,7 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
         add(durable::compare(&cluster, nodes, dir.path(), etcd.as_deref(), bench_config).await?);
         cluster.stop()?;
     }
-    if !short && !durable {
+    if !durable && (!short || cfg!(debug_assertions)) {
         add(cluster_size::compare(dir.path(), bench_config).await?);
     }
     if *short && !durable {
@@ -342,6 +351,10 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
     }
     dir.close()?;
 
+    // The results of an unoptimized build must not replace real ones.
+    if cfg!(debug_assertions) {
+        return Ok(());
+    }
     report::write_json(&target.join("bench.json"), &rows)?;
     if !short && !durable {
         report::write_markdown(&root.join("docs/BENCHMARKS.md"), &host, &rows, bench_config)?;

@@ -31,13 +31,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let result = match Command::parse() {
-        Command::Simulate(args) => simulate::run(&args),
-        Command::Traffic(args) => traffic::run(&args),
-        Command::Capacity(args) => capacity::run(&args),
-        Command::Nab(args) => nab::run(&args),
-    };
-    match result {
+    match run(Command::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             eprintln!("error: {message}");
@@ -46,7 +40,47 @@ fn main() -> ExitCode {
     }
 }
 
+fn run(command: Command) -> Result<(), String> {
+    match command {
+        Command::Simulate(args) => simulate::run(&args),
+        Command::Traffic(args) => traffic::run(&args),
+        Command::Capacity(args) => capacity::run(&args),
+        Command::Nab(args) => nab::run(&args),
+    }
+}
+
 /// Describes whether a target is met.
 const fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "NOT MET" }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn every_benchmark_runs_at_a_tiny_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, labels) = (dir.path().join("data"), dir.path().join("labels"));
+        fs::create_dir(&data).unwrap();
+        fs::create_dir(&labels).unwrap();
+        let time = |minute: u32| format!("2024-01-01 00:{minute:02}:00");
+        let rows: String = (0..20).map(|minute| format!("{},{}\n", time(minute), minute % 3)).collect();
+        fs::write(data.join("api.csv"), format!("timestamp,value\n{rows}")).unwrap();
+        let windows = serde_json::json!({ "api.csv": [[time(10), time(15)]] });
+        fs::write(labels.join("combined_windows.json"), windows.to_string()).unwrap();
+
+        let (root, data) = (dir.path().to_str().unwrap(), data.to_str().unwrap());
+        for arguments in [
+            &["simulate", "--set", "tuning", "--minutes", "10"][..],
+            &["capacity", "--identities", "10", "--seconds", "1"],
+            &["traffic", "--services", data, "--bursty", data],
+            &["nab", root, "--seeds", "1"],
+        ] {
+            let command = Command::try_parse_from([&["bench-detection"], arguments].concat()).unwrap();
+            assert_eq!(run(command), Ok(()), "{arguments:?}");
+        }
+    }
 }

@@ -35,6 +35,9 @@ pub(crate) struct SimulateArgs {
     /// Describe each false finding and each missed attack.
     #[arg(long)]
     verbose: bool,
+    /// Stop each run early, to check that the benchmark works. The results are then meaningless.
+    #[arg(long, hide = true, default_value_t = DAYS * DAY / MINUTE)]
+    minutes: u64,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
@@ -60,7 +63,7 @@ pub(crate) fn run(args: &SimulateArgs) -> Result<(), String> {
     let mut runs = Vec::new();
     for run in args.skip..args.skip + args.runs {
         let mut leader = leader()?;
-        let incidents = generate(set, run, DAYS * DAY, |arrival, record| leader.receive(arrival, record))?;
+        let incidents = generate(set, run, args.minutes * MINUTE, |arrival, record| leader.receive(arrival, record))?;
         runs.push(Run {
             seed: set.first_seed + run,
             events: leader.events,

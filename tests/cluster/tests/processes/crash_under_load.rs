@@ -19,8 +19,8 @@ const WRITERS: usize = 3;
 const READERS: usize = 2;
 /// Number of keys that each writer creates. Its remaining writes are rotations.
 const KEYS_PER_WRITER: u64 = 8;
-/// Number of writes that must be acknowledged while a node is down, before it is restarted.
-const WRITES_WHILE_DOWN: u64 = 5;
+/// Number of reads, and of writes, that must succeed while a node is down, before it is restarted.
+const CALLS_WHILE_DOWN: u64 = 5;
 /// Delay between a task's requests. Short enough that requests are in flight at every kill.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(15);
 
@@ -74,9 +74,10 @@ async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
         let leader = cluster.leader(&client).await;
         let victim = choose(leader, &mut rng);
         cluster.nodes[victim].kill();
-        let before = load.writes.load(Ordering::Relaxed);
-        wait_until("writes to succeed while the node is down", async || {
-            load.writes.load(Ordering::Relaxed) >= before + WRITES_WHILE_DOWN
+        let counts = || [&load.writes, &load.reads].map(|count| count.load(Ordering::Relaxed));
+        let before = counts();
+        wait_until("reads and writes to succeed while the node is down", async || {
+            counts().into_iter().zip(before).all(|(count, before)| count >= before + CALLS_WHILE_DOWN)
         })
         .await;
         let (key, version) = load.last_write.lock().clone().expect("at least one write should be acknowledged");
@@ -97,7 +98,6 @@ async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
         acknowledged.extend(writer.await.expect("should finish"));
     }
     assert!(load.errors.lock().is_empty(), "seed {}: {}", rng.seed, load.report());
-    assert!(load.reads.load(Ordering::Relaxed) > u64::from(ROUNDS) * 10, "{}", load.report());
     retry_acknowledged_writes(&node_clients, &acknowledged).await;
     for (node, client) in node_clients.iter().enumerate() {
         for (key, writes) in &acknowledged {

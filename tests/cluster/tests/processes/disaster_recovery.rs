@@ -187,7 +187,7 @@ async fn cluster_recovers_from_one_surviving_node() {
     let create = ["--addr", &address, "--timeout", "4s", "key", "create", "late"];
     let suggests_recovery = async || stderr(&cluster.cli(&cluster.root, &create)).contains("chancery cluster recover");
     wait_until("an error that suggests `cluster recover`", suggests_recovery).await;
-    let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "cluster", "status"]));
+    let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "--timeout", "10s", "cluster", "status"]));
     assert!(error.contains("chancery cluster recover"), "{error}");
     assert!(stderr(&premature_recovery).contains("has not lost its quorum"));
     assert!(stderr(&run_offline("recover", &cluster.nodes[1], &[])).contains("stop the node"));

@@ -10,7 +10,8 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::support::{
-    Cluster, ClusterSpec, Operator, create_join_token, create_key, expect_refusal, seconds, status, wait_until,
+    Cluster, ClusterSpec, Operator, create_join_token, create_key, expect_refusal, seconds, status, wait_for_refusal,
+    wait_until,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -22,7 +23,7 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     let node_id = victim as u64 + 1;
     let (node_client, remaining_nodes) =
         (cluster.short_timeout_client(victim).await, cluster.client_excluding(victim).await);
-    node_client.keys().list(list_request()).await.expect("serves");
+    cluster.node_client(victim).await.keys().list(list_request()).await.expect("serves");
 
     let output = remove(&cluster, victim, &[]);
     assert!(output.contains(&format!("node-{node_id} was removed")), "{output}");
@@ -215,13 +216,10 @@ fn remove(cluster: &Cluster, node: usize, flags: &[&str]) -> String {
 /// Waits until the node refuses requests with `Removed`. This takes time: a running node drains first, and a node that
 /// was down finds out by asking its peers.
 async fn wait_for_removed_error(node_client: &Client) {
-    wait_until("the node to report that it was removed", async || {
-        let result = node_client.keys().list(list_request()).await;
-        result.is_err_and(|error| error.reason() == Some(Reason::Removed))
-    })
-    .await;
-    let (reason, text) = expect_refusal(node_client.cluster().status(wire::GetStatusRequest {}).await);
-    assert_eq!((reason, text.contains("permanently removed")), (Reason::Removed, true), "{text}");
+    wait_for_refusal(Reason::Removed, async || node_client.keys().list(list_request()).await).await;
+    let get_status = async || node_client.cluster().status(wire::GetStatusRequest {}).await;
+    let text = wait_for_refusal(Reason::Removed, get_status).await;
+    assert!(text.contains("permanently removed"), "{text}");
 }
 
 /// Returns the IDs of the voters, as reported by the node that responds.

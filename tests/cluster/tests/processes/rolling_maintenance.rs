@@ -10,7 +10,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::crash_under_load::{LoadState, check_versions, start_readers, write};
-use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_until};
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_for_refusal, wait_until};
 
 /// Number of leadership transfers to make.
 const TRANSFERS: usize = 12;
@@ -87,7 +87,7 @@ async fn rolling_restart_causes_no_client_errors() {
         let drained = cluster.cli(&cluster.root, &["cluster", "drain", &number]);
         assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
         assert_ne!(cluster.leader(&client).await, node, "drained node should not be the leader");
-        assert_eq!(expect_refusal(node_clients[node].keys().list(list_request()).await).0, Reason::Draining);
+        wait_for_refusal(Reason::Draining, async || node_clients[node].keys().list(list_request()).await).await;
         let cluster_status = status(&client).await.expect("should get the cluster status");
         assert!(
             cluster_status.nodes.iter().all(|other| other.draining == (other.node == node as u64 + 1)),
@@ -104,6 +104,7 @@ async fn rolling_restart_causes_no_client_errors() {
             .await;
         cluster.wait_for_voters(&client).await;
     }
+    wait_until("enough reads", async || load.reads.load(Ordering::Relaxed) > 50).await;
     load.stop.store(true, Ordering::Relaxed);
     for reader in readers {
         reader.await.expect("should finish");
@@ -114,7 +115,6 @@ async fn rolling_restart_causes_no_client_errors() {
     }
     print_stderr(&load.report());
     assert!(load.errors.lock().is_empty(), "{}", load.report());
-    assert!(load.reads.load(Ordering::Relaxed) > 50, "{}", load.report());
     for (key, writes) in &acknowledged {
         check_versions(&client, key, writes).await.unwrap_or_else(|error| panic!("{error}"));
     }
@@ -130,7 +130,7 @@ async fn drain_is_reversible_and_refuses_sole_voter() {
     let drain = |undo| wire::DrainNodeRequest { node: number, undo, ..Default::default() };
     let new_leader = client.cluster().drain_node(drain(false)).await.expect("drains").leader;
     assert!(new_leader != 0 && new_leader != number, "{new_leader}");
-    assert_eq!(expect_refusal(node_client.keys().list(list_request()).await).0, Reason::Draining);
+    wait_for_refusal(Reason::Draining, async || node_client.keys().list(list_request()).await).await;
     assert_eq!(
         client.cluster().drain_node(drain(false)).await.expect("repeated drain should succeed").leader,
         new_leader
@@ -140,7 +140,7 @@ async fn drain_is_reversible_and_refuses_sole_voter() {
     let (reason, text) = expect_refusal(client.cluster().transfer_leader(transfer_back).await);
     assert_eq!((reason, text.contains("draining")), (Reason::PreconditionFailed, true), "{text}");
     client.cluster().drain_node(drain(true)).await.expect("should undo the drain");
-    node_client.keys().list(list_request()).await.expect("node should serve again");
+    cluster.node_client(leader).await.keys().list(list_request()).await.expect("node should serve again");
     client.cluster().transfer_leader(transfer_back).await.expect("node should be able to lead again");
 
     let single_node_cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;

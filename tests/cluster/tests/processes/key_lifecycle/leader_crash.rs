@@ -10,6 +10,9 @@ use crate::support::{Cluster, Node, status};
 /// How long the leader or the followers run while the other side is paused. Much shorter than the election timeout.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
+/// When to give up on an entry that does not reach its stage, because leadership has moved.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The stage that a log entry has reached when the leader is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CrashPoint {
@@ -44,7 +47,7 @@ impl CrashPoint {
     ) -> (usize, bool) {
         let leader = cluster.leader(&cluster.client().await).await;
         let followers = [(leader + 1) % 3, (leader + 2) % 3];
-        let client = cluster.short_timeout_client(leader).await;
+        let client = cluster.node_client(leader).await.with_timeout(CALL_TIMEOUT);
         let leader_status = status(&client).await.filter(|status| status.leader == status.responding_node);
         let has_entry = |node: usize| disks[node].entries().iter().any(|entry| change.matches_entry(&entry.payload));
         let nodes = &mut cluster.nodes;

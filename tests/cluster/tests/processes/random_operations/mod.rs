@@ -289,7 +289,7 @@ async fn encrypt_with_new_key(client: &Client, id: &str) -> Vec<u8> {
 
 /// Runs a command as the first operator, and returns its stdout, or its stderr if it failed.
 fn cli(cluster: &Cluster, command: &[&str]) -> Result<String, String> {
-    let output = cluster.cli(&cluster.root, &[command, &["--timeout", "30s"]].concat());
+    let output = cluster.cli(&cluster.root, command);
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

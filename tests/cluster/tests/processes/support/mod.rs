@@ -223,6 +223,13 @@ pub(crate) fn expect_refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> (R
     }
 }
 
+/// Repeats a call until it is refused for `reason`, and returns the message. On a busy machine, a client with a short
+/// deadline may time out before the node responds.
+pub(crate) async fn wait_for_refusal<T>(reason: Reason, call: impl AsyncFn() -> Result<T, Error>) -> String {
+    let refusal = async || Some(call().await.err().filter(|error| error.reason() == Some(reason))?.to_string());
+    must(launcher::wait_for(&format!("a refusal with {reason:?}"), refusal).await)
+}
+
 /// Polls `condition` until it is true. Panics with `description` after `WAIT_TIMEOUT`.
 pub(crate) async fn wait_until(description: &str, condition: impl AsyncFnMut() -> bool) {
     must(launcher::wait_until(description, condition).await);

@@ -12,7 +12,7 @@ fn component_benchmarks_run() {
 #[test]
 #[ignore = "needs CHANCERY_BIN"]
 fn privacy_benchmarks_run() {
-    check(&["--short", "--privacy"], "report");
+    check(&["--short", "--privacy"], "compliance report");
 }
 
 /// Runs the benchmarks, and asserts that they succeed and print `last_result`.

@@ -22,11 +22,10 @@ use kernel::common::grpc_status::status;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::fence::LeaseGrant;
 use kernel::node::issuer_keys::KeyRefreshRequests;
-use kernel::node::unsealed::{UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
+use kernel::node::unsealed::{ProposalError, UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
 use kernel::node::{Node, Phase, audit_logs, peer_auth};
 use kernel::pipeline::audit_scope::outcome;
 use kernel::pipeline::authn::Credentials;
-use kernel::pipeline::mutation::ExecuteError;
 use kms_service::key_activity;
 use proto::member::v1 as wire;
 use proto::member::v1::member_service_server::MemberService;
@@ -267,9 +266,9 @@ impl PeerService {
             self.node.tracer.as_ref().and_then(|tracer| tracer.start_forwarded(operation.name, metadata.as_ref()));
         let call = operation.call_forwarded(&self.node, &unsealed, &credentials, &request.request);
         let call = match span {
-            Some(span) => span.wrap(call, |error: &ExecuteError| match error {
-                ExecuteError::Refused(refusal) => refusal.reason.as_str(),
-                ExecuteError::NotLeader => "NOT_LEADER",
+            Some(span) => span.wrap(call, |error: &ProposalError| match error {
+                ProposalError::Refused(refusal) => refusal.reason.as_str(),
+                ProposalError::NotLeader => "NOT_LEADER",
             }),
             None => call,
         };
@@ -281,9 +280,9 @@ impl PeerService {
                 }
                 Ok(reply)
             }
-            Err(ExecuteError::Refused(refusal)) => Err(status(&refusal)),
+            Err(ProposalError::Refused(refusal)) => Err(status(&refusal)),
             // The status has no Chancery reason, which tells the forwarding node to look for the leader and retry.
-            Err(ExecuteError::NotLeader) => Err(Status::unavailable("this node is not the leader")),
+            Err(ProposalError::NotLeader) => Err(Status::unavailable("this node is not the leader")),
         }
     }
 

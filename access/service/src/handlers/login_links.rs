@@ -95,6 +95,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginLinkRequest {
 
 impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
     const ACTION: Action = Action::RedeemLoginLink;
+    const HAS_OWN_CREDENTIAL: bool = true;
     type Output = wire::RedeemLoginLinkResponse;
     request_fields!(dry);
 

@@ -166,6 +166,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
 
 impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
     const ACTION: Action = Action::LoginWithRole;
+    const HAS_OWN_CREDENTIAL: bool = true;
     type Output = wire::LoginResponse;
     request_fields!(dry);
 

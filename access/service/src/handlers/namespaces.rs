@@ -7,9 +7,9 @@ use kernel::common::etag::check_etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
@@ -131,7 +131,7 @@ impl Mutation<AccessFeature> for wire::DestroyNamespaceRequest {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
 
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         if !self.force {
             flush_all_nodes(node, unsealed).await;
         }

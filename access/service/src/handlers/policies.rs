@@ -8,9 +8,9 @@ use kernel::common::etag::etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::policies::documents;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -42,8 +42,8 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
         parse_parent(&self.parent).map(target)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        let validated = validate(self, unsealed).await.map_err(ExecuteError::Refused)?;
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        let validated = validate(self, unsealed).await?;
         Ok(Prepared::new(validated))
     }
 

@@ -127,6 +127,11 @@ impl Mutation<AccessFeature> for wire::LogoutRequest {
         Ok(Target::Cluster)
     }
 
+    /// Revoking a renewable token invalidates no other caller's proposal.
+    fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool {
+        caller.token.and_then(|id| state.access_token(&id)).is_none_or(|row| row.renewal.is_none())
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let id = context.caller.token.ok_or_else(|| {
             let text = "only a login or an access token can log out: send it as the bearer credential";

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use ::audit::{GapCause, Hash, Head, LogName};
 use futures::future::try_join_all;
-use kernel::node::unsealed::UnsealedNode;
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::node::{Node, audit_logs};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::audit::v1 as wire;
@@ -27,13 +27,13 @@ impl Mutation<AuditFeature> for wire::AcceptGapRequest {
         Ok(Target::Cluster)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (log, state) = (LogName::Node(NodeId(self.node)), unsealed.state());
         // `apply` rejects an unknown log.
         let Some(head) = state.audit_head(log) else { return Ok(Prepared::default()) };
         let nodes: Vec<NodeId> = state.nodes().map(|(node, _)| node).collect();
         let stored = try_join_all(nodes.into_iter().map(|node| stored_ranges(unsealed, node, log))).await;
-        let stored = stored.map_err(ExecuteError::Refused)?.concat();
+        let stored = stored?.concat();
         // Read the row afterward, so that records which were pruned in the meantime do not count as lost.
         let row = unsealed.state().audit_log(log);
         Ok(Prepared::new(find_lost(stored, &row, &head)))

@@ -116,10 +116,10 @@ pub struct AppliedEntry {
     pub term: u64,
 }
 
-/// The reason why a proposed entry was not acknowledged.
+/// The reason why a change was not proposed, or its entry was not acknowledged.
 #[derive(Clone, Debug)]
 pub enum ProposalError {
-    /// This node is not the leader. The entry may still have been committed.
+    /// This node is not the leader. The entry may still have been committed, which the new leader knows.
     NotLeader,
     /// Any other failure.
     Refused(Refusal),

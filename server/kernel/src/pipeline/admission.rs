@@ -26,7 +26,8 @@ pub(super) fn admit(
     node: &Node,
     state: &StateView,
     caller: &mut Caller,
-    (action, authorized): (Action, Option<&Target>),
+    action: Action,
+    authorized: Option<&Target>,
     mut cost: Cost,
 ) -> Result<(), Refusal> {
     let (principal, no_overrides) = (&caller.principal, LimitValues::new());
@@ -89,7 +90,7 @@ pub fn admit_traffic<'a>(
     events: impl Iterator<Item = &'a Event>,
 ) -> Result<(), Refusal> {
     let (mut caller, target) = (caller.clone(), Target::Namespace(namespace.clone()));
-    admit(node, state, &mut caller, (Action::HttpRequest, Some(&target)), Cost::default())?;
+    admit(node, state, &mut caller, Action::HttpRequest, Some(&target), Cost::default())?;
     caller.admission.charge_audit_bytes(events.map(record_bytes).sum());
     Ok(())
 }

@@ -21,28 +21,31 @@ use crate::node::unsealed::UnsealedNode;
 use crate::request_fields;
 use crate::wire::approval::approval_response;
 
-/// Creates an approval for a refused request, unless one exists. Returns a refusal that reports the approval's status.
+/// Creates an approval for a refused request, unless one exists. `request` is encoded as approvers sign it. Returns a
+/// refusal that reports the approval's status.
 pub fn request_approval<'a>(
     node: &'a Arc<Node>,
     unsealed: &'a UnsealedNode,
-    request: (Action, Vec<u8>),
-    caller: (Caller, &'a Credentials),
+    caller: &'a Caller,
+    action: Action,
+    request: Vec<u8>,
     refusal: Refusal,
 ) -> BoxFuture<'a, Refusal> {
-    Box::pin(create_approval(node, unsealed, request, caller, refusal))
+    Box::pin(create_approval(node, unsealed, caller, action, request, refusal))
 }
 
 async fn create_approval(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
-    (action, request): (Action, Vec<u8>),
-    (caller, credentials): (Caller, &Credentials),
+    caller: &Caller,
+    action: Action,
+    request: Vec<u8>,
     refusal: Refusal,
 ) -> Refusal {
     let scope = AuditScope::new(node, Action::CreateApproval);
     let mut message = CreateApprovalRequest { action: action.as_str().to_owned(), request, ..Default::default() };
     ensure_request_id(&mut message.request_id);
-    let result = execute_on_leader(node, unsealed, &scope, erase(message), caller, credentials).await;
+    let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller).await;
     let result = result.and_then(Response::decode::<wire::Approval>);
     scope.record_metrics(&result);
     let text = match result {
@@ -64,8 +67,9 @@ async fn create_approval(
 /// unless it reports a missing approval.
 pub async fn request_key_use_approval(
     node: &Arc<Node>,
-    request: (Action, Vec<u8>),
     credentials: &Credentials,
+    action: Action,
+    request: Vec<u8>,
     refused: Refusal,
 ) -> Refusal {
     if refused.reason != Reason::ApprovalRequired {
@@ -73,7 +77,7 @@ pub async fn request_key_use_approval(
     }
     let Ok(unsealed) = node.accept_request(Action::CreateApproval) else { return refused };
     let Ok(caller) = authenticate(&unsealed.state(), credentials) else { return refused };
-    request_approval(node, &unsealed, request, (caller, credentials), refused).await
+    request_approval(node, &unsealed, &caller, action, request, refused).await
 }
 
 /// Has the leader consume the approval for a key operation that this node then executes.
@@ -98,7 +102,7 @@ fn execute_for_caller<'a>(
     Box::pin(async move {
         let scope = AuditScope::new(node, message.action());
         ensure_request_id(message.request_id());
-        execute_on_leader(node, unsealed, &scope, message, caller.clone(), &caller.credentials()).await
+        execute_on_leader(node, unsealed, &scope, &message, caller).await
     })
 }
 

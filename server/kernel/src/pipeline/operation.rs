@@ -15,17 +15,17 @@ use super::audit_scope::count_authn_failure;
 use super::authn::Credentials;
 use super::context::{RequestContext, Response, ResponseFuture};
 use super::mutation::erased::{AnyMutation, erase};
-use super::mutation::{ExecuteError, Mutation, execution};
+use super::mutation::{Mutation, execution};
 use super::query::{AnyQuery, Query};
 use super::relay::{AnyRelayedQuery, RelayedQuery, RelayedStream};
 use super::stream::{MessageStream, StreamRequest};
 use super::{query, relay};
 use crate::common::trace::Span;
 use crate::node::Node;
-use crate::node::unsealed::UnsealedNode;
+use crate::node::unsealed::{ProposalError, UnsealedNode};
 
 /// The encoded response to a forwarded request and its log index, which is zero if nothing was proposed.
-pub type ForwardedFuture<'a> = BoxFuture<'a, Result<(Vec<u8>, u64), ExecuteError>>;
+pub type ForwardedFuture<'a> = BoxFuture<'a, Result<(Vec<u8>, u64), ProposalError>>;
 
 /// Returns the operation with the name `Service.Method`.
 pub type FindOperation = fn(&str) -> Option<&'static Operation>;
@@ -122,20 +122,20 @@ impl Operation {
     ) -> ForwardedFuture<'a> {
         Box::pin(async move {
             if let Handler::Relayed(decode) = self.handler {
-                let query = decode(request).map_err(ExecuteError::Refused)?;
+                let query = decode(request)?;
                 let response = relay::execute(node, unsealed, query, credentials).await;
-                return response.map(|response| (response, 0)).map_err(ExecuteError::Refused);
+                return response.map(|response| (response, 0)).map_err(ProposalError::Refused);
             }
             if !unsealed.is_leader() {
-                return Err(ExecuteError::NotLeader);
+                return Err(ProposalError::NotLeader);
             }
             let message = self.mutation.ok_or_else(wrong_kind).and_then(|decode| decode(request));
-            let message = message.map_err(ExecuteError::Refused)?;
+            let message = message?;
             let caller = execution::authenticate_fresh(node, unsealed, &message, credentials).await;
             let caller = caller.inspect_err(|refusal| {
                 count_authn_failure(node, message.action(), credentials, message.jwt(), refusal)
             });
-            execution::execute(node, unsealed, message, caller.map_err(ExecuteError::Refused)?).await
+            execution::execute(node, unsealed, message, caller?).await
         })
     }
 

@@ -36,7 +36,8 @@ pub(super) async fn admit(
     unsealed: &UnsealedNode,
     state: &StateView,
     caller: &Caller,
-    (action, target): (Action, Option<&Target>),
+    action: Action,
+    target: Option<&Target>,
 ) -> Result<(), Refusal> {
     let namespace = target.and_then(Target::containing_namespace);
     unsealed.policies.compile(state, namespace).await;

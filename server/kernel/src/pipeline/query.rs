@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use audit::{Detail, Tenant};
 use futures::future::BoxFuture;
-use policy::roles::ACME_ACCOUNT;
 use prost::Message;
 use types::action::ActionKind;
 use types::budget::Disclosure;
@@ -72,6 +71,9 @@ pub trait Query<F>: Send + Sized + 'static {
     };
     /// Whether the node must hold a lease. True for queries that use keys or sign.
     const REQUIRES_LEASE: bool = matches!(Self::ACTION.kind(), ActionKind::Use);
+    /// Whether [`Query::caller`] reads a credential from the message. A client without any credential must not be able
+    /// to cause a linearizable read.
+    const HAS_OWN_CREDENTIAL: bool = false;
     /// The response message.
     type Output: Send;
 
@@ -145,6 +147,7 @@ pub(super) struct AnyQuery<T> {
     action: Action,
     consistency: Consistency,
     requires_lease: bool,
+    has_own_credential: bool,
     request: Box<dyn DynQuery<T>>,
 }
 
@@ -158,7 +161,13 @@ impl<T: 'static> AnyQuery<T> {
     pub(super) fn new<F: 'static, Q: Query<F>>(mut query: Q, encode: fn(Q::Output) -> T) -> Self {
         query.trim();
         let request = Box::new(TypedQuery { query, encode });
-        Self { action: Q::ACTION, consistency: Q::CONSISTENCY, requires_lease: Q::REQUIRES_LEASE, request }
+        Self {
+            action: Q::ACTION,
+            consistency: Q::CONSISTENCY,
+            requires_lease: Q::REQUIRES_LEASE,
+            has_own_credential: Q::HAS_OWN_CREDENTIAL,
+            request,
+        }
     }
 }
 
@@ -272,12 +281,12 @@ async fn execute_with_options<T>(
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
     })?;
     let mut target = query.request.target(&state, &caller);
-    policy_time::admit(node, unsealed, &state, &caller, (query.action, target.as_ref().ok()))
+    policy_time::admit(node, unsealed, &state, &caller, query.action, target.as_ref().ok())
         .await
         .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     let mut authorization = authorize_query(unsealed, &state, &mut caller, &query, &target);
     let authorized = target.as_ref().ok().filter(|_| authorization.is_ok());
-    admit(node, &state, &mut caller, (query.action, authorized), query.request.cost())
+    admit(node, &state, &mut caller, query.action, authorized, query.request.cost())
         .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     // Wait only for authorized callers. Otherwise the delay would reveal what exists, and let any caller put load on
     // the leader.
@@ -342,7 +351,7 @@ async fn read_and_authenticate<T>(
 ) -> Result<(Caller, StateView, Result<(), Refusal>), Refusal> {
     credentials.catch_up_with_bearer(node, unsealed).await;
     let read_result = match (options, query.consistency) {
-        _ if credentials.is_empty() && !ACME_ACCOUNT.contains(&query.action) => Ok(unsealed.state()),
+        _ if credentials.is_empty() && !query.has_own_credential => Ok(unsealed.state()),
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(options), consistency) => match options.await_min_index(unsealed).await {
             Err(refusal) => Err(refusal),

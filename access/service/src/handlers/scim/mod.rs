@@ -34,6 +34,10 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
         resource_name::issuer(&self.parent).map(Target::Issuer)
     }
 
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        true
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
         let change = ScimUserChange {
@@ -63,6 +67,10 @@ impl Mutation<AccessFeature> for wire::DeleteUserRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         parse_name(&self.name, "/users/").map(|(issuer, _)| Target::Issuer(issuer))
+    }
+
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        true
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -106,6 +114,10 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
         resource_name::issuer(&self.parent).map(Target::Issuer)
     }
 
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        true
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
         if self.add_members.len().max(self.remove_members.len()) > MEMBERS_MAX {
@@ -139,6 +151,10 @@ impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         parse_name(&self.name, "/groups/").map(|(issuer, _)| Target::Issuer(issuer))
+    }
+
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        true
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {

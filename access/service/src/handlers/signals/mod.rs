@@ -14,7 +14,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
-use state::{Command, Reply, SignalCommand};
+use state::{Command, Reply, SignalCommand, State};
 use types::{Action, IssuerName, Principal, Reason, Refusal, RiskLevel, Signals};
 
 use crate::AccessFeature;
@@ -37,6 +37,10 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::issuer(&self.issuer).map(Target::Issuer)
+    }
+
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        true
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {

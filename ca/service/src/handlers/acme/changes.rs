@@ -10,10 +10,10 @@ use kernel::keystore::certificate_issuers::{SigningRequest, sign_certificate};
 use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use proto::ca::v1 as wire;
 use state::rows::AcmeOrder;
@@ -29,6 +29,7 @@ macro_rules! signed_mutations {
     ($($request:ident => $action:ident,)*) => {$(
         impl Mutation<CaFeature> for wire::$request {
             const ACTION: Action = Action::$action;
+            const HAS_OWN_CREDENTIAL: bool = true;
             type Output = wire::AcmeResponse;
 
             fn caller_with_keyring(
@@ -58,7 +59,7 @@ macro_rules! signed_mutations {
                 cost(&self.url)
             }
 
-            async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+            async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
                 Box::pin(prepare_finalization(unsealed, &self.url, &self.jws)).await
             }
 
@@ -122,12 +123,12 @@ fn nonce_id(jws: &[u8]) -> String {
 }
 
 /// Builds the command of a finalization on a blocking thread. Other requests need no preparation.
-async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) -> Result<Prepared, ExecuteError> {
-    let request = AcmeRequest::parse(url, jws).map_err(ExecuteError::Refused)?;
+async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) -> Result<Prepared, ProposalError> {
+    let request = AcmeRequest::parse(url, jws)?;
     if request.mutation() != Some(Action::FinalizeAcmeOrder) {
         return Ok(Prepared::default());
     }
-    let now = unsealed.clock_monitor.signing_time().map_err(ExecuteError::Refused)?;
+    let now = unsealed.clock_monitor.signing_time()?;
     let namespace = request.namespace().clone();
     prepare_command(unsealed, Some(&namespace), Box::new(move |keyring, state| finalize(keyring, state, &request, now)))
         .await

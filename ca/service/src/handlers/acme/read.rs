@@ -17,6 +17,7 @@ use crate::CaFeature;
 
 impl Query<CaFeature> for wire::ReadAcmeResourceRequest {
     const ACTION: Action = Action::ReadAcmeResource;
+    const HAS_OWN_CREDENTIAL: bool = true;
     type Output = wire::AcmeResponse;
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {

@@ -8,9 +8,9 @@ use audit::Detail;
 use kernel::common::etag::etag;
 use kernel::common::{clock, resource_name};
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials, join_token_caller};
-use kernel::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
@@ -128,7 +128,7 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
     }
 
     /// Checks that the leader can review tokens, so that a missing setting or permission is reported to the admin.
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         // `command` reports an invalid attestor, and the pipeline a cluster version that is too old.
         let source = self.attestor.as_ref().and_then(|attestor| from_wire(attestor).ok());
         let is_supported = unsealed.state().version() >= 2;
@@ -136,7 +136,7 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
             let review = Box::pin(token_review::review(&node.config.kubernetes, &source, "connection-test")).await;
             review.map_err(|reason| {
                 let message = format!("the leader cannot review Kubernetes tokens: {reason}");
-                ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, message))
+                ProposalError::Refused(Refusal::new(Reason::PreconditionFailed, message))
             })?;
         }
         Ok(Prepared::default())

@@ -9,9 +9,9 @@ use kernel::common::errors::internal;
 use kernel::common::{clock, resource_name};
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -45,13 +45,13 @@ impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
         Cost { rsa_operations: u64::from(!self.certificate.is_empty()), ..Cost::default() }
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         // A revocation by serial number verifies nothing, so it does not queue behind signatures.
         if self.certificate.is_empty() {
             return Ok(Prepared::default());
         }
         let request = self.clone();
-        let namespace = resource_name::namespace(&self.parent).map_err(ExecuteError::Refused)?;
+        let namespace = resource_name::namespace(&self.parent)?;
         prepare_command(unsealed, Some(&namespace), Box::new(move |_, state| revoke(state, &request))).await
     }
 

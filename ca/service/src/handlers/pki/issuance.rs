@@ -13,11 +13,11 @@ use kernel::keystore::certificate_issuers::{SigningRequest, check_certificate, s
 use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::mutation::{self, ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{self, Mutation, MutationContext, Prepared};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::{self, Consistency, Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
@@ -73,7 +73,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
         cost(self)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let prepared = async {
             // A refusal from here is final, so a new leader must not base it on a stale state.
             let state = unsealed.fresh_state().await?;
@@ -84,7 +84,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             let sign = move || Ok((issuance.sign(&keyring, &state, now)?, issuance));
             unsealed.keyring.run_blocking(Some(&namespace), sign).await
         };
-        Box::pin(prepared).await.map(Prepared::new).map_err(ExecuteError::Refused)
+        Box::pin(prepared).await.map(Prepared::new).map_err(ProposalError::Refused)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {

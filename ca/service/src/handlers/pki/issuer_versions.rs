@@ -12,9 +12,9 @@ use kernel::node::Node;
 use kernel::node::authority::issue_error_to_refusal;
 use kernel::node::key_generation::generate_material;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::UnsealedNode;
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::trim;
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -56,8 +56,8 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
         generation_cost(self.issuer.as_ref().and_then(|issuer| parse_issuer_key_type(issuer.key_type).ok()?))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        prepare_command(unsealed, None, create(self, unsealed).await.map_err(ExecuteError::Refused)?).await
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        prepare_command(unsealed, None, create(self, unsealed).await?).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -83,8 +83,8 @@ impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
         generation_cost(parse_issuer_key_type(self.key_type).ok().flatten().or_else(newest))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        prepare_command(unsealed, None, renew(self, unsealed).await.map_err(ExecuteError::Refused)?).await
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        prepare_command(unsealed, None, renew(self, unsealed).await?).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -109,7 +109,7 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
         target(&self.name)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (name, files) = (self.name.clone(), self.files.clone());
         prepare_command(unsealed, None, Box::new(move |_, state| import(state, &name, &files, clock::now()))).await
     }

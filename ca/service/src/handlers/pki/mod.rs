@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use kernel::common::errors::internal;
 use kernel::keystore::keyring::Keyring;
-use kernel::node::unsealed::UnsealedNode;
-use kernel::pipeline::mutation::{ExecuteError, MutationContext, Prepared};
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
+use kernel::pipeline::mutation::{MutationContext, Prepared};
 use state::{Command, State};
 use types::{NamespaceName, Reason, Refusal};
 
@@ -28,12 +28,12 @@ pub(super) async fn prepare_command(
     unsealed: &UnsealedNode,
     namespace: Option<&NamespaceName>,
     build: CommandBuilder,
-) -> Result<Prepared, ExecuteError> {
+) -> Result<Prepared, ProposalError> {
     // A refusal from here is final, so a new leader must not base it on a stale state.
-    let state = unsealed.fresh_state().await.map_err(ExecuteError::Refused)?;
+    let state = unsealed.fresh_state().await?;
     let keyring = Arc::clone(&unsealed.keyring);
     let command = unsealed.keyring.run_blocking(namespace, move || build(&keyring, &state)).await;
-    Ok(Prepared::new(command.map_err(ExecuteError::Refused)?))
+    Ok(Prepared::new(command?))
 }
 
 pub(super) fn prepared_command(context: &MutationContext<'_>) -> Result<Command, Refusal> {

@@ -12,11 +12,11 @@ use kernel::common::resource_name;
 use kernel::keystore::keyring::namespace_kek;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared, encode_for_approval};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared, encode_for_approval};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
@@ -65,7 +65,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
         import_cost(self.material.as_ref())
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let material = async {
             let key = create_request(self)?;
             let algorithm = kms::parse_algorithm(key.algorithm)?;
@@ -114,7 +114,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
         import_cost(self.material.as_ref())
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let material = async {
             let (namespace, name) = resource_name::key(&self.name)?;
             let algorithm = find_key(&*unsealed.fresh_state().await?, &namespace, &name)?.algorithm;
@@ -163,10 +163,10 @@ fn invalid(message: &str) -> Refusal {
     Refusal::new(Reason::InvalidArgument, message)
 }
 
-fn import_to_prepared(unsealed: &UnsealedNode, material: Result<Prepared, Refusal>) -> Result<Prepared, ExecuteError> {
+fn import_to_prepared(unsealed: &UnsealedNode, material: Result<Prepared, Refusal>) -> Result<Prepared, ProposalError> {
     match material {
-        Err(refusal) if refusal.reason == Reason::NoQuorum && !unsealed.is_leader() => Err(ExecuteError::NotLeader),
-        material => material.map_err(ExecuteError::Refused),
+        Err(refusal) if refusal.reason == Reason::NoQuorum && !unsealed.is_leader() => Err(ProposalError::NotLeader),
+        material => material.map_err(ProposalError::Refused),
     }
 }
 
@@ -272,10 +272,10 @@ impl CustomRequest<KmsFeature> for wire::ExportKeyVersionRequest {
         node: &Arc<Node>,
         context: RequestContext,
     ) -> Result<Response<wire::ExportKeyVersionResponse>, Refusal> {
-        let change = (Action::ExportKeyVersion, encode_for_approval(self.clone()));
+        let (action, change) = (Action::ExportKeyVersion, encode_for_approval(self.clone()));
         let credentials = context.credentials.clone();
         match query::serve(node, context, self).await {
-            Err(refusal) => Err(approval::request_key_use_approval(node, change, &credentials, refusal).await),
+            Err(refusal) => Err(approval::request_key_use_approval(node, &credentials, action, change, refusal).await),
             response => response,
         }
     }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
-use kernel::node::unsealed::UnsealedNode;
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::kms::v1 as wire;
@@ -32,7 +32,7 @@ impl Mutation<KmsFeature> for wire::DestroyKeyRequest {
         actions.map(|action| Access::new(action, target)).collect()
     }
 
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         if !self.force {
             flush_all_nodes(node, unsealed).await;
         }

@@ -18,10 +18,10 @@ use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
 use kernel::node::key_generation::generate_material;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
@@ -105,11 +105,11 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         generation_cost(kms::parse_algorithm(self.algorithm).ok().filter(|_| !self.validate_only))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         match kms::parse_algorithm(self.algorithm) {
             Ok(algorithm) if algorithm.is_slow_to_generate() && !self.validate_only => {
-                validate_create(&unsealed.state(), self, algorithm).map_err(ExecuteError::Refused)?;
-                let namespace = resource_name::namespace(&self.parent).map_err(ExecuteError::Refused)?;
+                validate_create(&unsealed.state(), self, algorithm)?;
+                let namespace = resource_name::namespace(&self.parent)?;
                 into_prepared(generate_material(unsealed, Some(&namespace), algorithm).await.map(Some))
             }
             // `command` rejects an unknown algorithm.
@@ -175,7 +175,7 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
         [update].into_iter().chain(naming_access(target, &self.vault_name)).collect()
     }
 
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         if self.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "min_version") && !self.force {
             flush_all_nodes(node, unsealed).await;
         }
@@ -210,7 +210,7 @@ impl Mutation<KmsFeature> for wire::RotateKeyRequest {
         generation_cost(name.and_then(|(namespace, name)| state.key(&namespace, &name).map(|key| key.algorithm)))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let state = unsealed.state();
         let key_to_rotate =
             resource_name::key(&self.name).ok().filter(|_| !self.validate_only).filter(|(namespace, name)| {
@@ -332,8 +332,8 @@ fn placeholder_material() -> WrappedMaterial {
 
 pub(crate) fn into_prepared(
     material: Result<Option<Arc<::kms::NewMaterial>>, Refusal>,
-) -> Result<Prepared, ExecuteError> {
-    let material = material.map_err(ExecuteError::Refused)?;
+) -> Result<Prepared, ProposalError> {
+    let material = material?;
     Ok(material.map(Prepared::new).unwrap_or_default())
 }
 

@@ -8,9 +8,9 @@ use detect::rules::{CheckedRule, RuleError, RuleInfo};
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -41,10 +41,10 @@ impl Mutation<SecurityFeature> for wire::SetRuleRequest {
         rule_name(&self.name).map(|_| Target::Named(self.name.clone()))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (name, text) = (self.name.clone(), self.text.clone());
         let checked = run_blocking(move || check_rule(&rule_name(&name)?, &text)).await;
-        checked.map(|()| Prepared::default()).map_err(ExecuteError::Refused)
+        checked.map(|()| Prepared::default()).map_err(ProposalError::Refused)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {

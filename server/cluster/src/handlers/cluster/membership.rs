@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use kernel::node::Node;
-use kernel::node::unsealed::UnsealedNode;
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::cluster::v1 as wire;
@@ -33,7 +33,7 @@ impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
         Some(Prepared::new(FinalAuditLog::ASSUMED))
     }
 
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let id = NodeId(self.node);
         // `apply` rejects the removal of an unknown node or of the last voter.
         if unsealed.state().node(id).is_none() || unsealed.state().voters().len() < 2 {
@@ -41,18 +41,18 @@ impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
         }
         if self.validate_only {
             if !self.force {
-                check_majority(node, unsealed, id).await.map_err(ExecuteError::Refused)?;
+                check_majority(node, unsealed, id).await?;
             }
             // A dry run must not stop the node, so assume that its audit log can be closed.
             return Ok(Prepared::new(FinalAuditLog::ASSUMED));
         }
         if id == unsealed.node {
             // The leader does not remove itself. The new leader executes the request.
-            transfer_leadership(node, unsealed, None).await.map_err(ExecuteError::Refused)?;
-            return Err(ExecuteError::NotLeader);
+            transfer_leadership(node, unsealed, None).await?;
+            return Err(ProposalError::NotLeader);
         }
         if !self.force {
-            check_majority(node, unsealed, id).await.map_err(ExecuteError::Refused)?;
+            check_majority(node, unsealed, id).await?;
         }
         let audit_closed = match close_audit_log(unsealed, id).await {
             Ok(size) => Some(size),
@@ -65,10 +65,10 @@ impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
                     "cannot close the audit log of {id} ({}): start the node and try again, or remove it with --force",
                     refusal.message
                 );
-                return Err(ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
+                return Err(ProposalError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
             }
         };
-        let copied = take_over_log(unsealed, id, self.force).await.map_err(ExecuteError::Refused)?;
+        let copied = take_over_log(unsealed, id, self.force).await?;
         Ok(Prepared::new(FinalAuditLog { size: audit_closed, copied_head: Some(copied) }))
     }
 

@@ -34,15 +34,9 @@ pub(crate) async fn require<M: Mutation<ClusterFeature>>(
     }
     match approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await.map(drop) {
         Err(refusal) if refusal.reason == Reason::ApprovalRequired => {
-            let (change, credentials) = ((M::ACTION, encode_for_approval(request)), context.caller.credentials());
-            Err(approval::request_approval(
-                context.node,
-                context.unsealed,
-                change,
-                (context.caller.clone(), &credentials),
-                refusal,
-            )
-            .await)
+            let query::QueryContext { node, unsealed, caller, .. } = *context;
+            Err(approval::request_approval(node, unsealed, caller, M::ACTION, encode_for_approval(request), refusal)
+                .await)
         }
         result => result,
     }

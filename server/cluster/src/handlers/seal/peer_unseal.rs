@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use kernel::node::Node;
-use kernel::node::unsealed::UnsealedNode;
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time;
@@ -46,11 +46,11 @@ impl Mutation<ClusterFeature> for wire::ApproveUnsealRequest {
 
     /// Refuses the approval if the node is already unsealed. The replicated state does not track this, so the node is
     /// queried. The check misses a node that responds too slowly or runs at another address.
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let id = NodeId(self.node);
         if hello(node, unsealed, id).await.is_some_and(|status| !status.sealed && status.node == self.node) {
             let text = format!("{id} is already unsealed and needs no approval");
-            return Err(ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
+            return Err(ProposalError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
         }
         Ok(Prepared::default())
     }

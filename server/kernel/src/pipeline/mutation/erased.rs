@@ -8,11 +8,11 @@ use prost::Message as _;
 use state::{Command, Reply, State};
 use types::{Action, Refusal};
 
-use super::{ExecuteError, Mutation, MutationContext, Prepared, encode_for_approval};
+use super::{Mutation, MutationContext, Prepared, encode_for_approval};
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use crate::pipeline::access::Access;
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::target::Target;
@@ -21,7 +21,7 @@ use crate::pipeline::target::Target;
 pub(in crate::pipeline) type AnyMutation = Box<dyn DynMutation>;
 
 type Check<'a> = BoxFuture<'a, Result<(), Refusal>>;
-type Preparation<'a> = BoxFuture<'a, Result<Prepared, ExecuteError>>;
+type Preparation<'a> = BoxFuture<'a, Result<Prepared, ProposalError>>;
 
 /// Trims the message and erases its type.
 pub(in crate::pipeline) fn erase<F: 'static, M: Mutation<F>>(mut message: M) -> AnyMutation {
@@ -40,6 +40,7 @@ pub(in crate::pipeline) trait DynMutation: Send + Sync {
     fn caller(&self, keyring: &Keyring, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal>;
     fn confirm_caller<'a>(&'a self, node: &'a Node, unsealed: &'a UnsealedNode, caller: &'a mut Caller) -> Check<'a>;
     fn jwt(&self) -> Option<&str>;
+    fn has_own_credential(&self) -> bool;
     fn request_id(&mut self) -> &mut String;
     fn validate_only(&self) -> bool;
     fn placeholder_prepared(&self) -> Option<Prepared>;
@@ -47,6 +48,7 @@ pub(in crate::pipeline) trait DynMutation: Send + Sync {
     fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access>;
     fn cost(&self, state: &State) -> Cost;
     fn redundant_response(&self, state: &State, caller: &Caller) -> Option<Vec<u8>>;
+    fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool;
     fn prepare<'a>(&'a self, node: &'a Arc<Node>, unsealed: &'a UnsealedNode) -> Preparation<'a>;
     fn check_with_peers<'a>(&'a self, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Check<'a>;
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal>;
@@ -98,6 +100,10 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
         self.0.jwt()
     }
 
+    fn has_own_credential(&self) -> bool {
+        M::HAS_OWN_CREDENTIAL
+    }
+
     fn request_id(&mut self) -> &mut String {
         self.0.request_id()
     }
@@ -124,6 +130,10 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
 
     fn redundant_response(&self, state: &State, caller: &Caller) -> Option<Vec<u8>> {
         Some(self.0.redundant_response(state, caller)?.encode_to_vec())
+    }
+
+    fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool {
+        self.0.revokes_without_role(state, caller)
     }
 
     fn prepare<'a>(&'a self, node: &'a Arc<Node>, unsealed: &'a UnsealedNode) -> Preparation<'a> {

@@ -2,6 +2,8 @@
 
 pub(super) mod erased;
 pub(super) mod execution;
+mod stages;
+mod turns;
 
 use std::any::Any;
 use std::future::ready;
@@ -14,7 +16,7 @@ use crate::common::etag::check_etag;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use crate::pipeline::access::Access;
 use crate::pipeline::authn::{Caller, Credentials, authenticate};
 use crate::pipeline::context::{RequestContext, Response};
@@ -67,6 +69,9 @@ impl Prepared {
 pub trait Mutation<F>: prost::Message + Default + Clone + 'static {
     /// The action that is authorized and written to the audit record.
     const ACTION: Action;
+    /// Whether [`Mutation::caller`] reads a credential from the message, other than [`Mutation::jwt`]. A request with a
+    /// credential is rejected only after a linearizable read, which a client without one must not be able to cause.
+    const HAS_OWN_CREDENTIAL: bool = false;
     /// The response message.
     type Output: prost::Message + Default;
 
@@ -158,13 +163,21 @@ pub trait Mutation<F>: prost::Message + Default + Clone + 'static {
         None
     }
 
+    /// Returns whether a caller that needs no role can use this request to invalidate the pending decisions of others.
+    /// Such revocations take turns at the [`RevocationGate`](crate::node::revocation_gate::RevocationGate).
+    ///
+    /// This affects only their order. The command decides whether a change is fenced and journaled.
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        false
+    }
+
     /// Gathers inputs from other nodes or generates slow key material. Runs once, after authorization and before the
     /// command is built.
     fn prepare(
         &self,
         _node: &Arc<Node>,
         _unsealed: &UnsealedNode,
-    ) -> impl Future<Output = Result<Prepared, ExecuteError>> + Send {
+    ) -> impl Future<Output = Result<Prepared, ProposalError>> + Send {
         ready(Ok(Prepared::default()))
     }
 
@@ -182,14 +195,6 @@ pub trait Mutation<F>: prost::Message + Default + Clone + 'static {
 
     /// Builds the response from the state after the change.
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<Self::Output, Refusal>;
-}
-
-/// The reason why a mutation was not executed on this node.
-pub enum ExecuteError {
-    /// The request was refused. The pipeline records or counts the refusal.
-    Refused(Refusal),
-    /// This node is no longer the leader. No audit record was written, and the request should go to the new leader.
-    NotLeader,
 }
 
 /// Runs a mutation through the request pipeline, for a front end or handler that has the decoded message.

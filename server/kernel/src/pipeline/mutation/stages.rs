@@ -1,0 +1,350 @@
+//! The stages in which the leader turns an admitted request into a log entry and a response.
+//!
+//! Each stage takes the value that the one before it returned, so they cannot run in another order:
+//!
+//! ```text
+//! Admitted ─ authorize ─▶ Authorized ─ check_before_prepare ─▶ Preparable ─ prepare ─▶ Inputs
+//!
+//! Admitted ─ authorize ─▶ Authorized ─ build(&Inputs) ─▶ Built ─ charge ─▶ Charged ─ propose ─▶ Applied ─ finish
+//! ```
+//!
+//! The first line runs once, and the second once for each attempt.
+
+use std::sync::Arc;
+
+use state::{Entry as LogEntry, IdempotencyKey, Proposal, Reply, State};
+use types::{Principal, Reason, Refusal, limits};
+
+use super::erased::AnyMutation;
+use super::turns::Turns;
+use super::{MutationContext, Prepared};
+use crate::common::{clock, trace};
+use crate::node::Node;
+use crate::node::fence::FenceTerm;
+use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
+use crate::pipeline::admission::RECORD_OVERHEAD_BYTES;
+use crate::pipeline::authn::Caller;
+use crate::pipeline::authz::authorize_request;
+use crate::pipeline::target::Target;
+
+/// A request that is authenticated and within the rate limits. It may not be authorized.
+#[derive(Clone, Copy)]
+pub(super) struct Admitted<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) unsealed: &'a UnsealedNode,
+    pub(super) message: &'a AnyMutation,
+    pub(super) caller: &'a Caller,
+    pub(super) key: IdempotencyKey,
+    pub(super) target: &'a Target,
+}
+
+/// How a request got its encoded response.
+pub(super) enum Outcome {
+    /// `apply` executed or refused the entry at `index`, and wrote the audit record.
+    Applied { response: Result<Vec<u8>, Refusal>, index: u64 },
+    /// The request is a retry of the entry at `index`. Nothing was proposed.
+    Replayed { response: Result<Vec<u8>, Refusal>, index: u64 },
+    /// The request is a successful dry run. Nothing was proposed.
+    DryRun(Vec<u8>),
+}
+
+/// Authorizes, builds and proposes a request's command. If `apply` finds that the state behind the decision has changed
+/// (invariant 5), starts again from authorization, up to [`limits::MUTATION_ATTEMPTS_MAX`] attempts in all.
+///
+/// # Errors
+/// Fails if nothing was proposed, if every attempt conflicted, if the entry's fate is unknown, or if a committed
+/// revocation is not complete yet. `apply` has recorded none of these refusals, so the caller must audit them.
+pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
+    let Admitted { unsealed, message, caller, target, .. } = request;
+
+    // 1. Answer a retry from its idempotency record.
+    if let Some(replayed) = request.replay().await? {
+        return Ok(replayed);
+    }
+    let needs_no_role = message.revokes_without_role(&unsealed.state(), caller);
+    let mut stale_state = StaleStateRetry { unsealed, is_used: false };
+
+    // 2. Prepare the command's inputs, only for an authorized request. Then wait for the tenant's turn.
+    let preparable = stale_state.check(|| request.authorize()?.check_before_prepare()).await?;
+    let inputs = preparable.prepare().await;
+    let mut turns = Turns::default();
+    if inputs.is_ok() {
+        let tenant = caller.tenant(&unsealed.state(), target.containing_namespace());
+        turns.wait_for_tenant(unsealed, tenant, message.encoded_len()).await?;
+        request.compile_policies().await;
+    }
+
+    // 3. An earlier copy of the request may have been applied during those waits, and can be why `prepare` failed.
+    if let Some(replayed) = request.replay().await? {
+        return Ok(replayed);
+    }
+    let inputs = inputs?;
+
+    for attempts_left in (0..limits::MUTATION_ATTEMPTS_MAX).rev() {
+        // 4. Authorize against the current state, and build the proposal from that same state.
+        let build = || request.authorize()?.build(&inputs);
+        let mut built = stale_state.check(build).await?;
+        if message.validate_only() {
+            return Ok(Outcome::DryRun(built.dry_run()?));
+        }
+
+        // 5. Revocations that need no role go one at a time. Those that went first have invalidated our proposal.
+        if needs_no_role && built.proposal.command.requires_fence() && !turns.is_in_revocation_gate() {
+            turns.enter_revocation_gate(unsealed).await;
+            built = stale_state.check(build).await?;
+        }
+
+        // 6. Commit. Unless the preconditions failed, the result is final.
+        let applied;
+        (applied, turns) = built.charge()?.propose(turns).await?;
+        if !applied.is_conflict() {
+            return applied.finish(inputs, turns).await;
+        }
+
+        // 7. Hold back the changes that could make the next attempt conflict too.
+        if attempts_left == 1 && caller.is_admin(&unsealed.state()) {
+            turns.run_alone(unsealed).await;
+        } else if attempts_left > 0 {
+            turns.pause_revocations(unsealed).await;
+        }
+        request.compile_policies().await;
+    }
+    Err(Refusal::new(Reason::Conflict, "concurrent changes kept conflicting with this request: try again").into())
+}
+
+/// Checks every access of `message`, and stores the decision in `caller`.
+pub(super) fn authorize_mutation(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &mut Caller,
+    message: &AnyMutation,
+    target: &Target,
+) -> Result<(), Refusal> {
+    let accesses = message.accesses(state, caller, target);
+    authorize_request(unsealed, state, caller, message.action(), accesses)
+}
+
+/// Estimates the size of the audit record that `apply` writes for `message`.
+pub(super) fn estimated_record_bytes(message: &AnyMutation) -> u64 {
+    (RECORD_OVERHEAD_BYTES + message.encoded_len()).min(limits::AUDIT_LEAF_BYTES_MAX) as u64
+}
+
+/// Allows a request one linearizable read before it is refused. Our state may be stale, even on the leader.
+struct StaleStateRetry<'a> {
+    unsealed: &'a UnsealedNode,
+    is_used: bool,
+}
+
+impl StaleStateRetry<'_> {
+    /// Runs `stage`. If this is the request's first refusal, catches up and runs it again. Fails without a quorum.
+    async fn check<T>(&mut self, stage: impl Fn() -> Result<T, Refusal>) -> Result<T, Refusal> {
+        match stage() {
+            Err(_) if !self.is_used => self.is_used = true,
+            result => return result,
+        }
+        self.unsealed.fresh_state().await?;
+        stage()
+    }
+}
+
+impl<'a> Admitted<'a> {
+    /// Authorizes the request against the current state.
+    fn authorize(self) -> Result<Authorized<'a>, Refusal> {
+        let state = self.unsealed.state();
+        // The credential may have been revoked by now, and a policy can permit a principal that has lost its roles.
+        if self.caller.spki.is_none()
+            || matches!(self.caller.principal, Principal::Operator(_) | Principal::Workload(_))
+        {
+            self.caller.reauthenticate(&state)?;
+        }
+        let mut caller = self.caller.clone();
+        authorize_mutation(self.unsealed, &state, &mut caller, self.message, self.target)?;
+        Ok(Authorized { request: self, state, decision: caller.authorization.detail })
+    }
+
+    /// Returns the stored outcome if the request is a retry, and its caller is still authorized. If the original change
+    /// revoked access, first waits until that is complete, so that not even a new leader acknowledges it early.
+    ///
+    /// Must run before IDs are generated or etags are compared. Otherwise the first attempt's own changes would make
+    /// the retry fail.
+    async fn replay(self) -> Result<Option<Outcome>, ProposalError> {
+        if self.message.validate_only() {
+            return Ok(None);
+        }
+        let Some((outcome, revocation)) = self.authorize().ok().and_then(Authorized::stored_outcome) else {
+            return Ok(None);
+        };
+        if let Some(index) = revocation {
+            self.unsealed.complete_revocation(index, FenceTerm::Confirmed).await?;
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Compiles the target's policies if they have changed, so that [`Self::authorize`] does not block the thread.
+    async fn compile_policies(self) {
+        self.unsealed.policies.compile(&self.unsealed.state(), self.target.containing_namespace()).await;
+    }
+
+    fn context(self, state: &'a State, prepared: Prepared) -> MutationContext<'a> {
+        let keyring = &self.unsealed.keyring;
+        MutationContext { state, keyring, caller: self.caller, request_id: self.key.id, prepared }
+    }
+
+    fn response(self, state: &State, prepared: Prepared, reply: &Reply) -> Result<Vec<u8>, Refusal> {
+        self.message.response(&self.context(state, prepared), reply)
+    }
+}
+
+/// An authorized request, with the state against which it was authorized.
+struct Authorized<'a> {
+    request: Admitted<'a>,
+    state: StateView,
+    /// The audit details of the decision.
+    decision: audit::Detail,
+}
+
+impl<'a> Authorized<'a> {
+    /// Returns the outcome in the request's idempotency record, and the index of its entry if that revoked access.
+    fn stored_outcome(self) -> Option<(Outcome, Option<u64>)> {
+        let Self { request, state, .. } = self;
+        let record = state.idempotency_record(&request.caller.principal, request.key.id)?;
+        let reply = (record.body_hash == request.key.body_hash).then(|| record.outcome.clone())?;
+        let response = reply.and_then(|reply| request.response(&state, Prepared::default(), &reply));
+        Some((Outcome::Replayed { response, index: record.index }, record.fenced.then_some(record.index)))
+    }
+
+    /// Keeps [`Mutation::prepare`](super::Mutation::prepare) from having side effects for a request that lacks
+    /// approvals.
+    fn check_before_prepare(self) -> Result<Preparable<'a>, Refusal> {
+        let request = self.request;
+        if let Some(placeholder) = request.message.placeholder_prepared() {
+            self.build(&Inputs(placeholder))?;
+        }
+        Ok(Preparable(request))
+    }
+
+    /// Builds the proposal: generates IDs, wraps key material, and adds the preconditions and a timestamp.
+    fn build(self, inputs: &Inputs) -> Result<Built<'a>, Refusal> {
+        let Self { request, state, decision } = self;
+        let command = request.message.command(&request.context(&state, inputs.0.clone()))?;
+        state.check_version(command.min_version())?;
+        // The preconditions must come from the state used for authorization, not from a newer one.
+        let preconditions = state.preconditions(&command, state.time().after(limits::DECISION_TTL));
+        let caller = request.caller;
+        let proposal = Proposal {
+            actor: caller.principal.clone(),
+            at: clock::now(),
+            request: Some(request.key),
+            preconditions: Some(preconditions),
+            command,
+            origin: state::RequestOrigin {
+                source: caller.source,
+                front_end: Some(caller.front_end),
+                credential: caller.credential.clone(),
+                decision,
+            },
+        };
+        // Check before proposing, so that the same request ID can be used again once the request is approved.
+        state.check_approved(&proposal)?;
+        Ok(Built { request, proposal })
+    }
+}
+
+/// A request that may cause slow work and side effects.
+struct Preparable<'a>(Admitted<'a>);
+
+/// The result of [`Mutation::prepare`](super::Mutation::prepare), which all attempts share.
+struct Inputs(Prepared);
+
+impl Preparable<'_> {
+    async fn prepare(self) -> Result<Inputs, ProposalError> {
+        let Admitted { node, unsealed, message, caller, .. } = self.0;
+        message.check_with_peers(unsealed, caller).await?;
+        message.prepare(node, unsealed).await.map(Inputs)
+    }
+}
+
+/// A complete proposal. Its preconditions are those of the state against which it was authorized.
+struct Built<'a> {
+    request: Admitted<'a>,
+    proposal: Proposal,
+}
+
+impl<'a> Built<'a> {
+    /// Applies the proposal to a copy of the state, and returns the response that the real request would get.
+    fn dry_run(self) -> Result<Vec<u8>, Refusal> {
+        let mut scratch = State::clone(&self.request.unsealed.state());
+        let reply = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.proposal }).reply?;
+        self.request.response(&scratch, Prepared::default(), &reply)
+    }
+
+    /// Charges a tenant for the journal lines of a change that revokes access, and for the part of its audit record
+    /// that exceeds the estimate. A small request can remove large rows, so the change is tried on a copy of the state.
+    fn charge(self) -> Result<Charged<'a>, Refusal> {
+        let Admitted { node, unsealed, message, caller, .. } = self.request;
+        if !caller.admission.has_namespace() || !self.proposal.command.requires_fence() {
+            return Ok(Charged(self));
+        }
+        let mut scratch = State::clone(&unsealed.state());
+        let outcome = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.proposal.clone() });
+        if unsealed.journal.is_enabled()
+            && scratch.has_journal_rows(scratch.index())
+            && let Err(rejection) =
+                caller.admission.take_journal_bytes(crate::revocation_journal::last_entry_bytes(&scratch))
+        {
+            node.metrics.record_rate_limited(rejection.limit);
+            return Err(rejection.refusal);
+        }
+        let record_bytes = outcome.record.map_or(0, |record| record.bytes.len() as u64);
+        caller.admission.charge_audit_bytes(record_bytes.saturating_sub(estimated_record_bytes(message)));
+        Ok(Charged(self))
+    }
+}
+
+/// A proposal that its tenant has paid for.
+struct Charged<'a>(Built<'a>);
+
+impl<'a> Charged<'a> {
+    /// Proposes the entry, and returns `turns` once it is applied. A caller that cancels does not release them earlier,
+    /// because its entry is still in flight.
+    async fn propose(self, turns: Turns) -> Result<(Applied<'a>, Turns), ProposalError> {
+        let Built { request, proposal } = self.0;
+        let is_revocation = proposal.command.requires_fence();
+        let (unsealed, _span) = (request.node.unsealed().map_err(|_| no_leader())?, trace::child("commit"));
+        let in_flight = turns.join_in_flight(&unsealed).await;
+        let task = tokio::spawn(async move {
+            let _in_flight = in_flight;
+            unsealed.propose(&proposal).await.map(|entry| (entry, turns))
+        });
+        let (entry, turns) = task.await.map_err(|_| no_leader())??;
+        Ok((Applied { request, entry, is_revocation }, turns))
+    }
+}
+
+/// A request whose entry is committed, and applied on this node.
+struct Applied<'a> {
+    request: Admitted<'a>,
+    entry: AppliedEntry,
+    is_revocation: bool,
+}
+
+impl Applied<'_> {
+    fn is_conflict(&self) -> bool {
+        self.entry.reply.as_ref().is_err_and(|refusal| refusal.reason == Reason::Conflict)
+    }
+
+    /// Builds the response. If the change revoked access, withholds it until no node can serve the earlier state
+    /// (invariant 7) and the revocation journal has the change (invariant 9). `turns` is released before that wait.
+    async fn finish(self, inputs: Inputs, turns: Turns) -> Result<Outcome, ProposalError> {
+        let Self { request, entry: AppliedEntry { reply, index, term }, is_revocation } = self;
+        let has_revoked = is_revocation && reply.is_ok();
+        // Read the state before the next change gets its turn.
+        let state = request.unsealed.state();
+        drop(turns);
+        let response = reply.and_then(|reply| request.response(&state, inputs.0, &reply));
+        if has_revoked {
+            request.unsealed.complete_revocation(index, FenceTerm::AtLeast(term)).await?;
+        }
+        Ok(Outcome::Applied { response, index })
+    }
+}

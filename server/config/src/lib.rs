@@ -654,8 +654,8 @@ impl Listener {
         }
     }
 
-    fn resolve(self, default: ([u8; 4], u16)) -> Port {
-        Port { listen: self.listen.unwrap_or_else(|| SocketAddr::from(default)), advertise: self.advertise }
+    fn resolve(self, default: SocketAddr) -> Port {
+        Port { listen: self.listen.unwrap_or(default), advertise: self.advertise }
     }
 }
 
@@ -724,12 +724,12 @@ impl Config {
             journal: journal.resolve(&data_dir)?,
             audit: audit.resolve(&data_dir)?,
             data_dir,
-            api: api.resolve(([0, 0, 0, 0], 7443)),
+            api: api.resolve(SocketAddr::from(([0, 0, 0, 0], 7443))),
             connections: connections.resolve()?,
             api_certificate: tls.resolve()?,
-            peer: peer.resolve(([0, 0, 0, 0], 7444)),
+            peer: peer.resolve(SocketAddr::from(([0, 0, 0, 0], 7444))),
             raft: raft.resolve().map_err(ConfigError::Raft)?,
-            health: health.resolve(([127, 0, 0, 1], 7445)),
+            health: health.resolve(SocketAddr::from(([127, 0, 0, 1], 7445))),
             web: web.resolve().map_err(ConfigError::Web)?,
             console: console.resolve().map_err(ConfigError::Console)?,
             pki_listen: pki.listen,

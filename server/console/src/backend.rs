@@ -64,7 +64,8 @@ pub struct IssuerRequest<'a> {
 /// Calls an operation with typed messages.
 pub(crate) async fn call<Q: prost::Message, R: prost::Message + Default>(
     backend: &dyn Backend,
-    (token, source): (Option<&str>, Option<SocketAddr>),
+    token: Option<&str>,
+    source: Option<SocketAddr>,
     action: Action,
     request: Q,
 ) -> Result<R, Refusal> {

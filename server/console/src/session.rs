@@ -37,7 +37,7 @@ impl Session {
         action: Action,
         request: Q,
     ) -> Result<R, Refusal> {
-        backend::call(&*self.backend, (Some(self.token.as_str()), self.source), action, request).await
+        backend::call(&*self.backend, Some(self.token.as_str()), self.source, action, request).await
     }
 }
 
@@ -51,7 +51,7 @@ impl FromRequestParts<Console> for Session {
         };
         let Some(token) = info.token(&parts.headers) else { return Err(redirect_to_login(parts)) };
         let who: Result<WhoAmIResponse, Refusal> =
-            backend::call(&*console.backend, (Some(token), info.source), Action::WhoAmI, WhoAmIRequest {}).await;
+            backend::call(&*console.backend, Some(token), info.source, Action::WhoAmI, WhoAmIRequest {}).await;
         match who {
             Ok(who) => Ok(Self {
                 principal: who.principal.clone(),

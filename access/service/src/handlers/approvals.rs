@@ -143,9 +143,9 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListApprovalsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| text.parse().ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Approval"), page::size(self.page_size)?);
+        let size = page::size(self.page_size)?;
         let (state, now) = (&context.state, effective_time(&context.state));
-        let listing = list_page(filter, size, after, |after, size| {
+        let listing = list_page(&self.filter, "chancery.cluster.v1.Approval", size, after, |after, size| {
             let page = state.approvals(after.copied().map(Revision), size, now);
             let next = page.next.map(|id| id.0);
             state::Page { items: page.items, next }.map(|(id, row)| to_wire(state, id, row))

@@ -91,8 +91,8 @@ impl Query<AccessFeature> for wire::ListLoginRolesRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListLoginRolesResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| LoginRoleName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.access.v1.LoginRole"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.access.v1.LoginRole", size, after, |after, size| {
             context.state.login_roles_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

@@ -200,8 +200,8 @@ impl Query<AccessFeature> for wire::ListNamespacesRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListNamespacesResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| NamespaceName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Namespace"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.Namespace", size, after, |after, size| {
             context.state.namespaces_after(after, size).map(|(ns, row)| cluster::namespace(&context.state, ns, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

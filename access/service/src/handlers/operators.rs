@@ -186,8 +186,8 @@ impl Query<AccessFeature> for wire::ListOperatorsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListOperatorsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| OperatorName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Operator"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.Operator", size, after, |after, size| {
             context.state.operators(after, size).map(|(name, row)| principals::operator(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

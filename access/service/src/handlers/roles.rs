@@ -99,8 +99,8 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
             state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
         }
         let after = page::parse_token(&self.page_token, parse_page_token)?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Binding"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.Binding", size, after, |after, size| {
             state.unexpired_bindings(namespace, after, size, now).map(|binding| principals::binding(state, binding))
         })?;
         let next_page_token = page::token(page.next.as_ref().map(page_token));

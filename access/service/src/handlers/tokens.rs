@@ -309,9 +309,9 @@ impl Query<AccessFeature> for wire::ListAccessTokensRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListAccessTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.access.v1.AccessToken"), page::size(self.page_size)?);
+        let size = page::size(self.page_size)?;
         let now = effective_time(&context.state);
-        let page = list_page(filter, size, after, |after, size| {
+        let page = list_page(&self.filter, "chancery.access.v1.AccessToken", size, after, |after, size| {
             context.state.active_access_tokens(now, after, size).map(|(id, row)| to_wire(*id, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

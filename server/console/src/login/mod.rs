@@ -60,9 +60,9 @@ async fn redeem_link(
         validate_only: false,
     };
     let redeemed: Result<RedeemLoginLinkResponse, Refusal> =
-        backend::call(&*console.backend, (None, info.source), Action::RedeemLoginLink, request).await;
+        backend::call(&*console.backend, None, info.source, Action::RedeemLoginLink, request).await;
     match redeemed {
-        Ok(redeemed) => start_session(&console, &info, (&redeemed.token, redeemed.expire_time.as_ref()), HOME),
+        Ok(redeemed) => start_session(&console, &info, &redeemed.token, redeemed.expire_time.as_ref(), HOME),
         Err(refusal) => login_failed(&info, &refusal, HOME),
     }
 }
@@ -73,9 +73,9 @@ async fn log_out(
     Extension(info): Extension<Arc<RequestInfo>>,
     headers: HeaderMap,
 ) -> Response {
-    let caller = (info.token(&headers), info.source);
     let result: Result<LogoutResponse, Refusal> =
-        backend::call(&*console.backend, caller, Action::Logout, LogoutRequest::default()).await;
+        backend::call(&*console.backend, info.token(&headers), info.source, Action::Logout, LogoutRequest::default())
+            .await;
     if let Err(refusal) = result
         && refusal.reason != Reason::CredentialRejected
     {
@@ -90,7 +90,8 @@ async fn log_out(
 fn start_session(
     console: &Console,
     info: &RequestInfo,
-    (token, expire_time): (&str, Option<&Timestamp>),
+    token: &str,
+    expire_time: Option<&Timestamp>,
     next: &str,
 ) -> Response {
     let expires = expire_time.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();

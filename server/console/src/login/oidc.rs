@@ -83,7 +83,7 @@ pub(super) async fn finish(
         return login_failed(&info, &refusal, HOME);
     };
     let mut response = match log_in(&console, &info, &attempt, &query).await {
-        Ok(login) => start_session(&console, &info, (&login.token, login.expire_time.as_ref()), &attempt.next),
+        Ok(login) => start_session(&console, &info, &login.token, login.expire_time.as_ref(), &attempt.next),
         Err(refusal) => login_failed(&info, &refusal, &attempt.next),
     };
     info.login_cookie.clear(&mut response);
@@ -135,7 +135,7 @@ async fn log_in(
     }
     let access_token = json_field(&response, "access_token").unwrap_or_default();
     let request = LoginRequest { id_token, access_token, request_id: String::new(), validate_only: false };
-    backend::call(&*console.backend, (None, info.source), Action::Login, request).await
+    backend::call(&*console.backend, None, info.source, Action::Login, request).await
 }
 
 fn authorization_code(query: &str, issuer: &LoginOption) -> Result<String, Refusal> {

@@ -104,7 +104,8 @@ impl StreamWakers {
         &self,
         unsealed: &UnsealedNode,
         agent: Option<&AgentName>,
-        (wakes, changes): (&mut watch::Receiver<u64>, &mut u64),
+        wakes: &mut watch::Receiver<u64>,
+        changes: &mut u64,
     ) -> (StateView, bool) {
         // Under this lock, each change in the state is either counted or pending.
         let mut channels = self.0.lock();

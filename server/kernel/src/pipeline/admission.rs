@@ -41,7 +41,7 @@ pub(super) fn admit(
         let call = Call { principal, action, source, namespace: None, overrides: &no_overrides, is_denied, cost };
         let is_active = |id| state.response(id).is_some_and(state::rows::Response::is_active);
         let usual_rate = state.response(response).and_then(|row| row.usual_rate);
-        node.rate_limits.admit_throttled((response, usual_rate), &call, is_active).map_err(reject)?;
+        node.rate_limits.admit_throttled(response, usual_rate, &call, is_active).map_err(reject)?;
     }
     let target_namespace = authorized.and_then(Target::containing_namespace);
     // An admin is exempt except for data-plane calls, so that no tenant can lock an admin out.

@@ -39,15 +39,12 @@ impl<'a> AuditScope<'a> {
         request_id: Option<RequestId>,
         result: Result<(T, Detail), Refusal>,
     ) -> impl Future<Output = Result<T, Refusal>> {
-        let (result, audit_outcome) = match result {
-            Ok((result, detail)) => (Ok(result), (Outcome::Allow, detail)),
-            Err(refusal) => {
-                let audit_outcome = (outcome(refusal.reason), Detail::new());
-                (Err(refusal), audit_outcome)
-            }
+        let (result, outcome, detail) = match result {
+            Ok((response, detail)) => (Ok(response), Outcome::Allow, detail),
+            Err(refusal) => (Err(refusal.clone()), outcome(refusal.reason), Detail::new()),
         };
         let span = trace::child("audit sync");
-        self.record(unsealed, caller, target, request_id, audit_outcome).map(|recorded| {
+        self.record(unsealed, caller, target, request_id, outcome, detail).map(|recorded| {
             drop(span);
             self.record_metrics(&result);
             recorded.and(result)
@@ -61,7 +58,8 @@ impl<'a> AuditScope<'a> {
         caller: &Caller,
         target: Option<&Target>,
         request_id: Option<RequestId>,
-        (outcome, detail): (Outcome, Detail),
+        outcome: Outcome,
+        detail: Detail,
     ) -> impl Future<Output = Result<(), Refusal>> {
         let mut event = caller.event(self.action);
         event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());

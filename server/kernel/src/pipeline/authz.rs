@@ -108,7 +108,7 @@ pub fn request(
     context: Context,
 ) -> Request {
     let resource = Access::new(action, target).with_settings(context.settings.clone()).resource(state);
-    build_request(state, principal, authentication, (action, resource), context)
+    build_request(state, principal, authentication, action, resource, context)
 }
 
 /// Decides a request. Cedar governs operators, users, workloads, the delivery of SVIDs and the certificates of ACME
@@ -204,8 +204,7 @@ fn check_all(
             (access.recipient.map(kms::RecipientPublicKey::fingerprint), access.settings.clone());
         let context = Context { now, source_ip, encryption_context, recipient, settings, ..Context::default() };
         let resource = access.resource(state);
-        let request =
-            build_request(state, &caller.principal, &caller.authentication, (access.action, resource), context);
+        let request = build_request(state, &caller.principal, &caller.authentication, access.action, resource, context);
         let may_reach_target = is_within_reach(state, &caller.principal, access);
         let decision = if may_reach_target { decide(&authorizer, state, &request) } else { Decision::NoPermit };
         if !decision.is_allowed() {
@@ -220,7 +219,7 @@ fn check_all(
             }
             let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
             return (
-                Err(denial::refusal(state, (&request, caller.front_end), &access.target, &decision, has_own_target)),
+                Err(denial::refusal(state, &request, caller.front_end, &access.target, &decision, has_own_target)),
                 detail,
             );
         }
@@ -250,7 +249,8 @@ fn build_request(
     state: &State,
     principal: &Principal,
     authentication: &Authentication,
-    (action, resource): (Action, policy::Resource),
+    action: Action,
+    resource: policy::Resource,
     context: Context,
 ) -> Request {
     let groups = state.groups_of(principal, &authentication.external_groups);

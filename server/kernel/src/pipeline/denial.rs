@@ -21,7 +21,8 @@ pub fn without_target() -> Refusal {
 /// or on an entry that it delivers.
 pub(crate) fn refusal(
     state: &State,
-    (request, front_end): (&Request, FrontEnd),
+    request: &Request,
+    front_end: FrontEnd,
     target: &Target,
     decision: &Decision,
     has_own_target: bool,

@@ -23,14 +23,14 @@ pub struct DeniedVersions {
 
 impl DeniedVersions {
     /// Adds `count` denied uses of a key version.
-    pub fn add(&self, (ns, key): (&NamespaceName, &KeyName), version: u32, count: u64) {
+    pub fn add(&self, ns: &NamespaceName, key: &KeyName, version: u32, count: u64) {
         let mut denied = self.counts.lock();
         let sum = denied.entry((ns.clone(), key.clone())).or_default().entry(version).or_default();
         *sum = sum.saturating_add(count);
     }
 
     /// Names the destination key of a re-encryption in the audit record, even if the request is refused.
-    pub fn set_destination(&self, (ns, key): (&NamespaceName, &KeyName)) {
+    pub fn set_destination(&self, ns: &NamespaceName, key: &KeyName) {
         self.destination.get_or_init(|| Target::Key(ns.clone(), key.clone()).to_string());
     }
 

@@ -252,7 +252,7 @@ where
         Box::pin(async move {
             let bytes = StreamRequest::read_first(requests).await.first?;
             let request: Q = decode(&bytes)?;
-            match relay::relay_stream(node, &context.credentials, (Q::ACTION, Q::candidate_nodes), &bytes).await {
+            match relay::relay_stream(node, &context.credentials, Q::ACTION, Q::candidate_nodes, &bytes).await {
                 Some(relayed) => relayed.map(Response::new),
                 None => query::serve_streaming(node, context, AnyQuery::new(request, encode_all)).await,
             }

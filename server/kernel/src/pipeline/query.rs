@@ -302,9 +302,8 @@ async fn execute_with_options<T>(
     if let (Ok(()), Ok(()), Ok(resolved)) = (&authorization, &read_result, &target)
         && let Some(disclosure) = budget::limited_disclosure(&state, query.action, &caller, resolved)
     {
-        let call = (&mut state, &mut caller, &mut target);
-        let reserved = Box::pin(reserve_plaintext((node, unsealed), call, &mut query, disclosure)).await;
-        authorization = reserved.map(|reserved| reservation = Some(reserved));
+        let reserved = reserve_plaintext(node, unsealed, &mut state, &mut caller, &mut target, &mut query, disclosure);
+        authorization = Box::pin(reserved).await.map(|reserved| reservation = Some(reserved));
     }
     let read_state = state.clone();
     let result = match (&target, authorization) {
@@ -390,15 +389,18 @@ fn authorize_query<T>(
 /// Reserves an authorized query's items in its plaintext budgets. After each wait for the leader, the query is
 /// authenticated and authorized again, and continues with the newer state.
 async fn reserve_plaintext<'a, T>(
-    (node, unsealed): (&Node, &'a UnsealedNode),
-    (state, caller, target): (&mut StateView, &mut Caller, &mut Result<Target, Refusal>),
+    node: &Node,
+    unsealed: &'a UnsealedNode,
+    state: &mut StateView,
+    caller: &mut Caller,
+    target: &mut Result<Target, Refusal>,
     query: &mut AnyQuery<T>,
     disclosure: Disclosure,
 ) -> Result<Reservation<'a>, Refusal> {
     loop {
         let resolved = target.as_ref().map_err(Clone::clone)?;
-        let needed = (disclosure, query.request.plaintext_items(state, resolved));
-        if let Some(reserved) = budget::try_reserve((node, unsealed), state, (&mut *caller, resolved), needed).await? {
+        let items = query.request.plaintext_items(state, resolved);
+        if let Some(reserved) = budget::try_reserve(node, unsealed, state, caller, resolved, disclosure, items).await? {
             return Ok(reserved);
         }
         *state = unsealed.state();

@@ -109,7 +109,8 @@ pub async fn serve(
 pub(super) async fn relay_stream(
     node: &Arc<Node>,
     credentials: &Credentials,
-    (action, candidate_nodes): (Action, fn(&UnsealedNode) -> Vec<NodeId>),
+    action: Action,
+    candidate_nodes: fn(&UnsealedNode) -> Vec<NodeId>,
     request: &[u8],
 ) -> Option<Result<MessageStream<Vec<u8>>, Refusal>> {
     let unsealed = &node.accept_request(action).ok()?;

@@ -165,7 +165,7 @@ impl Schedule {
     /// Reads the state, and schedules the next check.
     fn start_check<'a>(&mut self, unsealed: &'a UnsealedNode) -> WatchCheck<'a> {
         let (wakers, now) = (unsealed.local::<StreamWakers>(), Instant::now());
-        let (state, mut has_changed) = wakers.read(unsealed, self.agent.as_ref(), (&mut self.wakes, &mut self.changes));
+        let (state, mut has_changed) = wakers.read(unsealed, self.agent.as_ref(), &mut self.wakes, &mut self.changes);
         let agents = || u32::try_from(wakers.agent_count()).unwrap_or(u32::MAX);
         has_changed |= now >= self.recheck_due;
         if now >= self.recheck_due {

@@ -88,7 +88,7 @@ impl Query<AccessFeature> for wire::ListSignalsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListSignalsResponse, Detail), Refusal> {
         let (after, size) = (page::parse_token(&self.page_token, Principal::parse)?, page::size(self.page_size)?);
-        let result = list_page((&self.filter, "chancery.access.v1.SignalRecord"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.access.v1.SignalRecord", size, after, |after, size| {
             context.state.signals_after(after, size).map(|(principal, row)| record(principal, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);

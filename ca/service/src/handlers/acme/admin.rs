@@ -130,7 +130,7 @@ impl Query<CaFeature> for wire::ListAcmeKeysRequest {
         let namespace = context.target.namespace()?;
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
         let (after, size) = (page::parse_token(&self.page_token, AcmeKeyId::from_hex)?, page::size(self.page_size)?);
-        let result = list_page((&self.filter, "chancery.ca.v1.AcmeKey"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.ca.v1.AcmeKey", size, after, |after, size| {
             context.state.acme_keys(namespace, after, size).map(|(id, row)| to_wire(namespace, id, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
@@ -151,7 +151,7 @@ impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
         let (after, size) =
             (page::parse_token(&self.page_token, AcmeAccountId::from_hex)?, page::size(self.page_size)?);
-        let result = list_page((&self.filter, "chancery.ca.v1.AcmeAccount"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.ca.v1.AcmeAccount", size, after, |after, size| {
             context.state.acme_accounts(namespace, after, size).map(|(id, row)| resources::account(namespace, id, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);

@@ -167,10 +167,10 @@ impl Query<CaFeature> for wire::ListAgentsRequest {
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListAgentsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AgentName::parse(text).ok())?;
-        let page =
-            list_page((&self.filter, "chancery.ca.v1.Agent"), page::size(self.page_size)?, after, |after, size| {
-                context.state.agents(after, size).map(|(name, row)| ca::agent(&context.state, name, row))
-            })?;
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Agent", size, after, |after, size| {
+            context.state.agents(after, size).map(|(name, row)| ca::agent(&context.state, name, row))
+        })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListAgentsResponse { agents: page.items, next_page_token: page::token(page.next) }, detail))
     }

@@ -193,8 +193,8 @@ impl Query<CaFeature> for wire::ListAttestorsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListAttestorsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AttestorName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.ca.v1.Attestor"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Attestor", size, after, |after, size| {
             context.state.attestors_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

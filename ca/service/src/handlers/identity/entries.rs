@@ -154,10 +154,10 @@ impl Query<CaFeature> for wire::ListEntriesRequest {
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListEntriesResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| EntryName::parse(text).ok())?;
-        let page =
-            list_page((&self.filter, "chancery.ca.v1.Entry"), page::size(self.page_size)?, after, |after, size| {
-                context.state.entries(&ns, after, size).map(|(name, entry)| ca::entry(&context.state, &ns, name, entry))
-            })?;
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Entry", size, after, |after, size| {
+            context.state.entries(&ns, after, size).map(|(name, entry)| ca::entry(&context.state, &ns, name, entry))
+        })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListEntriesResponse { entries: page.items, next_page_token: page::token(page.next) }, detail))
     }

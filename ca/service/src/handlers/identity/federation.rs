@@ -134,8 +134,8 @@ impl Query<CaFeature> for wire::ListRelationshipsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListRelationshipsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| TrustDomain::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.ca.v1.Relationship"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Relationship", size, after, |after, size| {
             context.state.federations_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

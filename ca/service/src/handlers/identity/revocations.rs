@@ -98,8 +98,8 @@ impl Query<CaFeature> for wire::ListRevocationsRequest {
     ) -> Result<(wire::ListRevocationsResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| RevocationTarget::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.ca.v1.Revocation"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Revocation", size, after, |after, size| {
             context.state.revocations_after(&ns, after, size).map(|(subject, row)| ca::revocation(&ns, subject, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

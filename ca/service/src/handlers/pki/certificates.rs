@@ -93,8 +93,8 @@ impl Query<CaFeature> for wire::ListCertificatesRequest {
         let now = clock::now();
         let after = page::parse_token(&self.page_token, parse_cursor)?.max(within.map(|_| (now, Serial::MIN)));
         let end = within.map_or(Time::NEVER, |within| now.after(within));
-        let filter = (self.filter.as_str(), "chancery.ca.v1.Certificate");
-        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Certificate", size, after, |after, size| {
             let mut rows = state
                 .certificates_by_expiry(Some(namespace), after.copied())
                 .take_while(|(_, row)| row.not_after <= end)

@@ -107,9 +107,9 @@ impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| CertificateIssuerName::parse(text).ok())?;
-        let filter = (self.filter.as_str(), "chancery.ca.v1.CertificateIssuer");
         let state: &State = &context.state;
-        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.CertificateIssuer", size, after, |after, size| {
             state.certificate_issuers_after(after, size).map(|(name, row)| issuer_summary(state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

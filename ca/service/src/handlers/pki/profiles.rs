@@ -102,8 +102,8 @@ impl Query<CaFeature> for wire::ListCertificateProfilesRequest {
         let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
         state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
         let after = page::parse_token(&self.page_token, |text| CertificateProfileName::parse(text).ok())?;
-        let filter = (self.filter.as_str(), "chancery.ca.v1.PkiProfile");
-        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.PkiProfile", size, after, |after, size| {
             let rows = state.certificate_profiles(namespace, after, size);
             rows.map(|(name, row)| pki::profile(state, namespace, name, row))
         })?;

@@ -360,7 +360,7 @@ async fn re_encrypt(
         destination => Target::resolve_key(&context.state, destination)?,
     };
     if let Ok((to_ns, to_key)) = destination.key() {
-        context.denied_versions.set_destination((&to_ns, &to_key));
+        context.denied_versions.set_destination(&to_ns, &to_key);
     }
     let (to_ns, to_key) = destination.key()?;
     let version = chosen_version(context, (&to_ns, &to_key), version)?;

@@ -71,7 +71,7 @@ impl<'a> MaterialCache<'a> {
 
     /// Records that the call needed a version that was denied.
     pub(crate) fn record_denied(&self, version: u32) {
-        self.context.denied_versions.add((self.namespace, self.key), version, 1);
+        self.context.denied_versions.add(self.namespace, self.key, version, 1);
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn denied_version<'a>(
     let key = context.state.key(ns, name).filter(|_| refusal.reason.is_version_unusable())?;
     let row = context.state.key_version(&key.id, number)?;
     if row.state == VersionState::Destroyed {
-        context.denied_versions.add((ns, name), number, 1);
+        context.denied_versions.add(ns, name, number, 1);
         return None;
     }
     Some((key, row))
@@ -141,7 +141,7 @@ pub(crate) fn require_version<'a>(
 ) -> Result<(&'a Key, &'a KeyVersion), Refusal> {
     usable_version(context, ns, key, number).inspect_err(|refusal| {
         if denied_version(context, (ns, key), number, refusal).is_some() {
-            context.denied_versions.add((ns, key), number, 1);
+            context.denied_versions.add(ns, key, number, 1);
         }
     })
 }

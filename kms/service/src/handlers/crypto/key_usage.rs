@@ -122,7 +122,7 @@ fn record_denied_use(context: &QueryContext<'_>, key_use: KeyUse<'_>, times: usi
     let KeyUse { action, key: (namespace, name), version, .. } = key_use;
     let key = context.state.key(namespace, name).filter(|key| supports(key, action));
     if let Some(key) = key.filter(|_| refusal.reason.is_version_unusable()) {
-        context.denied_versions.add((namespace, name), version.unwrap_or(key.primary), times as u64);
+        context.denied_versions.add(namespace, name, version.unwrap_or(key.primary), times as u64);
     }
 }
 

@@ -334,7 +334,7 @@ async fn verify(
             let (_, version_row) = usable_version(context, &ns, &key, version).inspect_err(|refusal| {
                 let denied = denied_version(context, (&ns, &key), version, refusal);
                 if denied.is_some_and(|(_, denied)| check(&denied.public).is_ok()) {
-                    context.denied_versions.add((&ns, &key), version, 1);
+                    context.denied_versions.add(&ns, &key, version, 1);
                 }
             })?;
             check(&version_row.public)?;

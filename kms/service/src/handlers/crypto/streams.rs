@@ -200,7 +200,7 @@ impl StreamSession {
         let mut entry = AuditScope::new(&self.node, self.action);
         entry.denied_versions = std::mem::take(&mut self.denied_versions);
         let recorded =
-            entry.record(&self.unsealed, &self.caller, Some(&self.target), None, (audit_outcome, detail)).await;
+            entry.record(&self.unsealed, &self.caller, Some(&self.target), None, audit_outcome, detail).await;
         // Release the unsealed node now, so that a stalled client cannot keep its keys in memory or delay sealing.
         drop(self);
         let refusal = match (result, recorded) {

@@ -143,10 +143,10 @@ impl Query<KmsFeature> for wire::ListAliasesRequest {
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListAliasesResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| AliasName::parse(text).ok())?;
-        let result =
-            list_page((&self.filter, "chancery.kms.v1.Alias"), page::size(self.page_size)?, after, |after, size| {
-                context.state.aliases(&ns, after, size).map(|(name, row)| kms::alias(&context.state, &ns, name, row))
-            })?;
+        let size = page::size(self.page_size)?;
+        let result = list_page(&self.filter, "chancery.kms.v1.Alias", size, after, |after, size| {
+            context.state.aliases(&ns, after, size).map(|(name, row)| kms::alias(&context.state, &ns, name, row))
+        })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
         Ok((wire::ListAliasesResponse { aliases: result.items, next_page_token: page::token(result.next) }, detail))
     }

@@ -427,10 +427,10 @@ impl Query<KmsFeature> for wire::ListKeysRequest {
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListKeysResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| KeyName::parse(text).ok())?;
-        let page =
-            list_page((&self.filter, "chancery.kms.v1.Key"), page::size(self.page_size)?, after, |after, size| {
-                context.state.keys(&ns, after, size).map(|(name, key)| kms::key(&context.state, &ns, name, key))
-            })?;
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.kms.v1.Key", size, after, |after, size| {
+            context.state.keys(&ns, after, size).map(|(name, key)| kms::key(&context.state, &ns, name, key))
+        })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListKeysResponse { keys: page.items, next_page_token: page::token(page.next) }, detail))
     }
@@ -451,8 +451,8 @@ impl Query<KmsFeature> for wire::ListKeyVersionsRequest {
         let (ns, key_name) = resource_name::key(&self.parent)?;
         let key = find_key(&context.state, &ns, &key_name)?;
         let below = page::parse_token(&self.page_token, |text| text.parse().ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.kms.v1.KeyVersion"), page::size(self.page_size)?);
-        let page = list_page(filter, size, below, |below, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.kms.v1.KeyVersion", size, below, |below, size| {
             let page = context.state.key_versions(&key.id, below.copied(), size);
             page.map(|(number, row)| kms::version(&context.state, &ns, &key_name, number, row))
         })?;

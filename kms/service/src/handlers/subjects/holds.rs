@@ -72,7 +72,7 @@ impl Query<KmsFeature> for wire::ListHoldsRequest {
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
         let after = page::parse_token(&self.page_token, |text| HoldName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
-        let result = list_page((&self.filter, "chancery.kms.v1.Hold"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.kms.v1.Hold", size, after, |after, size| {
             context.state.holds(namespace, after, size).map(|(name, hold)| to_wire(namespace, name, hold))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);

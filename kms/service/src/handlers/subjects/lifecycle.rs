@@ -60,7 +60,7 @@ impl Query<KmsFeature> for wire::ListSubjectsRequest {
         let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
         let (size, after) = (page::size(self.page_size)?, page::parse_token(&self.page_token, SubjectHash::from_hex)?);
         let formatter = SubjectFormatter::new(state, namespace);
-        let result = list_page((&self.filter, "chancery.kms.v1.Subject"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.kms.v1.Subject", size, after, |after, size| {
             state.subjects(namespace, after.copied(), size).map(|(subject, row)| formatter.one(subject, Some(row)))
         })?;
         let (active_count, erased_count) = state.subject_counts(namespace);

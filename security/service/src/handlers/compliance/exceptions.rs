@@ -86,9 +86,9 @@ impl Query<SecurityFeature> for wire::ListExceptionsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let all = context.state.exceptions().map(|(name, row)| (name.to_string(), to_wire(&context.state, name, row)));
-        let filter = (self.filter.as_str(), "chancery.compliance.v1.Exception");
+        let message = "chancery.compliance.v1.Exception";
         let (exceptions, next_page_token, detail) =
-            page_by_name(&all.collect(), filter, self.page_size, &self.page_token)?;
+            page_by_name(&all.collect(), &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListExceptionsResponse { exceptions, next_page_token }, detail))
     }
 }

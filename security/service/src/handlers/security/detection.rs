@@ -77,9 +77,9 @@ impl Query<SecurityFeature> for wire::ListIndicatorListsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let state: &State = &context.state;
         let lists = state.indicator_lists().map(|(name, row)| (name.to_string(), list_to_wire(state, name, row)));
-        let filter = (self.filter.as_str(), "chancery.security.v1.IndicatorList");
+        let message = "chancery.security.v1.IndicatorList";
         let (indicator_lists, next_page_token, detail) =
-            page_by_name(&lists.collect(), filter, self.page_size, &self.page_token)?;
+            page_by_name(&lists.collect(), &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListIndicatorListsResponse { indicator_lists, next_page_token }, detail))
     }
 }
@@ -135,8 +135,9 @@ impl Query<SecurityFeature> for wire::ListCanariesRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let canaries = context.state.canaries().map(|((namespace, key), row)| canary_to_wire(namespace, key, row));
         let canaries = canaries.map(|canary| (canary.key.clone(), canary)).collect();
-        let filter = (self.filter.as_str(), "chancery.security.v1.Canary");
-        let (canaries, next_page_token, detail) = page_by_name(&canaries, filter, self.page_size, &self.page_token)?;
+        let message = "chancery.security.v1.Canary";
+        let (canaries, next_page_token, detail) =
+            page_by_name(&canaries, &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListCanariesResponse { canaries, next_page_token }, detail))
     }
 }
@@ -189,9 +190,9 @@ impl Query<SecurityFeature> for wire::ListWindowsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let windows = context.state.windows().map(|(name, row)| (name.to_string(), window_to_wire(name, row)));
-        let filter = (self.filter.as_str(), "chancery.security.v1.Window");
+        let message = "chancery.security.v1.Window";
         let (windows, next_page_token, detail) =
-            page_by_name(&windows.collect(), filter, self.page_size, &self.page_token)?;
+            page_by_name(&windows.collect(), &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListWindowsResponse { windows, next_page_token }, detail))
     }
 }
@@ -200,12 +201,13 @@ impl Query<SecurityFeature> for wire::ListWindowsRequest {
 /// for [`list_page`].
 pub(crate) fn page_by_name<M: prost::Message + Clone>(
     items: &BTreeMap<String, M>,
-    filter: (&str, &str),
+    filter: &str,
+    message: &'static str,
     page_size: i32,
     page_token: &str,
 ) -> Result<(Vec<M>, String, Detail), Refusal> {
     let after = page::parse_token(page_token, |text| Some(text.to_owned()))?;
-    let result = list_page(filter, page::size(page_size)?, after, |after, size| {
+    let result = list_page(filter, message, page::size(page_size)?, after, |after, size| {
         let start = after.cloned().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = items.range::<String, _>((start, Bound::Unbounded));
         let taken: Vec<(&String, &M)> = rest.by_ref().take(size).collect();

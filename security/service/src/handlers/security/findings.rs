@@ -39,8 +39,8 @@ impl Query<SecurityFeature> for wire::ListFindingsRequest {
             state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
         }
         let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
-        let filter = (self.filter.as_str(), "chancery.security.v1.Finding");
-        let result = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let result = list_page(&self.filter, "chancery.security.v1.Finding", size, after, |after, size| {
             let older = state.findings().rev().skip_while(|(id, _)| after.is_some_and(|after| *id >= after));
             let mut rest = older.filter(|(_, row)| namespace.is_none() || row.namespace.as_ref() == namespace);
             let taken: Vec<(&FindingId, &Finding)> = rest.by_ref().take(size).collect();

@@ -36,8 +36,8 @@ impl Query<SecurityFeature> for wire::ListResponsesRequest {
             return Err(Refusal::not_found("namespace", name));
         }
         let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.security.v1.Response"), page::size(self.page_size)?);
-        let result = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let result = list_page(&self.filter, "chancery.security.v1.Response", size, after, |after, size| {
             newest_first(&context.state, namespace, after.copied(), size)
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);

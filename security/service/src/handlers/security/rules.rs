@@ -97,8 +97,9 @@ impl Query<SecurityFeature> for wire::ListRulesRequest {
             Ok(shipped.chain(stored).map(|rule| (rule.name.clone(), rule)).collect::<BTreeMap<_, _>>())
         });
         let rules = rules.await?;
-        let filter = (self.filter.as_str(), "chancery.security.v1.Rule");
-        let (rules, next_page_token, detail) = page_by_name(&rules, filter, self.page_size, &self.page_token)?;
+        let message = "chancery.security.v1.Rule";
+        let (rules, next_page_token, detail) =
+            page_by_name(&rules, &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListRulesResponse { rules, next_page_token }, detail))
     }
 }

@@ -43,7 +43,7 @@ impl Route {
         let rpc = descriptors::method(operation.name)?;
         let mut words = binding.split(' ');
         let method = words.next()?.parse().ok()?;
-        let (path, verb) = split_verb(words.next()?.strip_prefix('/')?);
+        let SplitPath { path, verb } = split_verb(words.next()?.strip_prefix('/')?);
         let body_field = match words.next() {
             Some(word) => Some(word.strip_prefix("body=")?),
             None => None,
@@ -70,12 +70,11 @@ impl Route {
 
     /// Returns whether this route has the same custom verb as `path`.
     pub(super) fn has_verb_of(&self, path: &str) -> bool {
-        !self.verb.is_empty() && self.verb == split_verb(path).1
+        !self.verb.is_empty() && self.verb == split_verb(path).verb
     }
 
-    /// If the result of [`split_verb`] matches, returns the request fields that it sets, with their percent-decoded
-    /// values.
-    pub(super) fn match_path(&self, (path, verb): (&str, &str)) -> Option<Vec<(&'static str, String)>> {
+    /// If the path matches, returns the request fields that it sets, with their percent-decoded values.
+    pub(super) fn match_path(&self, SplitPath { path, verb }: SplitPath<'_>) -> Option<Vec<(&'static str, String)>> {
         let path = path.strip_prefix('/')?;
         if verb != self.verb || path.split('/').count() != self.segments.len() {
             return None;
@@ -124,9 +123,17 @@ impl Route {
     }
 }
 
-/// Splits a path at the colon before its custom verb, which is empty if there is none.
-pub(super) fn split_verb(path: &str) -> (&str, &str) {
-    path.rsplit_once(':').unwrap_or((path, ""))
+/// A path without its custom verb, and that verb, which is empty if there is none.
+#[derive(Clone, Copy)]
+pub(super) struct SplitPath<'a> {
+    path: &'a str,
+    verb: &'a str,
+}
+
+/// Splits a path at the colon before its custom verb.
+pub(super) fn split_verb(path: &str) -> SplitPath<'_> {
+    let (path, verb) = path.rsplit_once(':').unwrap_or((path, ""));
+    SplitPath { path, verb }
 }
 
 fn singular(collection: &str) -> String {

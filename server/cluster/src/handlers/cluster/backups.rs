@@ -183,7 +183,7 @@ fn list_backups(
 ) -> Result<Page<wire::Backup, String>, Refusal> {
     let names = destination.map_or_else(|| Ok(Vec::new()), Destination::names_newest_first);
     let names = names.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
-    list_page((filter, "chancery.cluster.v1.Backup"), size, after, |after, size| {
+    list_page(filter, "chancery.cluster.v1.Backup", size, after, |after, size| {
         let from = after.map_or(0, |after| names.partition_point(|name| name >= after));
         let until = from.saturating_add(size).min(names.len());
         let page_names = names.get(from..until).unwrap_or_default();

@@ -30,8 +30,8 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListJoinTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.JoinToken"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.JoinToken", size, after, |after, size| {
             context.state.usable_tokens(after, size).map(|(id, token)| to_wire(id, token))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

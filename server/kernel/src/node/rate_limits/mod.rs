@@ -169,7 +169,8 @@ impl RateLimits {
     /// Fails like [`Self::admit`]. The message does not reveal the response.
     pub(crate) fn admit_throttled(
         &self,
-        (response, usual_rate): (FindingId, Option<u64>),
+        response: FindingId,
+        usual_rate: Option<u64>,
         call: &Call<'_>,
         is_active: impl Fn(FindingId) -> bool,
     ) -> Result<(), Rejection> {

@@ -235,7 +235,7 @@ async fn throttled_principal_keeps_its_usual_rate_or_one_item_per_second() {
             is_denied: false,
             cost,
         };
-        limits.admit_throttled((response, (response == 3).then_some(10)), &call, |id| id == 2).is_ok()
+        limits.admit_throttled(response, (response == 3).then_some(10), &call, |id| id == 2).is_ok()
     };
     assert_eq!((0..100).filter(|_| is_admitted(1, 0)).count(), 5);
     advance(Duration::from_secs(2)).await;

@@ -39,10 +39,13 @@ pub(super) fn limited_disclosure(
 /// Returns [`Reason::BudgetExhausted`] if a budget has too few items left. Also fails if none can be leased, for
 /// example without a quorum.
 pub(super) async fn try_reserve<'a>(
-    (node, unsealed): (&Node, &'a UnsealedNode),
+    node: &Node,
+    unsealed: &'a UnsealedNode,
     state: &State,
-    (caller, target): (&mut Caller, &Target),
-    (disclosure, items): (Disclosure, u64),
+    caller: &mut Caller,
+    target: &Target,
+    disclosure: Disclosure,
+    items: u64,
 ) -> Result<Option<Reservation<'a>>, Refusal> {
     let (namespace, key) = (target.namespace()?, target.key().ok().map(|(_, key)| key));
     let who = (&caller.principal, &caller.authentication.external_groups);

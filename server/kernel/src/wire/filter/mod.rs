@@ -58,7 +58,8 @@ enum Operand {
 /// # Errors
 /// Returns `InvalidArgument` if the filter has a syntax error or does not apply to the message type.
 pub fn list_page<M: prost::Message, K>(
-    (filter, message): (&str, &str),
+    filter: &str,
+    message: &'static str,
     size: usize,
     after: Option<K>,
     fetch: impl Fn(Option<&K>, usize) -> Page<M, K>,
@@ -424,7 +425,7 @@ mod tests {
     ) -> (Vec<u32>, u32) {
         let (mut found, mut after, mut pages) = (Vec::new(), None, 0);
         loop {
-            let page = list_page((filter, KEY), size, after, &fetch).expect("fits");
+            let page = list_page(filter, KEY, size, after, &fetch).expect("fits");
             found.extend(page.items.iter().map(|key| key.primary_version));
             pages += 1;
             after = page.next;
@@ -450,7 +451,7 @@ mod tests {
             all_pages("primary_version < 3 OR primary_version >= 24998", 100, numbered_keys(25_000, 0));
         assert_eq!(found, [0, 1, 2, 24_998, 24_999]);
         assert!(pages >= 3, "one page scans at most 10,000 items");
-        assert_eq!(list_page(("", KEY), 2, None, numbered_keys(9, 0)).expect("no filter").items.len(), 2);
+        assert_eq!(list_page("", KEY, 2, None, numbered_keys(9, 0)).expect("no filter").items.len(), 2);
     }
 
     #[test]

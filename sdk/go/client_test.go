@@ -150,11 +150,11 @@ func TestDecryptsChaCha20Vector(t *testing.T) {
 	var file struct{ Vectors []vector }
 	content, _ := os.ReadFile("../../tests/vectors/vectors.json")
 	json.Unmarshal(content, &file)
-	v := file.Vectors[slices.IndexFunc(file.Vectors, func(v vector) bool { return v.Name == "envelope-file-chacha20" })]
+	v := file.Vectors[slices.IndexFunc(file.Vectors, func(v vector) bool { return v.Name == "envelope-standard-chacha20" })]
 	client, nodes := start(t, Config{Cache: &CacheLimits{}}, "ok")
 	nodes[0].dataKey, _ = hex.DecodeString(v.DataKey)
 	encrypted, _ := hex.DecodeString(v.Ciphertext)
-	data := AssociatedData{Context: map[string]string{"path": "/a"}}
+	data := AssociatedData{Context: map[string]string{"path": "/etc/motd"}, AAD: []byte("aad")}
 
 	if plaintext, err := client.Decrypt(t.Context(), encrypted, data); hex.EncodeToString(plaintext) != v.Plaintext {
 		t.Error(err)

@@ -104,7 +104,7 @@ func (c *Client) DecryptStream(ctx context.Context, src io.Reader, data Associat
 	if err != nil {
 		return nil, err
 	}
-	reader, err := codec.NewReader(src, op.binding, ciphertext.Node{
+	reader, err := codec.NewReader(src, ciphertext.Node{
 		Decrypt: func(encrypted []byte) ([]byte, error) { return op.decrypt(ctx, encrypted) },
 		Unwrap: func(wrapped []byte) ([]byte, error) {
 			return c.cache.forDecryption(ctx, wrapped, op.binding, op.decrypt)
@@ -118,8 +118,7 @@ func (c *Client) DecryptStream(ctx context.Context, src io.Reader, data Associat
 
 // Rewrap returns the ciphertext under the primary version of key, or of its own key if key is empty.
 //
-// Of an envelope file, only the first 232 bytes are used and changed, so the rest may be left out. A legacy envelope
-// file is converted, which needs permission to decrypt and encrypt.
+// Of an envelope file, only the first 232 bytes are used and changed, so the rest may be left out.
 func (c *Client) Rewrap(ctx context.Context, key string, encrypted []byte, data AssociatedData) ([]byte, error) {
 	op, err := c.newOperation(data)
 	if key != "" {
@@ -128,29 +127,13 @@ func (c *Client) Rewrap(ctx context.Context, key string, encrypted []byte, data 
 	if err != nil {
 		return nil, err
 	}
-	parent := "namespaces/" + op.Namespace
-	rewrapped, err := ciphertext.Rewrap(encrypted, op.binding, ciphertext.Rewrapper{
-		ReEncrypt: func(encrypted []byte) ([]byte, error) {
-			response, err := op.crypto.ReEncrypt(ctx, &kmsv1.ReEncryptRequest{
-				Parent: parent, Ciphertext: encrypted, DestinationName: op.key,
-				SourceContext: op.Context, SourceAdditionalAuthenticatedData: op.AAD,
-				DestinationContext: op.Context, DestinationAdditionalAuthenticatedData: op.AAD,
-			})
-			return checkNotVault(response.GetCiphertext(), err)
-		},
-		Unwrap: func(wrapped []byte) ([]byte, error) {
-			response, err := op.crypto.Decrypt(ctx, &kmsv1.DecryptRequest{
-				Parent: parent, Ciphertext: wrapped, Context: op.Context, AdditionalAuthenticatedData: op.AAD,
-			})
-			op.key = cmp.Or(op.key, response.GetKey())
-			return response.GetPlaintext(), err
-		},
-		Wrap: func(dataKey []byte) ([]byte, error) {
-			response, err := op.crypto.Encrypt(ctx, &kmsv1.EncryptRequest{
-				Name: op.key, Plaintext: dataKey, Context: op.Context, AdditionalAuthenticatedData: op.AAD,
-			})
-			return checkNotVault(response.GetCiphertext(), err)
-		},
+	rewrapped, err := ciphertext.Rewrap(encrypted, func(unary []byte) ([]byte, error) {
+		response, err := op.crypto.ReEncrypt(ctx, &kmsv1.ReEncryptRequest{
+			Parent: "namespaces/" + op.Namespace, Ciphertext: unary, DestinationName: op.key,
+			SourceContext: op.Context, SourceAdditionalAuthenticatedData: op.AAD,
+			DestinationContext: op.Context, DestinationAdditionalAuthenticatedData: op.AAD,
+		})
+		return checkNotVault(response.GetCiphertext(), err)
 	})
 	return rewrapped, formatError(err)
 }
@@ -228,7 +211,7 @@ func (r plaintextReader) Read(to []byte) (int, error) {
 // formatError gives the errors of the ciphertext package a reason. I/O errors are returned unchanged.
 func formatError(err error) error {
 	switch {
-	case errors.Is(err, ciphertext.ErrInvalid):
+	case errors.Is(err, ciphertext.ErrInvalid), errors.Is(err, ciphertext.ErrLegacy):
 		return &Error{Reason: ReasonInvalidCiphertext, Code: codes.InvalidArgument, Message: err.Error()}
 	case errors.Is(err, ciphertext.ErrVault):
 		return &Error{Reason: "WRONG_PURPOSE", Code: codes.FailedPrecondition, Message: err.Error()}

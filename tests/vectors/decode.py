@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.cmac import CMAC
 
 HEADER, SEGMENT, TAG, WRAPPED = 90, 65_536, 16, 138
-UNARY, STREAM, LEGACY, ENVELOPE, CONVERTED = 0, 1, 3, 7, 15
-ENVELOPES = LEGACY, ENVELOPE, CONVERTED
+UNARY, STREAM, ENVELOPE, CONVERTED = 0, 1, 7, 15
+ENVELOPES = ENVELOPE, CONVERTED
 SUITES = {1: AESGCM, 2: ChaCha20Poly1305}
 
 
@@ -50,9 +50,8 @@ def binding(namespace, context, aad):
     return length_prefixed(namespace.encode()) + length_prefixed(encode_context(context)) + length_prefixed(aad)
 
 
-def digest(namespace, context, aad, wrapped=None):
-    bound = binding(namespace, context, aad)
-    return hashlib.sha512(bound + (b"" if wrapped is None else length_prefixed(wrapped))).digest()
+def digest(namespace, context, aad):
+    return hashlib.sha512(binding(namespace, context, aad)).digest()
 
 
 def expand32(prk, info):
@@ -99,7 +98,6 @@ def split_wrapped_key(header, body):
     wrapped = body[4:4 + WRAPPED]
     inner, kind, _ = parse(wrapped)
     require(kind == UNARY and inner[6:26] == header[6:26])
-    require(header[5] != LEGACY or inner[4] == header[4])
     return wrapped, body[4 + WRAPPED:]
 
 
@@ -126,12 +124,11 @@ def decrypt_segments(cipher, key, body):
 def decrypt(data, material, namespace, context, aad, trace=None):
     """Returns the plaintext. `material` belongs to the key version; in an envelope file it unwraps the data key."""
     header, kind, body = parse(data)
-    wrapped = None
     if kind in ENVELOPES:
         wrapped, body = split_wrapped_key(header, body)
         material = decrypt(wrapped, material, namespace, context, aad)
         require(len(material) == 32)
-    values, nonce = derive(material, header, digest(namespace, context, aad, wrapped)), bytes(12)
+    values, nonce = derive(material, header, digest(namespace, context, aad)), bytes(12)
     if kind == UNARY and header[4] == 1 and header[26:34] == b"KC-XAES1":
         xaes = derive_xaes(material, header, binding(namespace, context, aad))
         if hmac.compare_digest(xaes["commitment"], header[58:90]):

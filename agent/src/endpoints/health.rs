@@ -48,8 +48,7 @@ pub async fn check_health(socket: &Path) -> Result<HealthStatus, WorkloadError> 
     if !is_serving(&mut client, WORKLOAD_API_SERVICE).await? {
         return Ok(HealthStatus::NotReady);
     }
-    // An agent of an earlier build does not know this service.
-    let is_kubelet_available = is_serving(&mut client, KUBELET_SERVICE).await.unwrap_or(true);
+    let is_kubelet_available = is_serving(&mut client, KUBELET_SERVICE).await?;
     Ok(if is_kubelet_available { HealthStatus::RenewalOverdue } else { HealthStatus::KubeletUnavailable })
 }
 

@@ -39,6 +39,8 @@ struct StoredState<'a> {
     unparsed_revocations: Cow<'a, [Option<NamespaceName>]>,
     node_selectors: Cow<'a, BTreeSet<Selector>>,
     svids: Vec<StoredSvid<'a>>,
+    path_prefixes: Cow<'a, PathPrefixes>,
+    external: StoredBundle<'a>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,12 +73,7 @@ struct StoredSvid<'a> {
 /// Loads the cached state, if there is a usable one.
 pub(crate) fn load(cache: &Cache) -> Option<CachedState> {
     cache.load(CacheFile::State, |plaintext| {
-        // The path prefixes and the external authorities follow the state. Earlier builds neither write nor read them.
-        let (stored, rest) = postcard::take_from_bytes::<StoredState<'_>>(plaintext).ok()?;
-        let (path_prefixes, rest) =
-            if rest.is_empty() { (PathPrefixes::default(), rest) } else { postcard::take_from_bytes(rest).ok()? };
-        let external = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
-        stored.into_cached_state(path_prefixes, external)
+        postcard::from_bytes::<StoredState<'_>>(plaintext).ok()?.into_cached_state()
     })
 }
 
@@ -103,10 +100,7 @@ pub(crate) async fn save_now(cache: &Arc<Cache>, view: Arc<View>) {
 /// Writes `view` to the cache, unless it has no snapshot.
 fn save(cache: &Cache, view: &View) -> Result<(), String> {
     let Some(snapshot) = &view.snapshot else { return Ok(()) };
-    let external = StoredBundle::from_bundle(snapshot.trust().external());
-    let stored =
-        (StoredState::from_view(snapshot, view), snapshot.trust_policy().revocations.path_prefixes(), external);
-    cache.save(CacheFile::State, &encode(&stored)?)
+    cache.save(CacheFile::State, &encode(&StoredState::from_view(snapshot, view))?)
 }
 
 /// Encodes the content of a cache file.
@@ -142,22 +136,23 @@ impl<'a> StoredState<'a> {
                 .iter()
                 .filter_map(|(workload, svid)| StoredSvid::from_status(workload, svid, snapshot))
                 .collect(),
+            path_prefixes: Cow::Borrowed(trust_policy.revocations.path_prefixes()),
+            external: StoredBundle::from_bundle(snapshot.trust().external()),
         }
     }
 
-    fn into_cached_state(self, path_prefixes: PathPrefixes, external: Option<StoredBundle<'_>>) -> Option<CachedState> {
+    fn into_cached_state(self) -> Option<CachedState> {
         let entry = |entry: StoredEntry<'_>| {
             let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
             Arc::new(Registration { name, created: entry.created, spec })
         };
         let trust = Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?);
-        let trust =
-            Arc::new(external.and_then(StoredBundle::into_bundle).into_iter().fold(trust, Trust::with_external));
+        let trust = Arc::new(self.external.into_bundle().into_iter().fold(trust, Trust::with_external));
         let federated = self.federated.into_iter().filter_map(StoredBundle::into_bundle);
         let to_revocation = |(namespace, target, max_sequence)| Revocation { namespace, target, max_sequence };
         let revocations: RevocationSet = self.revocations.into_iter().map(to_revocation).collect();
         let trust_policy = TrustPolicy {
-            revocations: revocations.with_path_prefixes(path_prefixes),
+            revocations: revocations.with_path_prefixes(self.path_prefixes.into_owned()),
             unparsed_revocations: self.unparsed_revocations.into_owned(),
             federated: federated.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
         };

@@ -118,7 +118,7 @@ impl Upstream for GrpcUpstream {
             self.refresh_trust().await;
         }
         self.update_endpoints();
-        let mut stream = self.client().agents().watch(WatchRequest { supports_path_prefixes: true }).await;
+        let mut stream = self.client().agents().watch(WatchRequest {}).await;
         if let Err(error) = &stream
             && error.reason() == Some(Reason::CredentialRejected)
         {
@@ -132,7 +132,7 @@ impl Upstream for GrpcUpstream {
                 agent = self.enrollment.name(),
                 "enrolled again because the cluster no longer recognized this agent"
             );
-            stream = self.client().agents().watch(WatchRequest { supports_path_prefixes: true }).await;
+            stream = self.client().agents().watch(WatchRequest {}).await;
         }
         let stream = stream.map_err(|error| to_upstream_error(&error))?;
         let node = stream.address().clone();
@@ -168,12 +168,7 @@ impl Upstream for GrpcUpstream {
     async fn acknowledge(&self, progress: BundleProgress) -> Result<(), UpstreamError> {
         let BundleProgress { sequence, replaced } = progress;
         let request_id = chancery_client::api::request_id();
-        let request = AckBundleRequest {
-            sequence,
-            replacement_pending: !replaced,
-            request_id,
-            supports_external_authorities: true,
-        };
+        let request = AckBundleRequest { sequence, replacement_pending: !replaced, request_id };
         let response = self.client().agents().ack_bundle(request).await;
         response.map(drop).map_err(|error| to_upstream_error(&error))
     }
@@ -221,7 +216,7 @@ impl Upstream for GrpcUpstream {
             );
         }
         let deferred = response.deferred.into_iter().map(|position| position as usize).collect();
-        Ok(TrafficReceipt { deferred, accepts_summaries: response.accepts_summaries })
+        Ok(TrafficReceipt { deferred })
     }
 }
 

@@ -26,7 +26,7 @@ const HEARTBEAT_INTERVAL_MAX: Millis = Millis::from_secs(10);
 #[must_use]
 pub fn mesh_request(max_outage: Millis) -> wire::WatchMeshRequest {
     let interval = Millis(max_outage.0 / HEARTBEATS_PER_OUTAGE).min(HEARTBEAT_INTERVAL_MAX);
-    wire::WatchMeshRequest { supports_isolated: true, max_heartbeat_interval: interval.to_std().try_into().ok() }
+    wire::WatchMeshRequest { max_heartbeat_interval: interval.to_std().try_into().ok() }
 }
 
 /// Returns how long an agent waits for the message after `last`: twice the announced interval plus 3 s, and at least
@@ -107,8 +107,6 @@ pub struct TrafficReport {
 pub struct TrafficReceipt {
     /// The positions of the records that must be sent again later.
     pub deferred: Vec<usize>,
-    /// Whether the agent may hold back steady traffic.
-    pub accepts_summaries: bool,
 }
 
 /// Assembles updates from the messages of a `WatchMesh` stream.

@@ -94,9 +94,8 @@ impl SnapshotBuilder {
             let revocations = RevocationSet::from_iter(revocations).with_path_prefixes(path_prefixes.into());
             self.trust_policy = Arc::new(TrustPolicy { revocations, unparsed_revocations, federated });
         }
-        // Attested values do not change while the agent is enrolled, and older nodes send them only once.
         if !message.incremental {
-            self.node_selectors.retain(|selector| selector.agent_group().is_none());
+            self.node_selectors.clear();
         }
         self.node_selectors.extend(message.node_selectors.iter().filter_map(|text| Selector::parse(text).ok()));
         let local_trust = self.local_trust.clone().ok_or_else(|| invalid_response("the snapshot has no bundle"))?;
@@ -285,12 +284,12 @@ mod tests {
     }
 
     #[test]
-    fn full_snapshot_replaces_the_groups_but_keeps_attested_values() {
+    fn full_snapshot_replaces_the_node_selectors() {
         let mut builder = SnapshotBuilder::default();
         for (incremental, sent, expected) in [
             (false, &["node:zone:a", "agent:group:web"][..], &["agent:group:web", "node:zone:a"][..]),
             (true, &[], &["agent:group:web", "node:zone:a"]),
-            (false, &[], &["node:zone:a"]),
+            (false, &["node:zone:b"], &["node:zone:b"]),
         ] {
             let node_selectors = sent.iter().map(|text| (*text).to_owned()).collect();
             let message = WatchResponse { incremental, node_selectors, ..full_snapshot(Vec::new()) };

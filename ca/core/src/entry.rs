@@ -165,7 +165,7 @@ impl EntrySpec {
     }
 
     /// Estimates the memory in which an agent keeps the entry. Agents do not receive labels. A limit in `apply` depends
-    /// on the result, so changing it needs a new cluster version.
+    /// on the result, so every node must compute the same.
     #[must_use]
     pub fn delivered_bytes(&self) -> u64 {
         let selectors = self.selectors.iter().map(|selector| selector.to_string().len());

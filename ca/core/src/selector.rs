@@ -36,8 +36,6 @@ pub enum Selector {
 /// A kind of `Selector::Managed`.
 struct ManagedKind {
     prefix: &'static str,
-    /// The cluster version that introduced it.
-    since: u32,
     /// Whether a process has at most one value, or one for each label key, so that a variable can stand for it.
     is_single: bool,
     is_valid: fn(&str) -> bool,
@@ -45,38 +43,38 @@ struct ManagedKind {
     format: &'static str,
 }
 
-const fn single(prefix: &'static str, since: u32, is_valid: fn(&str) -> bool, format: &'static str) -> ManagedKind {
-    ManagedKind { prefix, since, is_single: true, is_valid, format }
+const fn single(prefix: &'static str, is_valid: fn(&str) -> bool, format: &'static str) -> ManagedKind {
+    ManagedKind { prefix, is_single: true, is_valid, format }
 }
 
-const fn multiple(prefix: &'static str, since: u32, is_valid: fn(&str) -> bool, format: &'static str) -> ManagedKind {
-    ManagedKind { prefix, since, is_single: false, is_valid, format }
+const fn multiple(prefix: &'static str, is_valid: fn(&str) -> bool, format: &'static str) -> ManagedKind {
+    ManagedKind { prefix, is_single: false, is_valid, format }
 }
 
 static MANAGED_KINDS: [ManagedKind; 23] = [
-    single("systemd:unit:", 1, is_service_name, "a systemd service, such as `nginx.service`"),
-    single("container:id:", 1, is_container_id, "a container ID of 64 hexadecimal digits"),
-    single("k8s:ns:", 1, is_valid_value, "a Kubernetes namespace"),
-    single("k8s:sa:", 1, is_valid_value, "a service account"),
-    single("k8s:pod:", 1, is_valid_value, "a pod name"),
-    single("k8s:container:", 1, is_valid_value, "a container name"),
-    single("k8s:label:", 1, is_label, "a pod label in the form `KEY:VALUE`"),
-    single("k8s:pod-uid:", 5, is_valid_value, "a pod's UID"),
-    single("k8s:node-name:", 5, is_valid_value, "a node name"),
-    multiple("k8s:container-image:", 5, is_text, "an image name or ID"),
-    multiple("k8s:pod-image:", 5, is_text, "an image name or ID"),
-    multiple("k8s:pod-init-image:", 5, is_text, "an image name or ID"),
-    multiple("k8s:pod-owner:", 5, is_pair, "`KIND:NAME`"),
-    multiple("k8s:pod-owner-uid:", 5, is_pair, "`KIND:UID`"),
-    single("docker:label:", 5, is_pair, "a container label in the form `KEY:VALUE`"),
-    multiple("docker:env:", 5, is_text, "an environment variable in the form `NAME=VALUE`"),
-    single("docker:image_id:", 5, is_text, "the image name that the container was created from"),
-    single("unix:user:", 5, is_text, "a user name"),
-    single("unix:group:", 5, is_text, "a group name"),
-    single("unix:primary_gid:", 5, is_number, "a decimal number"),
-    multiple("unix:supplementary_group:", 5, is_text, "a group name"),
-    multiple("unix:supplementary_gid:", 5, is_number, "a decimal number"),
-    multiple(AGENT_GROUP_PREFIX, 5, is_group_name, "the name of a group of agents"),
+    single("systemd:unit:", is_service_name, "a systemd service, such as `nginx.service`"),
+    single("container:id:", is_container_id, "a container ID of 64 hexadecimal digits"),
+    single("k8s:ns:", is_valid_value, "a Kubernetes namespace"),
+    single("k8s:sa:", is_valid_value, "a service account"),
+    single("k8s:pod:", is_valid_value, "a pod name"),
+    single("k8s:container:", is_valid_value, "a container name"),
+    single("k8s:label:", is_label, "a pod label in the form `KEY:VALUE`"),
+    single("k8s:pod-uid:", is_valid_value, "a pod's UID"),
+    single("k8s:node-name:", is_valid_value, "a node name"),
+    multiple("k8s:container-image:", is_text, "an image name or ID"),
+    multiple("k8s:pod-image:", is_text, "an image name or ID"),
+    multiple("k8s:pod-init-image:", is_text, "an image name or ID"),
+    multiple("k8s:pod-owner:", is_pair, "`KIND:NAME`"),
+    multiple("k8s:pod-owner-uid:", is_pair, "`KIND:UID`"),
+    single("docker:label:", is_pair, "a container label in the form `KEY:VALUE`"),
+    multiple("docker:env:", is_text, "an environment variable in the form `NAME=VALUE`"),
+    single("docker:image_id:", is_text, "the image name that the container was created from"),
+    single("unix:user:", is_text, "a user name"),
+    single("unix:group:", is_text, "a group name"),
+    single("unix:primary_gid:", is_number, "a decimal number"),
+    multiple("unix:supplementary_group:", is_text, "a group name"),
+    multiple("unix:supplementary_gid:", is_number, "a decimal number"),
+    multiple(AGENT_GROUP_PREFIX, is_group_name, "the name of a group of agents"),
 ];
 
 /// The prefixes that a label's key and value follow.
@@ -163,20 +161,6 @@ impl Selector {
     pub fn agent_group(&self) -> Option<GroupName> {
         let Self::Managed(text) = self else { return None };
         GroupName::parse(text.strip_prefix(AGENT_GROUP_PREFIX)?).ok()
-    }
-
-    /// Checks that selectors or patterns in text form can be used at a cluster version.
-    ///
-    /// # Errors
-    /// Returns `InvalidArgument`, as a build that does not know the selector does.
-    pub fn check_version(texts: &[String], version: u32) -> Result<(), Refusal> {
-        texts.iter().try_for_each(|text| match managed_kind(text).filter(|kind| kind.since > version) {
-            Some(ManagedKind { since, .. }) => Err(invalid_selector(
-                text,
-                &format!("it needs cluster version {since}: run `chancery cluster upgrade`"),
-            )),
-            None => Ok(()),
-        })
     }
 }
 

@@ -154,12 +154,8 @@ fn compact(file: &Path, backup: &Path, context: &Context) -> Result<(), Failure>
     let manifest = server::backup::inspect(download.as_deref().unwrap_or(backup), &mut |_| {})?.manifest;
     let origin =
         types::ClusterId::from_hex(&manifest.cluster_id).zip(types::Generation::try_from(manifest.generation).ok());
-    // Builds before cluster version 4 cannot read a compacted journal.
-    let Some((cluster, generation)) = origin.filter(|_| manifest.state_version >= 4) else {
-        let message = format!("`{}` is from before cluster version 4, and needs the whole journal", backup.display());
-        return Err(
-            Failure::new(Exit::Conflict, message).hint("run `chancery cluster upgrade`, and use a later backup")
-        );
+    let Some((cluster, generation)) = origin else {
+        return Err(Failure::new(Exit::Invalid, format!("`{}` has an invalid manifest", backup.display())));
     };
     let oldest = server::backup::OldestBackup { cluster, end: (generation, manifest.index) };
     let removed = server::backup::compact_journal(file, oldest, context.dry_run())

@@ -154,7 +154,6 @@ async fn grant(GrantArgs { binding: args, ttl, budget }: GrantArgs, context: &Co
         ));
     }
     let granted = client.operators().grant_role(request).await?;
-    budget::check_stored(budget, granted.budget)?;
     warnings.iter().for_each(|warning| note(warning));
     print_binding(context, "granted", "to", granted)
 }

@@ -4,8 +4,6 @@ use chancery_client::proto::kms::v1 as wire;
 use serde::Deserialize;
 use types::{Budget, Millis, Refusal};
 
-use crate::exit::Exit;
-use crate::failure::Failure;
 use crate::input::values::{from_wire_duration, to_wire_duration};
 
 /// A plaintext budget such as `1000/1h`, or `none`.
@@ -53,14 +51,4 @@ impl std::fmt::Display for BudgetArg {
             None => f.write_str("none"),
         }
     }
-}
-
-/// Checks that a response has the requested budget. A leader of an earlier build ignores the field.
-pub(crate) fn check_stored(requested: Option<wire::Budget>, stored: Option<wire::Budget>) -> Result<(), Failure> {
-    if requested.is_none_or(|budget| budget.items == 0) || stored.is_some() {
-        return Ok(());
-    }
-    let message = "the change was accepted without its budget, because the leader runs an earlier build";
-    Err(Failure::new(Exit::Conflict, message)
-        .hint("upgrade every node, run `chancery cluster upgrade`, and set it again"))
 }

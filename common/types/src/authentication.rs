@@ -21,7 +21,7 @@ pub enum CredentialKind {
     Jwt,
     /// An OpenID Connect login.
     Login,
-    /// A login or fixed token of a login role, from cluster version 4.
+    /// A login or fixed token of a login role.
     LoginRole,
 }
 

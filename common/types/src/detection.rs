@@ -70,11 +70,10 @@ pub struct Alert {
     pub last_event: Time,
     /// A sample of the events, oldest first. It has at most [`crate::limits::EVIDENCE_MAX`] items.
     pub evidence: Vec<Evidence>,
-    /// The activity that the summary describes, if the rule compares it with a baseline. From cluster version 8.
+    /// The activity that the summary describes, if the rule compares it with a baseline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chart: Option<Chart>,
-    /// The calls or batch items per second that the subject usually needs, and keeps if it is throttled. From cluster
-    /// version 8.
+    /// The calls or batch items per second that the subject usually needs, and keeps if it is throttled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual_rate: Option<u64>,
 }
@@ -112,8 +111,8 @@ pub struct Evidence {
 pub enum EvidenceSource {
     /// A node authenticated the subject.
     Node,
-    /// An agent reported traffic from the subject to one of its own workloads. The agent may be compromised. From
-    /// cluster version 4, [`Self::Proxy`] takes its place.
+    /// An agent, for all of its proxies. A response names this source where it isolates the subject from the whole
+    /// agent. The detector reports [`Self::Proxy`] instead.
     Agent(AgentName),
     /// The subject was not authenticated, as with an expired credential. Such evidence never leads to a response.
     Unverified,

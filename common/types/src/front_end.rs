@@ -11,11 +11,11 @@ pub enum FrontEnd {
     Http,
     /// gRPC on the node's local admin socket.
     AdminSocket,
-    /// The web console. It is used only from cluster version 2.
+    /// The web console.
     Console,
-    /// The Vault-compatible API. It is used only from cluster version 4.
+    /// The Vault-compatible API.
     Vault,
-    /// The AWS KMS API. It is used only from cluster version 6.
+    /// The AWS KMS API.
     Aws,
 }
 

@@ -47,21 +47,6 @@ impl Labels {
         Ok(())
     }
 
-    /// Returns the lowest cluster version that can store the labels. Before version 6, keys and values had at most 63
-    /// lowercase letters, digits, `-` and `_`, and keys started with a letter.
-    #[must_use]
-    pub fn min_version(&self) -> u32 {
-        let is_narrow = |text: &str| {
-            text.len() <= 63 && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
-        };
-        let starts_with_letter = |key: &str| key.starts_with(|first: char| first.is_ascii_lowercase());
-        if self.iter().all(|(key, value)| starts_with_letter(key) && is_narrow(key) && is_narrow(value)) {
-            1
-        } else {
-            6
-        }
-    }
-
     /// Iterates over the pairs, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
@@ -104,20 +89,15 @@ mod tests {
 
     #[test]
     fn validates_label_syntax_and_count() {
-        let version = |key: &str, value: &str| {
-            Labels::new([(key, value)]).map(|labels| labels.min_version()).map_err(|refusal| refusal.reason)
-        };
+        let check = |key: &str, value: &str| Labels::new([(key, value)]).map(drop).map_err(|refusal| refusal.reason);
         let text = |bytes| "a".repeat(bytes);
-        for (key, value) in [("team", "payments"), ("t", ""), ("cost_center-7", "42"), (&text(63), &text(63))] {
-            assert_eq!(version(key, value), Ok(1), "{key}={value}");
-        }
-        for (key, value) in [("7", "x"), ("Team", "x"), ("a", "b=c/d e"), ("é", "x"), (&text(128), &text(256))] {
-            assert_eq!(version(key, value), Ok(6), "{key}={value}");
+        for (key, value) in [("t", ""), ("7", "x"), ("Team", "b=c/d e"), ("é", "x"), (&text(128), &text(256))] {
+            assert_eq!(check(key, value), Ok(()), "{key}={value}");
         }
         for (key, value) in
             [("", "x"), ("a=b", "x"), ("a", "b,c"), ("a", "\n"), ("a", "\u{202e}"), (&text(129), ""), ("a", &text(257))]
         {
-            assert_eq!(version(key, value), Err(Reason::InvalidArgument), "{key}={value}");
+            assert_eq!(check(key, value), Err(Reason::InvalidArgument), "{key}={value}");
         }
         let many = (0..=LABELS_MAX).map(|n| (format!("k{n}"), "v"));
         assert_eq!(Labels::new(many.clone().take(LABELS_MAX)).map(|labels| labels.len()), Ok(LABELS_MAX));

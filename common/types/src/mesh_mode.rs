@@ -11,7 +11,7 @@ pub enum MeshMode {
     Monitor,
     /// Traffic that policy denies is refused.
     Enforce,
-    /// Like `Enforce`, but a path may have `%2F` and `;` if policy allows every reading of it. Needs cluster version 4.
+    /// Like `Enforce`, but a path may have `%2F` and `;` if policy allows every reading of it.
     #[serde(rename = "enforce-extended-paths")]
     EnforceExtendedPaths,
 }

@@ -216,14 +216,6 @@ name! {
     CertificateProfileName, "certificate profile"
 }
 
-impl AliasName {
-    /// Returns the lowest cluster version that can store the name.
-    #[must_use]
-    pub fn min_version(&self) -> u32 {
-        if is_valid_name(&self.0) { 1 } else { 6 }
-    }
-}
-
 impl NamespaceName {
     /// Returns the namespace that is created at initialization and used when a command names none.
     #[must_use]

@@ -36,7 +36,7 @@ pub enum Limit {
     PrincipalStreams,
     /// Open streams charged to one namespace.
     NamespaceStreams,
-    /// Bytes that one namespace's changes add to the revocation journal. Since cluster version 4.
+    /// Bytes that one namespace's changes add to the revocation journal.
     NamespaceJournalBytes,
 }
 

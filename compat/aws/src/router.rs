@@ -90,7 +90,6 @@ impl AwsApi {
     /// Returns a request's body, and the credentials of its session token if the cluster issued that.
     async fn read(&self, head: &Parts, body: Body) -> Result<(Vec<u8>, Option<AwsCredentials>), Error> {
         let node = &self.http.node;
-        // An earlier build could not read the audit records of this front end.
         let unsealed = node.accept_request(Action::CreateAwsCredentials)?;
         let credentials = AwsCredentials::find(&unsealed, header(head, "x-amz-security-token"))?;
         let recognize = || credentials.as_ref()?.recognize(node, &context(head, None).credentials);

@@ -143,7 +143,6 @@ async fn route(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
     {
         return reply;
     }
-    // An earlier build could not read the audit records of this front end.
     call.node.accept_request(Action::ListMounts)?;
     if let Some((namespace, ["auth", rest @ ..])) = system
         && rest.contains(&"login")

@@ -28,13 +28,8 @@ impl<'a> Binding<'a> {
 
     /// Returns the digest D for a unary ciphertext or a stream.
     pub(crate) fn digest(&self) -> [u8; 64] {
-        self.hash().finish()
-    }
-
-    /// Returns the digest D for a legacy envelope file, whose segments are also bound to the wrapped data key.
-    pub(crate) fn legacy_envelope_digest(&self, wrapped_data_key: &[u8]) -> [u8; 64] {
-        let mut hash = self.hash();
-        write_length_prefixed(&mut |bytes| hash.update(bytes), wrapped_data_key);
+        let mut hash = Sha512::new();
+        self.encode(&mut |bytes| hash.update(bytes));
         hash.finish()
     }
 
@@ -48,12 +43,6 @@ impl<'a> Binding<'a> {
             write_length_prefixed(write, value.as_bytes());
         }
         write_length_prefixed(write, aad);
-    }
-
-    fn hash(&self) -> Sha512 {
-        let mut hash = Sha512::new();
-        self.encode(&mut |bytes| hash.update(bytes));
-        hash
     }
 }
 

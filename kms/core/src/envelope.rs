@@ -5,7 +5,7 @@ use crypto::{Secret, aead};
 use types::Refusal;
 
 use crate::{
-    Binding, Ciphertext, StreamDecryptor, StreamEncryptor,
+    Ciphertext, StreamDecryptor, StreamEncryptor,
     derive::MessageKeys,
     header::{CiphertextKind, EnvelopeFormat, HEADER_BYTES, Header, HeaderPrefix, SALT_BYTES},
     refusals,
@@ -39,12 +39,8 @@ impl EnvelopeHeader {
         let Ciphertext { header, body } = Ciphertext::parse(bytes)?;
         let wrapped = body.strip_prefix(&WRAPPED_PREFIX).ok_or_else(refusals::invalid_ciphertext)?;
         let inner = parse_wrapped(wrapped)?;
-        let is_consistent = match header.kind {
-            CiphertextKind::EnvelopeFile(EnvelopeFormat::Legacy) => inner.suite == header.suite,
-            CiphertextKind::EnvelopeFile(EnvelopeFormat::Standard | EnvelopeFormat::Converted) => true,
-            CiphertextKind::Unary | CiphertextKind::Stream => false,
-        };
-        if !is_consistent || (inner.key_id, inner.version) != (header.key_id, header.version) {
+        let is_envelope = matches!(header.kind, CiphertextKind::EnvelopeFile(_));
+        if !is_envelope || (inner.key_id, inner.version) != (header.key_id, header.version) {
             return Err(refusals::invalid_ciphertext());
         }
         Ok(Self { header, wrapped_data_key: wrapped.to_vec() })
@@ -62,12 +58,6 @@ impl EnvelopeHeader {
         &self.wrapped_data_key
     }
 
-    /// Returns whether the file needs [`Self::convert`] instead of [`Self::rewrap`].
-    #[must_use]
-    pub fn is_legacy(&self) -> bool {
-        self.header.kind == CiphertextKind::EnvelopeFile(EnvelopeFormat::Legacy)
-    }
-
     /// Returns the [`ENVELOPE_HEADER_BYTES`] bytes of the header.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -78,63 +68,24 @@ impl EnvelopeHeader {
         out
     }
 
-    /// Returns a decryptor for the file's segments.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Self::segment_key`].
-    pub fn decryptor(
-        &self,
-        data_key: &Secret<DATA_KEY_BYTES>,
-        binding: &Binding<'_>,
-    ) -> Result<StreamDecryptor, Refusal> {
-        let key = self.segment_key(data_key, binding)?;
-        Ok(StreamDecryptor::with_key(aead::Key::with_cipher(self.header.suite.cipher(), key.expose())))
-    }
-
-    /// Returns the key of the file's segments. `data_key` must have been unwrapped with `binding`, because only a
-    /// legacy file checks the binding again.
+    /// Returns a decryptor for the file's segments. Unwrapping `data_key` is what checks the file's context and AAD.
     ///
     /// # Errors
     /// Returns `InvalidCiphertext` if the header does not commit to the data key.
-    pub fn segment_key(
-        &self,
-        data_key: &Secret<DATA_KEY_BYTES>,
-        binding: &Binding<'_>,
-    ) -> Result<Secret<DATA_KEY_BYTES>, Refusal> {
-        let (prefix, salt) = (self.header.prefix(), &self.header.salt);
-        let keys = if self.is_legacy() {
-            let digest = binding.legacy_envelope_digest(&self.wrapped_data_key);
-            MessageKeys::derive(data_key.expose(), salt, &prefix.to_bytes(), &digest)
-        } else {
-            derive(data_key, prefix, salt)
-        };
-        keys.verify(&self.header)
+    pub fn decryptor(&self, data_key: &Secret<DATA_KEY_BYTES>) -> Result<StreamDecryptor, Refusal> {
+        let key = derive(data_key, self.header.prefix(), &self.header.salt).verify(&self.header)?;
+        Ok(StreamDecryptor::with_key(aead::Key::with_cipher(self.header.suite.cipher(), key.expose())))
     }
 
     /// Returns a header for the same segments. `wrapped_data_key` is the service's re-encryption of
     /// [`Self::wrapped_data_key`].
     ///
     /// # Errors
-    /// Returns `InvalidCiphertext` for a legacy file, or if `wrapped_data_key` is not a wrapped 32-byte data key.
+    /// Returns `InvalidCiphertext` if `wrapped_data_key` is not a wrapped 32-byte data key.
     pub fn rewrap(&self, wrapped_data_key: &[u8]) -> Result<Self, Refusal> {
-        if self.is_legacy() {
-            return Err(refusals::invalid_ciphertext());
-        }
         let Header { key_id, version, .. } = parse_wrapped(wrapped_data_key)?;
         let header = Header { key_id, version, ..self.header.clone() };
         Ok(Self { header, wrapped_data_key: wrapped_data_key.to_vec() })
-    }
-
-    /// Returns a header for the same segments that can be rewrapped. Its data key is `segment_key`, from
-    /// [`Self::segment_key`], and `wrapped_segment_key` is the service's encryption of that.
-    ///
-    /// # Errors
-    /// Returns `InvalidCiphertext` if `wrapped_segment_key` is not a wrapped 32-byte data key.
-    pub fn convert(&self, segment_key: &Secret<DATA_KEY_BYTES>, wrapped_segment_key: &[u8]) -> Result<Self, Refusal> {
-        let mut converted = self.clone();
-        converted.header.kind = CiphertextKind::EnvelopeFile(EnvelopeFormat::Converted);
-        converted.header.commitment = derive(segment_key, converted.header.prefix(), &self.header.salt).commitment;
-        converted.rewrap(wrapped_segment_key)
     }
 }
 
@@ -161,7 +112,7 @@ pub fn encrypt_file(
     Ok(StreamEncryptor::with_key(key))
 }
 
-/// Derives the keys of a standard or converted file. They depend on nothing that rewrapping changes.
+/// Derives the keys of a file. They depend on nothing that rewrapping changes.
 fn derive(data_key: &Secret<DATA_KEY_BYTES>, prefix: HeaderPrefix, salt: &[u8; SALT_BYTES]) -> MessageKeys {
     let mut keys = MessageKeys::derive(data_key.expose(), salt, &prefix.format_bytes(), &[]);
     if prefix.kind == CiphertextKind::EnvelopeFile(EnvelopeFormat::Converted) {

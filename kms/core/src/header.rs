@@ -42,9 +42,7 @@ pub enum CiphertextKind {
 pub enum EnvelopeFormat {
     /// The key is derived from the data key, however that is wrapped. New files have this format.
     Standard,
-    /// The key also depends on the wrapped data key, so the file must be converted to be rewrapped.
-    Legacy,
-    /// The key is the data key itself. Converting a legacy file gives this format.
+    /// The key is the data key itself. Only development builds wrote this format.
     Converted,
 }
 
@@ -167,11 +165,10 @@ impl Suite {
 }
 
 impl CiphertextKind {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 4] = [
         Self::Unary,
         Self::Stream,
         Self::EnvelopeFile(EnvelopeFormat::Standard),
-        Self::EnvelopeFile(EnvelopeFormat::Legacy),
         Self::EnvelopeFile(EnvelopeFormat::Converted),
     ];
 
@@ -179,7 +176,6 @@ impl CiphertextKind {
         match self {
             Self::Unary => 0b00,
             Self::Stream => 0b01,
-            Self::EnvelopeFile(EnvelopeFormat::Legacy) => 0b11,
             Self::EnvelopeFile(EnvelopeFormat::Standard) => 0b111,
             Self::EnvelopeFile(EnvelopeFormat::Converted) => 0b1111,
         }
@@ -228,7 +224,7 @@ mod tests {
             for len in 0..HEADER_BYTES {
                 assert!(Ciphertext::parse(&valid[..len]).is_err());
             }
-            for (offset, byte) in [(0, b'c'), (3, 0), (4, 0), (4, 3), (5, 2), (5, 4), (5, 0x80), (5, 0xff)] {
+            for (offset, byte) in [(0, b'c'), (3, 0), (4, 0), (4, 3), (5, 2), (5, 3), (5, 4), (5, 0x80), (5, 0xff)] {
                 let mut corrupted = valid.clone();
                 corrupted[offset] = byte;
                 assert!(Ciphertext::parse(&corrupted).is_err(), "byte {offset} = {byte}");

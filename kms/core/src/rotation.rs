@@ -36,7 +36,7 @@ pub enum RotationCause {
     Schedule,
     /// The previous version reached its rotation threshold for uses or bytes.
     Count,
-    /// A compromised node could unwrap the previous version. From cluster version 2.
+    /// A compromised node could unwrap the previous version.
     Compromise,
 }
 

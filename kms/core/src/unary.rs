@@ -5,33 +5,21 @@ use types::{Refusal, limits::UNARY_PLAINTEXT_BYTES_MAX};
 
 use crate::{
     Binding, Ciphertext, KeyMaterial, derive,
-    header::{CiphertextKind, HEADER_BYTES, SALT_BYTES},
+    header::{CiphertextKind, HEADER_BYTES, Header, SALT_BYTES},
     refusals,
     xaes::XaesKeys,
 };
 
-/// The first cluster version in which every node can read the XAES derivation.
-pub const XAES_CLUSTER_VERSION: u32 = 7;
-
 /// Encrypts or decrypts the messages of one request. Consecutive messages with the same key version and binding share
 /// most of the XAES derivation. The shared key is not in locked memory, so do not keep this between requests.
-///
-/// The default value reads both derivations, and writes the HKDF derivation.
 #[derive(Default)]
 pub struct UnaryCipher {
-    writes_xaes: bool,
     xaes: XaesKeys,
 }
 
 impl UnaryCipher {
-    /// Creates a cipher that writes the fastest derivation that every node of a cluster at this version can read.
-    #[must_use]
-    pub fn for_cluster_version(version: u32) -> Self {
-        Self { writes_xaes: version >= XAES_CLUSTER_VERSION, ..Self::default() }
-    }
-
     /// Encrypts a message of at most 64 KiB. `salt` must be 32 fresh random bytes. For longer data, use a stream or a
-    /// data key.
+    /// data key. An AES key uses the XAES derivation, and any other key the HKDF derivation.
     ///
     /// # Errors
     /// Returns `LimitExceeded` if the message is too long, and `WrongPurpose` if the key is not a symmetric encryption
@@ -43,22 +31,11 @@ impl UnaryCipher {
         salt: [u8; SALT_BYTES],
         plaintext: &[u8],
     ) -> Result<Vec<u8>, Refusal> {
-        if plaintext.len() > UNARY_PLAINTEXT_BYTES_MAX {
-            return Err(refusals::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX));
-        }
         let (prefix, secret) = material.encryption_inputs(CiphertextKind::Unary)?;
-        let xaes = self.writes_xaes.then(|| self.xaes.for_encryption(secret, prefix, salt, binding)).flatten();
-        let (header, (key, nonce)) = xaes.unwrap_or_else(|| {
-            let (header, key) = derive::for_encryption(secret, prefix, salt, &binding.digest());
-            // A fixed nonce is safe because the fresh salt makes the key unique to this message.
-            (header, (key, aead::SINGLE_USE_NONCE))
-        });
-        let mut out = Vec::with_capacity(plaintext.len().saturating_add(HEADER_BYTES + aead::TAG_BYTES));
-        header.write(&mut out);
-        // The AEAD's AAD is empty because the header and binding are already part of the key derivation.
-        key.seal_into(nonce, &[], plaintext, &mut out)
-            .map_err(|_| refusals::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX))?;
-        Ok(out)
+        match self.xaes.for_encryption(secret, prefix, salt, binding) {
+            Some((header, (key, nonce))) => seal(&header, &key, nonce, plaintext),
+            None => encrypt(material, binding, salt, plaintext),
+        }
     }
 
     /// Decrypts a unary ciphertext. `material` must be the key version named in the header.
@@ -89,7 +66,7 @@ impl UnaryCipher {
     }
 }
 
-/// Encrypts one message with the HKDF derivation, which every build can read.
+/// Encrypts one message with the HKDF derivation, whatever the key.
 ///
 /// # Errors
 /// Fails like [`UnaryCipher::encrypt`].
@@ -99,7 +76,10 @@ pub fn encrypt(
     salt: [u8; SALT_BYTES],
     plaintext: &[u8],
 ) -> Result<Vec<u8>, Refusal> {
-    UnaryCipher::default().encrypt(material, binding, salt, plaintext)
+    let (prefix, secret) = material.encryption_inputs(CiphertextKind::Unary)?;
+    let (header, key) = derive::for_encryption(secret, prefix, salt, &binding.digest());
+    // A fixed nonce is safe because the fresh salt makes the key unique to this message.
+    seal(&header, &key, aead::SINGLE_USE_NONCE, plaintext)
 }
 
 /// Decrypts one unary ciphertext.
@@ -112,6 +92,23 @@ pub fn decrypt(
     ciphertext: &Ciphertext<'_>,
 ) -> Result<SecretBytes, Refusal> {
     UnaryCipher::default().decrypt(material, binding, ciphertext)
+}
+
+fn seal(
+    header: &Header,
+    key: &aead::Key,
+    nonce: [u8; aead::NONCE_BYTES],
+    plaintext: &[u8],
+) -> Result<Vec<u8>, Refusal> {
+    let too_long = || refusals::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX);
+    if plaintext.len() > UNARY_PLAINTEXT_BYTES_MAX {
+        return Err(too_long());
+    }
+    let mut out = Vec::with_capacity(plaintext.len().saturating_add(HEADER_BYTES + aead::TAG_BYTES));
+    header.write(&mut out);
+    // The AEAD's AAD is empty because the header and binding are already part of the key derivation.
+    key.seal_into(nonce, &[], plaintext, &mut out).map_err(|_| too_long())?;
+    Ok(out)
 }
 
 impl std::fmt::Debug for UnaryCipher {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use kms::unary::XAES_CLUSTER_VERSION;
 use kms::{
     Algorithm, Binding, Ciphertext, EncryptionContext, EnvelopeHeader, HEADER_BYTES, KeyMaterial, StreamDecryptor,
     StreamEncryptor, UnaryCipher, decrypt, encrypt, envelope,
@@ -27,14 +26,6 @@ fn with_binding<T>(ns: &str, pairs: &[(&str, &str)], aad: &[u8], f: impl FnOnce(
 
 fn with_default_binding<T>(f: impl FnOnce(&Binding<'_>) -> T) -> T {
     with_binding("default", &[("tenant", "acme")], b"aad", f)
-}
-
-fn xaes_cipher() -> UnaryCipher {
-    UnaryCipher::for_cluster_version(XAES_CLUSTER_VERSION)
-}
-
-fn any_cluster_version() -> impl Strategy<Value = u32> {
-    XAES_CLUSTER_VERSION - 1..=XAES_CLUSTER_VERSION
 }
 
 fn decrypt_unary(material: &KeyMaterial, binding: &Binding<'_>, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
@@ -147,15 +138,13 @@ fn bit_flips_truncation_and_trailing_bytes_fail() {
 }
 
 #[test]
-fn xaes_is_written_only_by_aes_keys_from_cluster_version_7() {
-    for (version, algorithm, is_xaes) in
-        [(6, Algorithm::Aes256Gcm, false), (7, Algorithm::Aes256Gcm, true), (7, Algorithm::ChaCha20Poly1305, false)]
-    {
+fn xaes_is_written_only_by_aes_keys() {
+    for (algorithm, is_xaes) in [(Algorithm::Aes256Gcm, true), (Algorithm::ChaCha20Poly1305, false)] {
         let key = KeyMaterial::new(KeyId([1; 16]), 1, algorithm, &[9; 32]).expect("locks");
         with_default_binding(|b| {
-            let encrypted = UnaryCipher::for_cluster_version(version).encrypt(&key, b, SALT, b"x").expect("encrypts");
-            assert_eq!(encrypted != encrypt(&key, b, SALT, b"x").expect("encrypts"), is_xaes, "{version} {algorithm}");
-            assert_eq!(encrypted[26..].starts_with(b"KC-XAES1"), is_xaes, "{version} {algorithm}");
+            let encrypted = UnaryCipher::default().encrypt(&key, b, SALT, b"x").expect("encrypts");
+            assert_eq!(encrypted != encrypt(&key, b, SALT, b"x").expect("encrypts"), is_xaes, "{algorithm}");
+            assert_eq!(encrypted[26..].starts_with(b"KC-XAES1"), is_xaes, "{algorithm}");
         });
     }
 }
@@ -163,8 +152,9 @@ fn xaes_is_written_only_by_aes_keys_from_cluster_version_7() {
 #[test]
 fn commitment_alone_binds_material_and_binding() {
     let key = material(1, 1, 9);
-    for mut cipher in [UnaryCipher::default(), xaes_cipher()] {
-        let encrypted = with_default_binding(|b| cipher.encrypt(&key, b, SALT, b"x")).expect("encrypts");
+    let xaes = with_default_binding(|b| UnaryCipher::default().encrypt(&key, b, SALT, b"x"));
+    for encrypted in [xaes, with_default_binding(|b| encrypt(&key, b, SALT, b"x"))] {
+        let encrypted = encrypted.expect("encrypts");
         let header = Ciphertext::parse(&encrypted).expect("parses").header;
         assert!(with_default_binding(|b| key.matches_commitment(b, &header)));
         assert!(!with_default_binding(|b| material(1, 1, 8).matches_commitment(b, &header)));
@@ -279,7 +269,7 @@ fn decrypt_file(bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
     with_default_binding(|b| {
         let data_key = decrypt_unary(&material(1, 1, 9), b, header.wrapped_data_key())?;
         let data_key = crypto::Secret::from_slice(&data_key).ok_or_else(too_short)?;
-        decrypt_body(header.decryptor(&data_key, b)?, body, 10_000)
+        decrypt_body(header.decryptor(&data_key)?, body, 10_000)
     })
 }
 
@@ -382,14 +372,13 @@ proptest! {
 
     #[test]
     fn unary_encryption_round_trips(
-        cluster_version in any_cluster_version(),
         byte: u8, version in 1_u32.., salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..2_000),
         pairs in prop::collection::btree_map(".{1,8}", ".{0,8}", 0..5), aad in prop::collection::vec(any::<u8>(), 0..100),
     ) {
         let key = material(byte, version, byte);
         let pairs: Vec<_> = pairs.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
         with_binding("ns", &pairs, &aad, |b| {
-            let mut cipher = UnaryCipher::for_cluster_version(cluster_version);
+            let mut cipher = UnaryCipher::default();
             let encrypted = cipher.encrypt(&key, b, salt, &plaintext).expect("encrypts");
             assert_eq!(decrypt_unary(&key, b, &encrypted).expect("opens"), plaintext);
         });
@@ -418,9 +407,8 @@ proptest! {
     #[test]
     fn ciphertext_decrypts_only_with_original_parameters(
         original in any_params(), other in any_params(), salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..100),
-        cluster_version in any_cluster_version(),
     ) {
-        let mut cipher = UnaryCipher::for_cluster_version(cluster_version);
+        let mut cipher = UnaryCipher::default();
         let encrypted = original.with_key(|key, b| cipher.encrypt(key, b, salt, &plaintext)).expect("encrypts");
         assert_eq!(original.rewrite_header(&encrypted), encrypted);
         assert_eq!(original.with_key(|key, b| decrypt_unary(key, b, &encrypted)).expect("opens"), plaintext);
@@ -435,14 +423,14 @@ proptest! {
     /// Changes one field at a time, so that a key that is wrongly reused would be noticed.
     #[test]
     fn reused_cipher_behaves_like_a_new_one(first in any_params(), other in any_params(), salt: [u8; 32]) {
-        let mut reused = xaes_cipher();
-        let encrypted = first.with_key(|key, b| xaes_cipher().encrypt(key, b, salt, b"x")).expect("encrypts");
+        let mut reused = UnaryCipher::default();
+        let encrypted = first.with_key(|key, b| UnaryCipher::default().encrypt(key, b, salt, b"x")).expect("encrypts");
         for params in (0..6).flat_map(|field| [first.clone(), first.mix(1 << field, &other)]) {
             params.with_key(|key, b| {
                 let rewritten = params.rewrite_header(&encrypted);
                 let decrypted = reused.decrypt(key, b, &Ciphertext::parse(&rewritten).expect("parses"));
                 assert_eq!(decrypted.is_ok(), params == first, "{params:?}");
-                assert_eq!(reused.encrypt(key, b, salt, b"x"), xaes_cipher().encrypt(key, b, salt, b"x"));
+                assert_eq!(reused.encrypt(key, b, salt, b"x"), UnaryCipher::default().encrypt(key, b, salt, b"x"));
             });
         }
     }
@@ -450,9 +438,8 @@ proptest! {
     #[test]
     fn any_modified_byte_is_refused(
         original in any_params(), salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..100), change in 1_u8..,
-        cluster_version in any_cluster_version(),
     ) {
-        let mut cipher = UnaryCipher::for_cluster_version(cluster_version);
+        let mut cipher = UnaryCipher::default();
         let encrypted = original.with_key(|key, b| cipher.encrypt(key, b, salt, &plaintext)).expect("encrypts");
         original.with_key(|key, b| {
             for index in 0..encrypted.len() {

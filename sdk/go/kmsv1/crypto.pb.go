@@ -388,8 +388,7 @@ type DecryptRequest struct {
 	// Optional CRC32C checksum of `additional_authenticated_data`.
 	AdditionalAuthenticatedDataCrc32C *uint32 `protobuf:"fixed32,6,opt,name=additional_authenticated_data_crc32c,json=additionalAuthenticatedDataCrc32c,proto3,oneof" json:"additional_authenticated_data_crc32c,omitempty"`
 	// Optional X25519 public key, as 32 bytes or a DER SubjectPublicKeyInfo. If set, the response has
-	// `ciphertext_for_recipient` instead of `plaintext`. Needs cluster version 2. A node of an earlier build ignores this
-	// field and returns the plaintext, so upgrade the cluster first.
+	// `ciphertext_for_recipient` instead of `plaintext`.
 	RecipientPublicKey []byte `protobuf:"bytes,7,opt,name=recipient_public_key,json=recipientPublicKey,proto3" json:"recipient_public_key,omitempty"`
 	// Key or alias in `parent` that the ciphertext must belong to. Required for a ciphertext in Vault's format, which does
 	// not identify its key.

@@ -1072,7 +1072,7 @@ func (x *Key) GetBudget() *Budget {
 
 // A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
 // item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls
-// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget. Needs cluster version 8.
+// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget.
 type Budget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of items.
@@ -1888,7 +1888,7 @@ type CreateKeyRequest struct {
 	Derivation Derivation `protobuf:"varint,16,opt,name=derivation,proto3,enum=chancery.kms.v1.Derivation" json:"derivation,omitempty"`
 	// See `Key.rotation_paused`.
 	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
-	// Free text, at most 8,192 bytes. Needs cluster version 6.
+	// Free text, at most 8,192 bytes.
 	Description string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
 	// See `Key.budget`. Only for keys that decrypt or unmask.
 	Budget        *Budget `protobuf:"bytes,19,opt,name=budget,proto3" json:"budget,omitempty"`

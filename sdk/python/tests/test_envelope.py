@@ -46,13 +46,9 @@ class Vectors(unittest.TestCase):
         for vector in vectors("envelope-standard"):
             with self.subTest(vector["name"]):
                 expected = reference.load_bytes(DIRECTORY, vector, "ciphertext")
-                _, namespace, context, aad = reference.arguments(vector)
                 key, salt = bytes.fromhex(vector["data_key"]), bytes.fromhex(vector["salt"])
-                binding = _format.Binding(namespace, dict(context), aad)
                 read = io.BytesIO(reference.expected_plaintext(vector)).read
-                self.assertEqual(
-                    b"".join(_format.encrypt_envelope(key, expected[94:232], binding, salt, read)), expected
-                )
+                self.assertEqual(b"".join(_format.encrypt_envelope(key, expected[94:232], salt, read)), expected)
 
     def test_rewrap_changes_only_the_header(self):
         for vector in vectors("envelope"):
@@ -74,6 +70,10 @@ class Vectors(unittest.TestCase):
                 with self.subTest(vector["name"]):
                     self.assert_fails({"UNIMPLEMENTED" if vector["name"].startswith("stream") else special}, vector)
 
+    def test_legacy_file_is_explained(self):
+        (vector,) = (vector for vector in VECTORS["refused"] if vector["name"] == "envelope-legacy")
+        self.assertRaisesRegex(chancery.Error, "legacy envelope file", decrypt, vector)
+
     def test_tampered_vectors_are_rejected(self):
         for vector in vectors("unary", "envelope"):
             for case, ciphertext in reference.tampered(reference.load_bytes(DIRECTORY, vector, "ciphertext")):
@@ -85,7 +85,7 @@ class Vectors(unittest.TestCase):
                     self.assert_fails({"INVALID_CIPHERTEXT"}, vector, **change)
 
     def test_empty_last_segment_is_rejected(self):
-        (vector,) = vectors("envelope-file-two-segments")
+        (vector,) = vectors("envelope-standard-two-segments")
         header = reference.load_bytes(DIRECTORY, vector, "ciphertext")[:232]
         cipher = reference.AESGCM(bytes.fromhex(vector["key"]))
         body = cipher.encrypt(bytes(12), bytes(SEGMENT), b"") + cipher.encrypt(bytes(10) + b"\1\1", b"", b"")

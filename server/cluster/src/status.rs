@@ -67,7 +67,7 @@ pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> NodeRep
         audit_size: head.size,
         audit_root: head.root.0,
         api_address: node.api_address.clone(),
-        max_version: node.config.state_version,
+        max_version: node.config.versions.newest,
         serves_bundle: node.config.web.listen.is_some(),
         state_hash: unsealed.state().hash_checkpoint(),
     }

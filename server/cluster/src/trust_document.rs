@@ -28,22 +28,11 @@ pub(crate) const TRUST_FILE: &str = "trust.pb";
 #[derive(Debug, Default)]
 pub(crate) struct TrustDocumentCache(Mutex<BTreeMap<u32, (u64, TrustDocument)>>);
 
-/// The cluster key that a client pins.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ClientPin {
-    /// The client named this key.
-    Key(SpkiHash),
-    /// The client named no key. Clients of earlier builds never do.
-    Unknown,
-    /// The client uses the admin socket, and trusts whichever key is current.
-    Current,
-}
-
-/// Returns the trust document for the applied state.
+/// Returns the trust document for the applied state. `pin` is the cluster key that the client names, if any.
 ///
 /// # Errors
 /// Fails if the cluster is not initialized, the pinned key is no longer in use, or the key cannot be decrypted.
-pub(crate) fn document(unsealed: &UnsealedNode, pin: ClientPin) -> Result<TrustDocument, Refusal> {
+pub(crate) fn document(unsealed: &UnsealedNode, pin: Option<SpkiHash>) -> Result<TrustDocument, Refusal> {
     let state = unsealed.state();
     let key_set = select_key_set(state.previous_cluster_keys(), pin)?.unwrap_or_else(|| state.key_set());
     let mut cached = unsealed.local::<TrustDocumentCache>().0.lock();
@@ -73,7 +62,7 @@ pub(crate) fn sign(state: &State, keyring: &Keyring, key_set: u32) -> Result<Tru
 ///
 /// # Errors
 /// Fails if the node is not unsealed and has no stored document, or like [`document`].
-pub(crate) fn document_to_serve(node: &Node, pin: ClientPin) -> Result<TrustDocument, Refusal> {
+pub(crate) fn document_to_serve(node: &Node, pin: Option<SpkiHash>) -> Result<TrustDocument, Refusal> {
     match node.unsealed() {
         Ok(unsealed) => document(&unsealed, pin),
         Err(refusal) if refusal.reason == Reason::Sealed => {
@@ -92,25 +81,13 @@ pub(crate) fn remove_stored(data_dir: &DataDir) {
 }
 
 /// Returns the key set of the replaced key that must sign for a client, or `None` for the current key.
-fn select_key_set(previous: &[PreviousClusterKey], pin: ClientPin) -> Result<Option<u32>, Refusal> {
-    let mut keys = previous.iter().zip(0_u32..);
-    let (found, upgrade_hint) = match pin {
-        ClientPin::Current => (None, ""),
-        ClientPin::Key(hash) => (keys.find(|(key, _)| ca::spki_hash(&key.spki) == hash), ""),
-        // Such a client cannot be pinned again, so it has the key from before the recovery.
-        ClientPin::Unknown => (
-            keys.clone().find(|(key, _)| key.is_pinnable).or_else(|| keys.next()),
-            "upgrade this client, so that it sends `cluster_key_hash`; ",
-        ),
-    };
-    match found {
+fn select_key_set(previous: &[PreviousClusterKey], pin: Option<SpkiHash>) -> Result<Option<u32>, Refusal> {
+    match previous.iter().zip(0_u32..).find(|(key, _)| Some(ca::spki_hash(&key.spki)) == pin) {
         None => Ok(None),
         Some((key, key_set)) if key.is_pinnable => Ok(Some(key_set)),
         Some(_) => {
-            let text = format!(
-                "the cluster key was replaced after a compromise: {upgrade_hint}get the new hash from an admin, then run \
-                 `chancery context pin set --cluster-key HASH`, or set an agent's `cluster_key` and restart it"
-            );
+            let text = "the cluster key was replaced after a compromise: get the new hash from an admin, then run \
+                 `chancery context pin set --cluster-key HASH`, or set an agent's `cluster_key` and restart it";
             Err(Refusal::new(Reason::PreconditionFailed, text))
         }
     }
@@ -138,7 +115,7 @@ mod tests {
     use super::*;
 
     /// Returns the key set that signs for `pin`, given whether each replaced key is still pinnable.
-    fn select(pinnable: &[bool], pin: ClientPin) -> Result<Option<u32>, Reason> {
+    fn select(pinnable: &[bool], pin: Option<SpkiHash>) -> Result<Option<u32>, Reason> {
         let key = |(is_pinnable, number): (&bool, u8)| PreviousClusterKey {
             spki: vec![number],
             key_wrapped: Vec::new(),
@@ -153,13 +130,10 @@ mod tests {
 
     #[test]
     fn replaced_keys_sign_only_until_the_recovery_is_finished() {
-        let (pin, refused) = (|number: u8| ClientPin::Key(ca::spki_hash(&[number])), Err(Reason::PreconditionFailed));
-        assert_eq!(select(&[], ClientPin::Unknown), Ok(None));
-        assert_eq!(select(&[false, true, true], ClientPin::Unknown), Ok(Some(1)));
+        let (pin, refused) = (|number: u8| Some(ca::spki_hash(&[number])), Err(Reason::PreconditionFailed));
         assert_eq!(select(&[false, true, true], pin(0)), refused);
         assert_eq!(select(&[false, true, true], pin(2)), Ok(Some(2)));
         assert_eq!(select(&[false, true, true], pin(3)), Ok(None));
-        assert_eq!(select(&[false], ClientPin::Unknown), refused);
-        assert_eq!(select(&[false], ClientPin::Current), Ok(None));
+        assert_eq!(select(&[false], None), Ok(None));
     }
 }

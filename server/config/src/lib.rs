@@ -252,8 +252,8 @@ pub struct Config {
     pub join_as_learner: bool,
     /// Whether a node without a cluster accepts a join token on a socket. It can be set only on the command line.
     pub waits_for_token: bool,
-    /// The newest state machine version that this node advertises. Tests override it to simulate another build.
-    pub state_version: u32,
+    /// The cluster versions that this node supports. No setting changes them. Tests do, to act as another build.
+    pub versions: state::SupportedVersions,
 }
 
 /// Resolved backup settings.
@@ -750,7 +750,7 @@ impl Config {
             log_format: log.format.unwrap_or_default(),
             join_as_learner: false,
             waits_for_token: false,
-            state_version: state::VERSION_NEWEST,
+            versions: state::SupportedVersions::CURRENT,
         })
     }
 }

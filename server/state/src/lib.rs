@@ -11,11 +11,11 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `model` | Commands, the cluster version that each needs, and rows; one file per subject, such as aliases |
+//! | `model` | Commands and rows; one file per subject, such as aliases |
 //! | `store` | The tables (`schema.rs`), indexes, the stored encoding ([`codec`]), the state hash and snapshots |
 //! | `queries` | The queries that almost every area needs: the cluster, its time, nodes and namespaces |
 //! | `areas` | Each area's command classification, handlers and other queries |
-//! | `engine` | The steps that every entry goes through: idempotency, preconditions, approvals and audit |
+//! | `engine` | The steps that every entry goes through: idempotency, version, preconditions, approvals and audit |
 //!
 //! # Areas
 //!
@@ -42,8 +42,8 @@
 //!
 //! Read `docs/spec/compatibility.md` first. The compiler asks for each step after the first.
 //!
-//! - **A command:** add the variant and its `min_version` arm to its file in `model`. Then add an arm to `describe`, an
-//!   arm to `apply` and the handler to its file in `areas`.
+//! - **A command:** add the variant to its file in `model`. Then add an arm to `describe`, an arm to `apply` and the
+//!   handler to its file in `areas`.
 //! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`.
 //! - **A new enum of commands:** add one line each to `model/command.rs` and `areas/mod.rs`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -71,6 +71,7 @@ pub use areas::keys::erasure::{ErasureReceipt, ErasureStatus};
 pub use areas::keys::rotation::{RotationDue, RotationForecast};
 pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
+pub use engine::versions::{SupportedVersions, UnsupportedVersion};
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch,
@@ -79,7 +80,7 @@ pub use model::{
     NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand,
     PostureCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
-    UsageCommand, VERSION_FIRST, VERSION_NEWEST,
+    UsageCommand, VERSION_NEWEST, VERSION_OLDEST,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{BudgetLease, LostRange};

@@ -5,8 +5,6 @@ docs/sdk.md describes the same behavior for users.
 
 import contextlib
 import functools
-import hashlib
-import hmac
 import itertools
 import json
 import os
@@ -109,9 +107,7 @@ class Compatibility(unittest.TestCase):
         cluster, context, plaintext = self.cluster, {"a": "b"}, os.urandom(2 * SEGMENT + 20)
         cluster.cli("key", "create", "old")
         encrypt = functools.partial(self.drivers[0].call, "encrypt_value", key="old", context=context)
-        data_key = os.urandom(32)
         files = {"unary": encrypt(plaintext[:1000]), "envelope": encrypt(plaintext)}
-        files["legacy"] = legacy_file(data_key, encrypt(data_key), context, plaintext[:1000])
         cluster.cli("key", "rotate", "old")
 
         results = []
@@ -311,22 +307,6 @@ def start_driver(cluster, language, env):
     else:
         command = [tools.go_driver() if language == "go" else tools.rust_driver()]
     return Driver(cluster, language, command, env)
-
-
-def legacy_file(data_key, wrapped, context, plaintext):
-    """A legacy envelope file with one segment, as docs/spec/ciphertext.md specifies it."""
-
-    def prefixed(*parts):
-        return b"".join(len(part).to_bytes(4, "big") + part for part in parts)
-
-    prefix, salt = wrapped[:5] + b"\3" + wrapped[6:26], os.urandom(32)
-    pairs = prefixed(*(text.encode() for pair in sorted(context.items()) for text in pair))
-    info = prefix + hashlib.sha512(prefixed(b"default", pairs, b"", wrapped)).digest()
-    prk = hmac.digest(salt, data_key, "sha512")
-    key, commitment = (hmac.digest(prk, label + info + b"\1", "sha512")[:32] for label in (b"enc", b"commit"))
-    program = "from cryptography.hazmat.primitives.ciphers.aead import AESGCM\n"
-    program += f"print(AESGCM({key}).encrypt({bytes(11) + bytes([1])}, {plaintext}, None).hex())"
-    return prefix + salt + commitment + prefixed(wrapped) + bytes.fromhex(run(python(), "-c", program))
 
 
 def tampered(data):

@@ -464,7 +464,7 @@ impl Upstream for Cluster {
             return Err(error.clone());
         }
         state.traffic.extend(report.records.iter().map(|(record, tally)| (record.clone(), tally.count)));
-        Ok(TrafficReceipt { deferred: Vec::new(), accepts_summaries: true })
+        Ok(TrafficReceipt { deferred: Vec::new() })
     }
 }
 

@@ -30,7 +30,6 @@ struct Row {
     number: Option<usize>,
     kind: Option<String>,
     action: Option<String>,
-    since: Option<u32>,
     group: Option<String>,
     on: Option<Vec<String>>,
     context: Option<String>,
@@ -83,7 +82,7 @@ impl Table {
                 return Err(format!("{service}.{method} needs a `kind` and its own `number`: {}", self.next_number()));
             };
             let (name, kind) = (row.action.as_deref().unwrap_or(method), kind.to_upper_camel_case());
-            lines.insert(number, format!("    {name} = {service:?}.{method:?}, {kind}, {:?};\n", row.since));
+            lines.insert(number, format!("    {name} = {service:?}.{method:?}, {kind};\n"));
         }
         Ok(format!("\nactions! {{\n{}}}\n", lines.into_values().collect::<String>()))
     }
@@ -174,10 +173,10 @@ mod tests {
 
     #[test]
     fn row_becomes_sdk_method_action_and_cedar_declaration() {
-        let row = "SayHello = { number = 1, kind = 'read', since = 2, group = 'read', on = ['Key'] }";
+        let row = "SayHello = { number = 1, kind = 'read', group = 'read', on = ['Key'] }";
         let [sdk, actions, cedar] = generate_from(row).unwrap().map(|file| file.text);
         assert!(sdk.contains("/// Says hello.\n    read say_hello(Hello) -> Hello;"), "{sdk}");
-        assert!(actions.contains(r#"SayHello = "Greeter"."SayHello", Read, Some(2);"#), "{actions}");
+        assert!(actions.contains(r#"SayHello = "Greeter"."SayHello", Read;"#), "{actions}");
         assert!(cedar.contains("action SayHello\n    in \"read\"") && cedar.contains("resource: [Key]"), "{cedar}");
     }
 

@@ -32,11 +32,10 @@ struct Case {
 enum Kind {
     Unary,
     Stream,
-    LegacyFile,
     StandardFile,
     /// A standard file, rewrapped under the next version of a ChaCha20-Poly1305 key.
     RewrappedFile,
-    /// A legacy file, converted under the next version of its key.
+    /// A legacy file that a development build converted under the next version of its key.
     ConvertedFile,
 }
 
@@ -45,7 +44,7 @@ enum Plaintext {
     Counting(usize),
 }
 
-/// Generates all vector files. Valid ciphertexts come from `kms`; intermediate values, legacy files and invalid
+/// Generates all vector files. Valid ciphertexts come from `kms`; intermediate values, converted files and invalid
 /// ciphertexts come from the reference implementation.
 #[must_use]
 pub fn generate() -> VectorFiles {
@@ -60,7 +59,7 @@ pub fn generate() -> VectorFiles {
 }
 
 fn cases() -> Vec<Case> {
-    use Kind::{ConvertedFile, LegacyFile, RewrappedFile, StandardFile, Stream, Unary};
+    use Kind::{ConvertedFile, RewrappedFile, StandardFile, Stream, Unary};
     use Plaintext::{Counting, Inline};
     let case = |name, kind, context, aad: &[u8], plaintext| Case {
         name,
@@ -98,12 +97,8 @@ fn cases() -> Vec<Case> {
         case("stream-short", Stream, &[("file", "a")], b"", Inline(b"one short segment".to_vec())),
         case("stream-one-full-segment", Stream, &[], b"aad", Counting(SEGMENT_BYTES)),
         case("stream-two-segments", Stream, &[], b"aad", Counting(SEGMENT_BYTES + 1)),
-        case("envelope-file-empty", LegacyFile, &[("path", "/etc/motd")], b"", Inline(Vec::new())),
-        case("envelope-file", LegacyFile, &[("path", "/etc/motd")], b"aad", Inline(b"a small file\n".to_vec())),
-        case("envelope-file-two-segments", LegacyFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
         chacha(case("unary-chacha20", Unary, &[("tenant", "acme")], b"row 7", Inline(b"attack at dawn".to_vec()))),
         chacha(case("stream-chacha20", Stream, &[("file", "a")], b"", Inline(b"one short segment".to_vec()))),
-        chacha(case("envelope-file-chacha20", LegacyFile, &[("path", "/a")], b"", Inline(b"a small file\n".to_vec()))),
         file("envelope-standard", StandardFile),
         case("envelope-standard-empty", StandardFile, &[], b"", Inline(Vec::new())),
         case("envelope-standard-two-segments", StandardFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
@@ -129,12 +124,10 @@ fn vector(case: &Case, files: &mut VectorFiles) -> Vector {
 
     let mut sorted = pairs.clone();
     sorted.sort();
-    let wrapped = encrypted.get(90 + 4..232).filter(|_| *kind == Kind::LegacyFile);
-    let d = reference::digest(namespace, &sorted, aad, wrapped);
+    let d = reference::digest(namespace, &sorted, aad, None);
     let flags = match kind {
         Kind::Unary => 0,
         Kind::Stream => 1,
-        Kind::LegacyFile => 3,
         Kind::StandardFile | Kind::RewrappedFile => 7,
         Kind::ConvertedFile => 15,
     };
@@ -180,8 +173,12 @@ fn encrypt_case(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec<u8>
     let context = EncryptionContext::new(case.context.iter().copied()).expect("invalid encryption context");
     let binding = Binding::new(&namespace, &context, &case.aad).expect("invalid binding");
     let encrypt = |material: &KeyMaterial, salt, plaintext: &[u8]| {
-        let cluster_version = if case.is_xaes { kms::unary::XAES_CLUSTER_VERSION } else { 1 };
-        UnaryCipher::for_cluster_version(cluster_version).encrypt(material, &binding, salt, plaintext).expect("short")
+        let encrypted = if case.is_xaes {
+            UnaryCipher::default().encrypt(material, &binding, salt, plaintext)
+        } else {
+            kms::encrypt(material, &binding, salt, plaintext)
+        };
+        encrypted.expect("short")
     };
     let wrap = |material: &KeyMaterial, key: &[u8; 32]| encrypt(material, wrapping_salt(), key);
     let finish = |mut encryptor: StreamEncryptor, mut out: Vec<u8>| {
@@ -197,37 +194,28 @@ fn encrypt_case(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec<u8>
             let encryptor = StreamEncryptor::new(&material, &binding, salt, &mut out).expect("encrypts");
             return (finish(encryptor, out), None);
         }
-        Kind::LegacyFile | Kind::ConvertedFile => legacy_file(case, &wrapped, plaintext_bytes, salt),
+        Kind::ConvertedFile => {
+            let pairs: Vec<_> = case.context.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+            let digest = reference::digest(case.namespace, &pairs, &case.aad, Some(&wrapped));
+            let segment_key = HeaderPrefix::new(3, case.key_id, case.version, salt).derive(&data_key(), &digest).key;
+            let header = HeaderPrefix::new(15, case.key_id, case.version + 1, salt);
+            let wrapped = wrap(&key(case.version + 1, case.algorithm), &segment_key);
+            let segments = reference::seal_segments(1, &segment_key, &reference::segments(plaintext_bytes));
+            let body = [reference::length_prefixed(&wrapped), segments].concat();
+            return (header.with_body(&header.derive(&segment_key, &digest).commitment, &body), Some(segment_key));
+        }
         Kind::StandardFile | Kind::RewrappedFile => {
             let encryptor = envelope::encrypt_file(&secret, &wrapped, salt, &mut out).expect("wrapped");
             finish(encryptor, out)
         }
     };
+    if case.kind != Kind::RewrappedFile {
+        return (file, Some(data_key()));
+    }
     let (header, segments) = file.split_at(envelope::ENVELOPE_HEADER_BYTES);
-    let header = EnvelopeHeader::parse(header).expect("parses");
-    let (header, data_key) = match case.kind {
-        Kind::RewrappedFile => {
-            let wrapped = wrap(&key(case.version + 1, Algorithm::ChaCha20Poly1305), &data_key());
-            (header.rewrap(&wrapped).expect("rewraps"), data_key())
-        }
-        Kind::ConvertedFile => {
-            let segment_key = header.segment_key(&secret, &binding).expect("verifies");
-            let wrapped = wrap(&key(case.version + 1, case.algorithm), segment_key.expose());
-            (header.convert(&segment_key, &wrapped).expect("converts"), *segment_key.expose())
-        }
-        _ => (header, data_key()),
-    };
-    ([&header.to_bytes()[..], segments].concat(), Some(data_key))
-}
-
-/// Builds a legacy envelope file, which `kms` no longer writes. The case's context must be sorted.
-fn legacy_file(case: &Case, wrapped: &[u8], plaintext: &[u8], salt: [u8; 32]) -> Vec<u8> {
-    let pairs: Vec<_> = case.context.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    let suite = if case.algorithm == Algorithm::ChaCha20Poly1305 { 2 } else { 1 };
-    let header = HeaderPrefix::new(3, case.key_id, case.version, salt).with_suite(suite);
-    let values = header.derive(&data_key(), &reference::digest(case.namespace, &pairs, &case.aad, Some(wrapped)));
-    let segments = reference::seal_segments(suite, &values.key, &reference::segments(plaintext));
-    header.with_body(&values.commitment, &[reference::length_prefixed(wrapped), segments].concat())
+    let wrapped = wrap(&key(case.version + 1, Algorithm::ChaCha20Poly1305), &data_key());
+    let header = EnvelopeHeader::parse(header).expect("parses").rewrap(&wrapped).expect("rewraps");
+    ([&header.to_bytes()[..], segments].concat(), Some(data_key()))
 }
 
 /// Builds ciphertexts that a conforming writer never produces. Their commitments and tags verify unless `why` says
@@ -301,26 +289,24 @@ fn add_invalid_xaes(add: &mut impl FnMut(&str, &str, &[(&str, &str)], Vec<u8>)) 
 
 fn add_invalid_envelopes(add: &mut impl FnMut(&str, &str, &[(&str, &str)], Vec<u8>)) {
     let inner = |flags, version| HeaderPrefix::new(flags, KEY_ID, version, wrapping_salt());
-    let file = |wrapped: &[u8]| {
-        let header = HeaderPrefix::new(3, KEY_ID, VERSION, salt("bad"));
+    let file = |flags, wrapped: &[u8]| {
+        let header = HeaderPrefix::new(flags, KEY_ID, VERSION, salt("bad"));
         let values = header.derive(&data_key(), &reference::digest("default", &[], b"", Some(wrapped)));
         let body = [reference::length_prefixed(wrapped), reference::seal_segments(1, &values.key, &[b"x"])].concat();
         header.with_body(&values.commitment, &body)
     };
     let other_version = unary(&inner(0, VERSION + 1), &[], &data_key());
-    add("envelope-version", "the wrapped data key names another version", &[], file(&other_version));
     let other_key = unary(&HeaderPrefix { key_id: [0x22; 16], ..inner(0, VERSION) }, &[], &data_key());
-    add("envelope-key", "the wrapped data key names another key", &[], file(&other_key));
-    let other_suite = unary(&inner(0, VERSION).with_suite(2), &[], &data_key());
-    add("envelope-suite", "the wrapped data key is of another suite", &[], file(&other_suite));
+    let wrapped = unary(&inner(0, VERSION), &[], &data_key());
+    add("envelope-legacy", "only development builds wrote or read flags 03", &[], file(3, &wrapped));
     let long = unary(&inner(0, VERSION), &[], &counting_plaintext(64));
-    add("envelope-long", "the wrapped data key is not 138 bytes long", &[], file(&long));
-    add("envelope-none", "there is no wrapped data key", &[], file(b""));
+    add("envelope-long", "the wrapped data key is not 138 bytes long", &[], file(7, &long));
+    add("envelope-none", "there is no wrapped data key", &[], file(7, b""));
     let d = reference::digest("default", &[], b"", None);
     let values = inner(1, VERSION).derive(&material(), &d);
     let body = reference::seal_segments(1, &values.key, &[&data_key()]);
     let as_stream = inner(1, VERSION).with_body(&values.commitment, &body);
-    add("envelope-stream", "the wrapped data key is a stream, though of 138 bytes", &[], file(&as_stream));
+    add("envelope-stream", "the wrapped data key is a stream, though of 138 bytes", &[], file(7, &as_stream));
 
     let file = |flags, committed_flags, wrapped: &[u8]| {
         let header = |flags| HeaderPrefix::new(flags, KEY_ID, VERSION, salt("bad"));
@@ -328,7 +314,6 @@ fn add_invalid_envelopes(add: &mut impl FnMut(&str, &str, &[(&str, &str)], Vec<u
         let commitment = header(committed_flags).derive(&data_key(), &d).commitment;
         header(flags).with_body(&commitment, &[reference::length_prefixed(wrapped), segments].concat())
     };
-    let wrapped = unary(&inner(0, VERSION), &[], &data_key());
     add("envelope-standard-version", "the wrapped data key names another version", &[], file(7, 7, &other_version));
     add("envelope-standard-key", "the wrapped data key names another key", &[], file(7, 7, &other_key));
     add("commitment-standard", "the commitment is for other flags; the tag is right", &[], file(7, 15, &wrapped));

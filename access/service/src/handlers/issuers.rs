@@ -33,12 +33,7 @@ impl Mutation<AccessFeature> for wire::SetIssuerRequest {
         let requested = requested(self)?;
         let (name, mut issuer) = (resource_name::issuer(&requested.name)?, Box::new(from_wire(requested.clone())?));
         let old = context.state.issuer(&name).map(|row| &row.issuer);
-        if issuer.has_extended_claims() {
-            context.state.check_version(4)?;
-        }
-        if context.state.version() >= 4 {
-            fill_in_name_rules(&mut issuer, old);
-        }
+        fill_in_name_rules(&mut issuer, old);
         if issuer.lowercases_names() && !old.is_some_and(TrustedIssuer::lowercases_names) {
             // A working `forbid` must not stop matching. A tenant has none for a new issuer, and must not block it.
             let scopes = |scope: &Scope| old.is_some() || *scope == Scope::Cluster;
@@ -153,25 +148,6 @@ fn fill_in_name_rules(issuer: &mut TrustedIssuer, old: Option<&TrustedIssuer>) {
     issuer.requires_verified_email = issuer.requires_verified_email.or(requires_verified);
 }
 
-/// Returns what an admin has to decide about an issuer from before cluster version 4.
-fn warnings(state: &State, name: &IssuerName, issuer: &TrustedIssuer) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let may_vary = issuer.username_claim != "sub" || state.scim_users(name).next().is_some();
-    if issuer.ignores_username_case.is_none() && may_vary {
-        warnings.push(format!(
-            "a user of issuer `{name}` can avoid a policy by changing the case of their name: run `chancery auth \
-             issuer update {name} --ignore-username-case`, or add `=false` if such names are different users"
-        ));
-    }
-    if issuer.requires_verified_email.is_none() && issuer.email_claims().next().is_some() {
-        warnings.push(format!(
-            "issuer `{name}` accepts email addresses without `email_verified`: run `chancery auth issuer update {name} \
-             --require-verified-email`, or add `=false` if its users cannot choose their addresses"
-        ));
-    }
-    warnings
-}
-
 fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer {
     let issuer = row.issuer.clone();
     let login_ttl = issuer.login.as_ref().map(|login| time::duration(login.ttl));
@@ -200,7 +176,7 @@ fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer
         etag: etag(state, row.set_revision),
         ignore_username_case: issuer.ignores_username_case,
         require_verified_email: issuer.requires_verified_email,
-        warnings: warnings(state, name, &row.issuer),
+        warnings: Vec::new(),
     }
 }
 
@@ -212,22 +188,5 @@ fn status(row: &rows::Issuer) -> wire::IssuerStatus {
         (false, Some(_)) => wire::IssuerStatus::FetchFailed,
         (false, None) if row.issuer.keys.is_empty() => wire::IssuerStatus::Pending,
         (false, None) => wire::IssuerStatus::NoUsableKey,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_issuer_from_before_version_4_keeps_its_behavior_and_warns() {
-        let name = IssuerName::parse("corp").expect("valid name");
-        let old = TrustedIssuer { username_claim: "email".to_owned(), ..TrustedIssuer::new("https://corp", "") };
-        for (old_issuer, expected, warning_count) in [(Some(&old), None, 2), (None, Some(true), 0)] {
-            let mut issuer = old.clone();
-            fill_in_name_rules(&mut issuer, old_issuer);
-            assert_eq!((issuer.ignores_username_case, issuer.requires_verified_email), (expected, expected));
-            assert_eq!(warnings(&State::new(), &name, &issuer).len(), warning_count);
-        }
     }
 }

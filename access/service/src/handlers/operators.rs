@@ -66,10 +66,7 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_may_change(context, resource_name::operator(&self.name)?)?;
-        let command = match self.revoke_secrets {
-            false if context.state.version() < 4 => OperatorCommand::Revoke { name },
-            with_secrets => OperatorCommand::EnsureRevoked { name, with_secrets },
-        };
+        let command = OperatorCommand::EnsureRevoked { name, with_secrets: self.revoke_secrets };
         context.require_etag(&self.etag, Command::Operator(command))
     }
 
@@ -84,7 +81,7 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
 }
 
 fn remaining_access(state: &State, name: &OperatorName, revoked_secret_count: u64) -> wire::RemainingAccess {
-    let RemainingAccess { items, omitted, unknown } = state.remaining_access(name);
+    let RemainingAccess { items, omitted } = state.remaining_access(name);
     let to_wire = |RemainingItem { item, creator, is_direct }| wire::RemainingItem {
         kind: item.kind().to_owned(),
         name: item.to_string(),
@@ -96,7 +93,6 @@ fn remaining_access(state: &State, name: &OperatorName, revoked_secret_count: u6
     wire::RemainingAccess {
         items: items.into_iter().map(to_wire).collect(),
         omitted_counts: omitted.into_iter().map(named).collect(),
-        unknown_creator_counts: unknown.into_iter().map(named).collect(),
         revoked_secret_count,
     }
 }

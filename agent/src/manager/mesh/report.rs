@@ -126,8 +126,7 @@ pub(super) async fn send_records<U: Upstream>(
         let result = upstream.report_traffic(&report).await;
         let mut counts = mesh.0.traffic.lock();
         match result {
-            Ok(TrafficReceipt { deferred, accepts_summaries }) => {
-                counts.accepts_summaries = accepts_summaries;
+            Ok(TrafficReceipt { deferred }) => {
                 let again = report.records.into_iter().enumerate().filter(|(position, _)| deferred.contains(position));
                 let again: Vec<_> = again.map(|(_, edge)| edge).collect();
                 let limited: BTreeSet<_> = again.iter().map(|(record, _)| record.namespace.clone()).collect();

@@ -42,14 +42,6 @@ struct StoredPolicy {
     changes: Vec<MeshChange>,
 }
 
-/// The decisions of one record in the file. Earlier builds wrote only their number.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum StoredTally {
-    Count(u64),
-    Tally(Tally),
-}
-
 /// A time on both of the host's clocks.
 #[derive(Clone, Serialize, Deserialize)]
 struct Moment {
@@ -162,12 +154,7 @@ async fn keep_traffic(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &Cancellation
 
 /// Returns the saved records, and the number of dropped decisions.
 fn decode_traffic(bytes: &[u8]) -> Option<(Vec<(TrafficRecord, Tally)>, u64)> {
-    let (records, dropped): (Vec<(TrafficRecord, StoredTally)>, u64) = serde_json::from_slice(bytes).ok()?;
-    let records = records.into_iter().map(|(record, stored)| match stored {
-        StoredTally::Count(count) => (record, count.into()),
-        StoredTally::Tally(tally) => (record, tally),
-    });
-    Some((records.collect(), dropped))
+    serde_json::from_slice(bytes).ok()
 }
 
 fn count(records: &[(TrafficRecord, Tally)], dropped: u64) -> u64 {
@@ -222,15 +209,6 @@ mod tests {
         assert_eq!(age(moment("b", 130, 5_600)), Some(600));
         assert_eq!(age(moment("b", 130, 5_001)), Some(130), "the policy is older than the boot");
         assert_eq!(age(moment("b", 130, 4_999)), None);
-    }
-
-    #[test]
-    fn counts_of_an_earlier_build_are_loaded() {
-        let record = r#"{"destination":"spiffe://td/ns/a/b","namespace":"a","outcome":"Allow","reason":""}"#;
-        let period = r#"{"start":1,"end":2,"peak":3,"plateau":4}"#;
-        let file = format!(r#"[[[{record},5],[{record},{{"count":6,"period":{period}}}]],7]"#);
-        let (records, dropped) = decode_traffic(file.as_bytes()).expect("decodes");
-        assert_eq!((count(&records, dropped), starts(&records).len()), (18, 2));
     }
 
     #[tokio::test]

@@ -28,7 +28,6 @@ struct ScriptedUpstream {
     acknowledged: Mutex<Vec<u64>>,
     /// The count of each record in the reports.
     counts: Mutex<Vec<u64>>,
-    accepts_summaries: bool,
 }
 
 impl Upstream for ScriptedUpstream {
@@ -57,7 +56,7 @@ impl Upstream for ScriptedUpstream {
         self.acknowledged.lock().push(report.acknowledged);
         self.counts.lock().extend(report.records.iter().map(|(_, tally)| tally.count));
         let deferred = self.answers.lock().pop_front().expect("no more reports are expected")?;
-        Ok(TrafficReceipt { deferred, accepts_summaries: self.accepts_summaries })
+        Ok(TrafficReceipt { deferred })
     }
 }
 
@@ -258,31 +257,28 @@ async fn records_are_kept_until_the_cluster_takes_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn steady_traffic_is_held_back_only_if_the_cluster_accepts_summaries() {
-    for (accepts_summaries, records) in [(false, 60..=61), (true, 2..=3)] {
-        let (mesh, answers) = (MeshHandle::new(Millis::from_hours(1)), Mutex::new(vec![Ok(Vec::new()); 61].into()));
-        let upstream = Arc::new(ScriptedUpstream { answers, accepts_summaries, ..ScriptedUpstream::default() });
-        let traffic = async {
-            tokio::time::sleep(Duration::from_secs(5)).await;
-            for _ in 0..60 {
-                mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
-                tokio::time::sleep(ca::traffic::TICK.to_std()).await;
-            }
-        };
-        tokio::select! {
-            () = report_traffic(Arc::clone(&upstream), mesh.clone()) => {}
-            () = traffic => {}
+async fn steady_traffic_is_held_back() {
+    let (mesh, answers) = (MeshHandle::new(Millis::from_hours(1)), Mutex::new(vec![Ok(Vec::new()); 61].into()));
+    let upstream = Arc::new(ScriptedUpstream { answers, ..ScriptedUpstream::default() });
+    let traffic = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        for _ in 0..60 {
+            mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
+            tokio::time::sleep(ca::traffic::TICK.to_std()).await;
         }
-        report_remaining(&*upstream, &mesh).await;
-        let counts = upstream.counts.lock();
-        assert!(records.contains(&counts.len()) && counts.iter().sum::<u64>() == 60, "{counts:?}");
+    };
+    tokio::select! {
+        () = report_traffic(Arc::clone(&upstream), mesh.clone()) => {}
+        () = traffic => {}
     }
+    report_remaining(&*upstream, &mesh).await;
+    let counts = upstream.counts.lock();
+    assert!((2..=3).contains(&counts.len()) && counts.iter().sum::<u64>() == 60, "{counts:?}");
 }
 
 #[test]
 fn summary_keeps_more_peers_than_one_tick() {
     let mesh = MeshHandle::new(Millis::from_hours(1));
-    mesh.0.traffic.lock().accepts_summaries = true;
     for peer in 0..200 {
         mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", peer) });
         mesh.0.traffic.lock().tick(clock::now(), true);

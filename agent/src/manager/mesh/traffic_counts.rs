@@ -31,8 +31,6 @@ pub(super) struct TrafficCounts {
     summarizers: BTreeMap<NamespaceName, Summarizer<TrafficRecord>>,
     /// The allowed traffic to report.
     due: Namespaces,
-    /// Whether the cluster's last response allowed holding back steady traffic.
-    pub(super) accepts_summaries: bool,
     /// The number of decisions for which their namespace had no room.
     pub(super) dropped: u64,
     /// A copy of the decisions that are being reported.
@@ -82,7 +80,7 @@ impl TrafficCounts {
         self.summarizers.retain(|namespace, summarizer| {
             let records = recent.remove(namespace).unwrap_or_default().tables.into_values().flatten();
             let decisions = records.map(|(record, tally)| (record, tally.count)).collect();
-            due.extend(summarizer.tick(now, decisions, may_hold && self.accepts_summaries));
+            due.extend(summarizer.tick(now, decisions, may_hold));
             !summarizer.is_empty()
         });
         self.add_due(due);

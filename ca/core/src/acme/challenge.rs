@@ -20,17 +20,16 @@ pub enum ChallengeKind {
     Http01,
     /// A TXT record at `_acme-challenge` (RFC 8555 §8.4).
     Dns01,
-    /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737). It needs cluster version 4.
+    /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737).
     TlsAlpn01,
 }
 
 impl ChallengeKind {
     /// Returns the challenge types on offer for a name.
     #[must_use]
-    pub const fn offered(name: &CertificateName, cluster_version: u32) -> &'static [Self] {
+    pub const fn offered(name: &CertificateName) -> &'static [Self] {
         match name {
             CertificateName::Wildcard(_) => &[Self::Dns01],
-            CertificateName::Dns(_) if cluster_version < 4 => &[Self::Http01, Self::Dns01],
             CertificateName::Dns(_) => &[Self::Http01, Self::Dns01, Self::TlsAlpn01],
             CertificateName::Ip(_) => &[Self::Http01, Self::TlsAlpn01],
         }

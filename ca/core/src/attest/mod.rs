@@ -81,9 +81,9 @@ pub enum TrustSource {
     Issuer(TokenIssuer),
     /// The root CAs that issue machine certificates.
     Roots(MachineRoots),
-    /// A Kubernetes API server, which reviews service account tokens. Since cluster version 2.
+    /// A Kubernetes API server, which reviews service account tokens.
     Kubernetes(KubernetesTokens),
-    /// AWS, which signs the identity documents of EC2 instances. Since cluster version 5.
+    /// AWS, which signs the identity documents of EC2 instances.
     Aws(AwsSigners),
 }
 

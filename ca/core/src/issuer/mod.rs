@@ -67,12 +67,11 @@ pub struct TrustedIssuer {
     pub mesh_audiences: Vec<String>,
     /// The audience of the issuer's security events. `None` if none are accepted.
     pub signals_audience: Option<String>,
-    /// Whether user names are converted to lowercase. `None` for an issuer from before cluster version 4, whose names
-    /// are kept as they are, but match provisioned users in any case.
+    /// Whether user names are converted to lowercase. `SetIssuer` replaces `None` with a default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignores_username_case: Option<bool>,
     /// Whether an email address counts only if the token says that it is verified. Otherwise it also counts if the
-    /// token does not say. `None`, for an issuer from before cluster version 4, is like false.
+    /// token does not say. `SetIssuer` replaces `None` with a default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requires_verified_email: Option<bool>,
 }
@@ -241,15 +240,6 @@ impl TrustedIssuer {
     /// # Errors
     /// Returns `InvalidArgument` or `LimitExceeded` with a description of the problem.
     pub fn check(&self) -> Result<(), Refusal> {
-        self.check_at_version(4)
-    }
-
-    /// Validates the configuration as `apply` does at a cluster version. Before version 4, a required claim has neither
-    /// alternatives nor the value `*`, and ` || ` is part of its name or value.
-    ///
-    /// # Errors
-    /// Fails like [`Self::check`].
-    pub fn check_at_version(&self, cluster_version: u32) -> Result<(), Refusal> {
         check_setting("url", &self.url)?;
         check_setting("username_claim", &self.username_claim)?;
         check_setting("groups_claim", &self.groups_claim)?;
@@ -258,7 +248,7 @@ impl TrustedIssuer {
         check_list("mesh_audiences", &self.mesh_audiences)?;
         check_list("signals_audience", self.signals_audience.as_slice())?;
         self.check_keys()?;
-        self.check_required_claims(cluster_version >= 4)?;
+        self.check_required_claims()?;
         let mut other_audiences = self.mesh_audiences.iter().chain(self.login.iter().map(|login| &login.client_id));
         if other_audiences.any(|audience| audience.starts_with(AUDIENCE_PREFIX)) {
             return invalid("a cluster's audience is reserved for bearer JWTs: use another client ID or mesh audience");
@@ -400,15 +390,9 @@ impl TrustedIssuer {
     }
 
     /// Returns the claims with an email address that decide who a user is, or whether the user is accepted.
-    pub fn email_claims(&self) -> impl Iterator<Item = &str> {
+    fn email_claims(&self) -> impl Iterator<Item = &str> {
         let required = self.required_claims.iter().flat_map(|condition| claims_in(condition));
         required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
-    }
-
-    /// Returns whether a required claim has alternatives or the value `*`, which need cluster version 4.
-    #[must_use]
-    pub fn has_extended_claims(&self) -> bool {
-        self.required_claims.iter().any(|condition| condition.contains(OR) || is_any_value(condition))
     }
 
     /// Returns whether a token of one issuer could be taken for a token of the other.
@@ -479,8 +463,7 @@ impl TrustedIssuer {
         }
         let (email, is_verified) = (single(&claims, "email"), is_verified("email"));
         let subject_ids = [single(&claims, "sub"), email.filter(|_| is_verified)];
-        // The field can be stored from cluster version 4, which this setting implies.
-        let unverified_email = email.filter(|_| !is_verified && self.requires_verified_email.is_some());
+        let unverified_email = email.filter(|_| !is_verified);
         let authentication = Authentication {
             kind: CredentialKind::Jwt,
             mfa: self.has_mfa(&claims),
@@ -499,11 +482,9 @@ impl TrustedIssuer {
         let claims = claims::values(token);
         let unmet = self.required_claims.iter().filter(|condition| !is_met(condition, &claims));
         // An issuer may return the claims of scopes only at UserInfo (OpenID Connect Core §5.4), so an ID token without
-        // groups does not show that the user has none. An issuer from before cluster version 4 works as it did.
-        let may_have_groups = !has_user_info
-            && self.uses_discovery
-            && self.ignores_username_case.is_some()
-            && self.login.as_ref().is_some_and(|login| !login.scopes.is_empty());
+        // groups does not show that the user has none.
+        let may_have_groups =
+            !has_user_info && self.uses_discovery && self.login.as_ref().is_some_and(|login| !login.scopes.is_empty());
         let needed = [self.username_claim.as_str()].into_iter().chain(unmet.flat_map(|condition| claims_in(condition)));
         let mut needed = needed.chain(may_have_groups.then_some(self.groups_claim.as_str()));
         let lacks_flag = |claim: &str| claims.contains_key(claim) && is_email_verified(token, claim).is_none();
@@ -555,15 +536,14 @@ impl TrustedIssuer {
         Ok(())
     }
 
-    fn check_required_claims(&self, allows_extended: bool) -> Result<(), Refusal> {
-        let alternatives_max = if allows_extended { usize::MAX } else { 1 };
+    fn check_required_claims(&self) -> Result<(), Refusal> {
         let mut restricts_users = false;
         for condition in &self.required_claims {
             let mut restricts = true;
-            for alternative in condition.splitn(alternatives_max, OR) {
+            for alternative in condition.split(OR) {
                 let parts = alternative.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
                 let valid = parts.filter(|(_, value)| !value.strip_suffix('*').unwrap_or(value).contains('*'));
-                let Some((name, value)) = valid.filter(|(_, value)| allows_extended || *value != "*") else {
+                let Some((name, value)) = valid else {
                     return invalid(format!(
                         "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in \
                          repository_owner=acme, or alternatives as in `hd=a.example || hd=b.example`"
@@ -628,10 +608,6 @@ fn is_met(condition: &str, claims: &Claims) -> bool {
 /// Returns the names of the claims that a condition reads.
 fn claims_in(condition: &str) -> impl Iterator<Item = &str> {
     condition.split(OR).filter_map(|alternative| Some(alternative.split_once('=')?.0))
-}
-
-fn is_any_value(condition: &str) -> bool {
-    condition.split_once('=').is_some_and(|(_, value)| value == "*")
 }
 
 fn has_value(claims: &Claims, name: &str, value: &str) -> bool {

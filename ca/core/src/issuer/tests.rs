@@ -232,7 +232,7 @@ fn an_email_address_must_be_verified() {
 fn a_required_claim_can_have_alternatives_or_any_value() {
     let mut fixture = Fixture::new();
     fixture.issuer.required_claims = vec!["hd=a.example || hd=b.*".to_owned(), "groups=*".to_owned()];
-    assert_eq!((fixture.issuer.check(), fixture.issuer.has_extended_claims()), (Ok(()), true));
+    assert_eq!(fixture.issuer.check(), Ok(()));
     for (claims, expected) in [
         (json!({"hd": "a.example", "groups": []}), true),
         (json!({"hd": "b.example", "groups": ["x"]}), true),

@@ -128,12 +128,6 @@ impl IpRange {
     pub fn is_any(&self) -> bool {
         self.0.prefix_len() == 0
     }
-
-    /// Returns true if every address of `other` is in this range.
-    #[must_use]
-    pub fn encloses(&self, other: Self) -> bool {
-        self.0.contains(&other.0)
-    }
 }
 
 impl fmt::Display for CertificateName {

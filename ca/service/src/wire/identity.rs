@@ -182,7 +182,6 @@ pub(crate) fn agent(state: &State, name: &AgentName, row: &rows::Agent) -> wire:
         revoked: row.revoked.is_some(),
         banned: row.banned,
         acknowledged_sequence: row.acknowledged,
-        lacks_external_authorities: row.lacks_external,
         acknowledge_time: timestamp(row.last_seen),
         attestor: row
             .admission

@@ -124,13 +124,7 @@ pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context
             .await?;
     }
     if compromised && !context.dry_run() {
-        let status = client.cluster().status(GetStatusRequest {}).await;
-        note(if status.is_ok_and(|status| status.state_version < 2) {
-            "the node's authority is tainted, but the cluster's other secrets are still exposed: run `chancery cluster \
-             upgrade`, then `chancery cluster recovery start`"
-        } else {
-            super::recovery::STARTED_NOTE
-        });
+        note(super::recovery::STARTED_NOTE);
     }
     context.print(&RemovedView { node: NodeName(node.0), state: "removed", propagation_pending, compromised })
 }

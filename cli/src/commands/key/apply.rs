@@ -81,12 +81,7 @@ async fn execute_step(keys: &Keys, step: &Step, validate_only: bool, force: bool
     let (name, result) = match step {
         Step::Create(request) => {
             let request = (**request).clone();
-            let (name, requested_budget) = (request.key_id.clone(), request.budget);
-            let created = keys.create(CreateKeyRequest { validate_only, ..request }).await;
-            if let Ok(key) = &created {
-                budget::check_stored(requested_budget, key.budget).map_err(|failure| failure.with_prefix(&name))?;
-            }
-            (name, created)
+            (request.key_id.clone(), keys.create(CreateKeyRequest { validate_only, ..request }).await)
         }
         Step::Update(request, _) => {
             let request = (**request).clone();

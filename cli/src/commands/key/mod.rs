@@ -317,9 +317,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     if is_rsa(request.algorithm()) {
         client = client.with_timeout(context.rsa_timeout());
     }
-    let requested_budget = request.budget;
     let key = client.keys().create(request).await?;
-    budget::check_stored(requested_budget, key.budget)?;
     if declines_rotation && key.rotate_after.is_some_and(|limits| limits.uses != 0) {
         note("note: `--rotate-after-uses none` does not apply to a new Vault key, whose random nonces could collide");
     }

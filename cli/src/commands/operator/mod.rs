@@ -333,11 +333,6 @@ async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Resu
     })?;
     context.print_message_as(&operator, &views::revocation_text(&operator))?;
     views::revocation_notes(&operator).iter().for_each(|text| note(text));
-    // A leader of an earlier build ignores the field.
-    if revoke_secrets && operator.remaining_access.is_none() {
-        let message = "the operator's secrets were not revoked, because that needs cluster version 4";
-        return Err(Failure::new(Exit::Failed, message).hint("chancery cluster upgrade"));
-    }
     Ok(())
 }
 

@@ -57,7 +57,7 @@ pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
         count => format!("{revoked} and {}", counted(count, "secret")),
     };
     if remaining.items.is_empty() {
-        return format!("{revoked}; nothing that it is known to have created or changed still gives access");
+        return format!("{revoked}; nothing that it created or changed still gives access");
     }
     format!("{revoked}; it created or changed these, which still give access:\n{}", table_text(&remaining.items))
 }
@@ -66,26 +66,12 @@ pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
 pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
     let name = &operator.name;
     let search = format!("`chancery audit search --principal {name}`");
-    let Some(remaining) = &operator.remaining_access else {
-        return vec![format!(
-            "warning: what it created may still give access, and creators are recorded only from cluster version 4; \
-             review its changes with {search}"
-        )];
-    };
-    let by_kind = |counts: &BTreeMap<String, u64>| {
-        counts.iter().map(|(kind, count)| format!("{kind}: {count}")).collect::<Vec<_>>().join(", ")
-    };
+    let Some(remaining) = &operator.remaining_access else { return Vec::new() };
     let mut notes = Vec::new();
     if !remaining.omitted_counts.is_empty() {
-        let counts = by_kind(&remaining.omitted_counts);
+        let counts: Vec<_> = remaining.omitted_counts.iter().map(|(kind, count)| format!("{kind}: {count}")).collect();
+        let counts = counts.join(", ");
         notes.push(format!("warning: more items are not shown ({counts}); remove some, and run this command again"));
-    }
-    if !remaining.unknown_creator_counts.is_empty() {
-        let counts = by_kind(&remaining.unknown_creator_counts);
-        notes.push(format!(
-            "warning: this list may be incomplete, because items from before cluster version 4 have no known creator \
-             ({counts})"
-        ));
     }
     if remaining.items.iter().any(|item| item.known_secret) {
         notes.push(format!(
@@ -109,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revocation_offers_to_revoke_secrets_and_admits_unknown_creators() {
+    fn revocation_offers_to_revoke_secrets() {
         let item = cluster::RemainingItem {
             kind: "scim-token".to_owned(),
             name: "accessTokens/01".to_owned(),
@@ -117,14 +103,11 @@ mod tests {
             direct: true,
             known_secret: true,
         };
-        let unknown_creator_counts = [("issuer".to_owned(), 2)].into();
-        let remaining = cluster::RemainingAccess { items: vec![item], unknown_creator_counts, ..Default::default() };
+        let remaining = cluster::RemainingAccess { items: vec![item], ..Default::default() };
         let name = "operators/eve".to_owned();
         let operator = cluster::Operator { name, remaining_access: Some(remaining), ..Default::default() };
         assert!(revocation_text(&operator).ends_with("scim-token  accessTokens/01  operators/eve  knows the secret"));
         let notes = revocation_notes(&operator).join("\n");
-        assert!(notes.contains("no known creator (issuer: 2)") && notes.contains("eve --revoke-secrets"), "{notes}");
-        let notes = revocation_notes(&cluster::Operator { remaining_access: None, ..operator }).join("\n");
-        assert!(notes.contains("only from cluster version 4"), "{notes}");
+        assert!(notes.contains("eve --revoke-secrets"), "{notes}");
     }
 }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 macro_rules! actions {
-    ($($variant:ident = $service:literal . $method:literal, $kind:ident, $since:expr;)*) => {
+    ($($variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
         /// An RPC of the API, or a step that a node or an agent takes on its own.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
@@ -31,12 +31,6 @@ macro_rules! actions {
             #[must_use]
             pub const fn kind(self) -> ActionKind {
                 match self { $(Self::$variant => ActionKind::$kind,)* }
-            }
-
-            /// Returns the cluster version that introduced the action, or `None` if every version has it.
-            #[must_use]
-            pub const fn since_version(self) -> Option<u32> {
-                match self { $(Self::$variant => $since,)* }
             }
 
             /// Parses a `Service.Method` name.

@@ -54,6 +54,8 @@ const (
 var (
 	// ErrInvalid reports every authentication failure. It deliberately does not say which check failed.
 	ErrInvalid = errors.New("ciphertext or context does not verify")
+	// ErrLegacy reports an envelope file in a format that only development builds wrote.
+	ErrLegacy = errors.New("this is a legacy envelope file: decrypt it with the development build that wrote it")
 	// ErrServerStream reports a ciphertext that only a node can decrypt.
 	ErrServerStream = errors.New("this ciphertext was produced by EncryptStream: decrypt it with DecryptStream")
 	// ErrVault reports a ciphertext in Vault's format, which does not identify its key.
@@ -109,8 +111,13 @@ func appendPrefixed(to, data []byte) []byte {
 func isHeader(data []byte) bool {
 	return len(data) >= headerSize && string(data[:suiteOffset]) == magic &&
 		slices.Contains([]byte{suiteAES, suiteChaCha}, data[suiteOffset]) &&
-		slices.Contains([]byte{kindUnary, kindStream, kindLegacy, kindEnvelope, kindConverted}, data[flagsOffset]) &&
+		slices.Contains([]byte{kindUnary, kindStream, kindEnvelope, kindConverted}, data[flagsOffset]) &&
 		binary.BigEndian.Uint32(data[versionOffset:]) != 0
+}
+
+// isLegacy reports whether data starts like a legacy envelope file.
+func isLegacy(data []byte) bool {
+	return len(data) > flagsOffset && string(data[:suiteOffset]) == magic && data[flagsOffset] == kindLegacy
 }
 
 // isWrappedKey reports whether data has the form of a wrapped data key.
@@ -124,16 +131,15 @@ func wrappedKey(header []byte) ([]byte, error) {
 		return nil, ErrInvalid
 	}
 	wrapped := header[headerSize+4:]
-	if !isWrappedKey(wrapped) || !bytes.Equal(header[keyIDOffset:saltOffset], wrapped[keyIDOffset:saltOffset]) ||
-		(header[flagsOffset] == kindLegacy && header[suiteOffset] != wrapped[suiteOffset]) {
+	if !isWrappedKey(wrapped) || !bytes.Equal(header[keyIDOffset:saltOffset], wrapped[keyIDOffset:saltOffset]) {
 		return nil, ErrInvalid
 	}
 	return wrapped, nil
 }
 
 // segmentKey returns the key of an envelope file's segments, if its header commits to dataKey.
-func segmentKey(dataKey, header []byte, binding Binding) ([]byte, error) {
-	key, commitment, err := derive(dataKey, header, appendPrefixed([]byte(binding), header[headerSize+4:]))
+func segmentKey(dataKey, header []byte) ([]byte, error) {
+	key, commitment, err := derive(dataKey, header, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,7 @@ type Node struct {
 
 // NewReader reads the header from src, calls the node once, and returns a reader of the plaintext. That reader returns
 // only verified segments, and io.EOF only after the last one.
-func (c Codec) NewReader(src io.Reader, binding Binding, node Node) (io.Reader, error) {
+func (c Codec) NewReader(src io.Reader, node Node) (io.Reader, error) {
 	var start bytes.Buffer
 	if err := fill(&start, src, envelopeHeaderSize); err != nil {
 		return nil, err
@@ -27,14 +27,17 @@ func (c Codec) NewReader(src io.Reader, binding Binding, node Node) (io.Reader, 
 	if IsVault(start.Bytes()) {
 		return nil, ErrVault
 	}
+	if isLegacy(start.Bytes()) {
+		return nil, ErrLegacy
+	}
 	if !isHeader(start.Bytes()) {
 		return nil, ErrInvalid
 	}
 	switch start.Bytes()[flagsOffset] {
 	case kindUnary:
 		return readUnary(&start, src, node)
-	case kindLegacy, kindEnvelope, kindConverted:
-		return c.readEnvelope(start.Bytes(), src, binding, node)
+	case kindEnvelope, kindConverted:
+		return c.readEnvelope(start.Bytes(), src, node)
 	default:
 		return nil, ErrServerStream
 	}
@@ -55,7 +58,7 @@ func readUnary(start *bytes.Buffer, src io.Reader, node Node) (io.Reader, error)
 	return bytes.NewReader(plaintext), nil
 }
 
-func (c Codec) readEnvelope(header []byte, src io.Reader, binding Binding, node Node) (io.Reader, error) {
+func (c Codec) readEnvelope(header []byte, src io.Reader, node Node) (io.Reader, error) {
 	wrapped, err := wrappedKey(header)
 	if err != nil {
 		return nil, err
@@ -64,7 +67,7 @@ func (c Codec) readEnvelope(header []byte, src io.Reader, binding Binding, node 
 	if err != nil {
 		return nil, err
 	}
-	key, err := segmentKey(dataKey, header, binding)
+	key, err := segmentKey(dataKey, header)
 	if err != nil {
 		return nil, err
 	}

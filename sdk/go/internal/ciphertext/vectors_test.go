@@ -66,7 +66,7 @@ func TestRewrappedFilesDecrypt(t *testing.T) {
 			return aead.Seal(slices.Concat(header, commitment), make([]byte, 12), dataKey, nil), nil
 		}
 		reEncrypt := func([]byte) ([]byte, error) { return wrap(v.DataKey) }
-		header, err := Rewrap(v.Ciphertext[:envelopeHeaderSize], binding, Rewrapper{reEncrypt, v.decrypt, wrap})
+		header, err := Rewrap(v.Ciphertext[:envelopeHeaderSize], reEncrypt)
 		if err != nil || header[versionOffset] != 9 {
 			t.Fatal(v.Name, err)
 		}
@@ -80,8 +80,8 @@ func TestRewrappedFilesDecrypt(t *testing.T) {
 func TestRejectsInvalidVectors(t *testing.T) {
 	_, refused := load(t)
 	for _, v := range refused {
-		if _, err := v.decrypt(v.Ciphertext); err == nil {
-			t.Errorf("%s was accepted", v.Name)
+		if _, err := v.decrypt(v.Ciphertext); err == nil || (err == ErrLegacy) != (v.Name == "envelope-legacy") {
+			t.Errorf("%s: error %v", v.Name, err)
 		}
 	}
 }
@@ -196,7 +196,7 @@ func (v vector) decrypt(data []byte) ([]byte, error) {
 		}
 		return plaintext, nil
 	}
-	plaintext, err := codec.NewReader(iotest.HalfReader(bytes.NewReader(data)), binding, Node{unary, unary})
+	plaintext, err := codec.NewReader(iotest.HalfReader(bytes.NewReader(data)), Node{unary, unary})
 	if err != nil {
 		return nil, err
 	}

@@ -106,8 +106,7 @@ class Client:
     ) -> bytes:
         """Returns the ciphertext under the primary version of `key`, or by default of its own key.
 
-        Of an envelope file, only the first 232 bytes are used and changed, so the rest may be left out. A legacy
-        envelope file is converted, which needs permission to decrypt and encrypt.
+        Of an envelope file, only the first 232 bytes are used and changed, so the rest may be left out.
         """
         return self._envelope.rewrap(key, _from_bytes(ciphertext), self._binding(context, aad), len(ciphertext))
 

@@ -34,10 +34,10 @@ class Envelope:
                 cache.add_bytes(entry, len(data))
                 return data
 
-            return _encrypt_locally(entry.key.result(), binding, read_and_count if size is None else source.read)
+            return _encrypt_locally(entry.key.result(), read_and_count if size is None else source.read)
         start = source.peek(_format.SEGMENT_BYTES + 1)
         if len(start) > _format.SEGMENT_BYTES:
-            return _encrypt_locally(self._generate(name, binding), binding, source.read)
+            return _encrypt_locally(self._generate(name, binding), source.read)
         request = messages.EncryptRequest(
             name=name, plaintext=start, context=binding.context, additional_authenticated_data=binding.aad
         )
@@ -62,7 +62,7 @@ class Envelope:
 
         cache = self._decryption_keys
         data_key = cache.get((wrapped, binding.encoded), unwrap).key.result() if cache else unwrap()
-        return _format.decrypt_envelope(data_key.plaintext, header, binding, source.read)
+        return _format.decrypt_envelope(data_key.plaintext, header, source.read)
 
     def rewrap(self, key: str | None, source: Input, binding: Binding, size: int) -> bytes:
         """Returns the `size` bytes of the input, under the primary version of `key` or of their own key."""
@@ -74,15 +74,7 @@ class Envelope:
             return self._re_encrypt(name, source.read(size), binding)
         header = source.read(_format.ENVELOPE_HEADER_BYTES)
         wrapped = _format.parse_wrapped_key(header)
-        if kind != _format.LEGACY:
-            return _format.rewrap_header(header, self._re_encrypt(name, wrapped, binding)) + source.read(size)
-        old = self._decrypt_on_node(wrapped, binding)
-        new = _format.segment_key(old.plaintext, header, binding)
-        request = messages.EncryptRequest(
-            name=name or old.key, plaintext=new, context=binding.context, additional_authenticated_data=binding.aad
-        )
-        wrapped = _format.check_not_vault(self._crypto.encrypt(request).ciphertext)
-        return _format.convert_header(header, new, wrapped, binding) + source.read(size)
+        return _format.rewrap_header(header, self._re_encrypt(name, wrapped, binding)) + source.read(size)
 
     def clear_cache(self) -> None:
         """Drops every cached data key."""
@@ -133,7 +125,7 @@ class Envelope:
         return self._crypto.decrypt(request)
 
 
-def _encrypt_locally(key: DataKey, binding: Binding, read: _format.Read) -> Iterator[bytes]:
+def _encrypt_locally(key: DataKey, read: _format.Read) -> Iterator[bytes]:
     pid = os.getpid()
 
     def read_unless_forked(count: int) -> bytes:
@@ -143,7 +135,7 @@ def _encrypt_locally(key: DataKey, binding: Binding, read: _format.Read) -> Iter
         return read(count)
 
     salt = os.urandom(_format.SALT_BYTES)
-    return _format.encrypt_envelope(key.plaintext, key.wrapped, binding, salt, read_unless_forked)
+    return _format.encrypt_envelope(key.plaintext, key.wrapped, salt, read_unless_forked)
 
 
 def _checked(plaintext: bytes, wrapped: bytes) -> DataKey:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 from collections.abc import Callable, Iterator, Mapping
 
@@ -59,11 +58,14 @@ def check_not_vault(ciphertext: bytes) -> bytes:
 def parse_kind(ciphertext: bytes) -> int:
     """Validates the header at the start of `ciphertext`, and returns its flags."""
     check_not_vault(ciphertext)
+    if ciphertext[:4] == _MAGIC and ciphertext[5:6] == bytes([LEGACY]):
+        message = "this is a legacy envelope file: decrypt it with the development build that wrote it"
+        raise Error(message, "INVALID_CIPHERTEXT")
     if (
         len(ciphertext) < HEADER_BYTES
         or ciphertext[:4] != _MAGIC
         or ciphertext[4] not in _CIPHERS
-        or ciphertext[5] not in (UNARY, STREAM, LEGACY, ENVELOPE, CONVERTED)
+        or ciphertext[5] not in (UNARY, STREAM, ENVELOPE, CONVERTED)
         or ciphertext[22:26] == bytes(4)
     ):
         raise invalid_ciphertext()
@@ -78,25 +80,24 @@ def parse_wrapped_key(header: bytes) -> bytes:
         or header[HEADER_BYTES:] != _prefixed(wrapped)
         or parse_kind(wrapped) != UNARY
         or header[6:26] != wrapped[6:26]
-        or (header[5] == LEGACY and header[4] != wrapped[4])
     ):
         raise invalid_ciphertext()
     return wrapped
 
 
-def encrypt_envelope(data_key: bytes, wrapped: bytes, binding: Binding, salt: bytes, read: Read) -> Iterator[bytes]:
+def encrypt_envelope(data_key: bytes, wrapped: bytes, salt: bytes, read: Read) -> Iterator[bytes]:
     """Yields the header of an envelope file and then each segment. `salt` must be random and used only once."""
     prefix = _envelope_prefix(wrapped)
-    key, commitment = _derive(data_key, prefix, salt, binding, wrapped)
+    key, commitment = _derive(data_key, prefix, salt)
     cipher = _CIPHERS[prefix[4]](key)
     yield prefix + salt + commitment + _prefixed(wrapped)
     for nonce, segment in _segments(read, SEGMENT_BYTES):
         yield cipher.encrypt(nonce, segment, None)
 
 
-def decrypt_envelope(data_key: bytes, header: bytes, binding: Binding, read: Read) -> Iterator[bytes]:
+def decrypt_envelope(data_key: bytes, header: bytes, read: Read) -> Iterator[bytes]:
     """Yields the plaintext of each segment once it is verified. `read` returns the data that follows the header."""
-    cipher = _CIPHERS[header[4]](segment_key(data_key, header, binding))
+    cipher = _CIPHERS[header[4]](_segment_key(data_key, header))
     for index, (nonce, segment) in enumerate(_segments(read, SEGMENT_BYTES + TAG_BYTES)):
         # Only the first segment may have an empty plaintext.
         if len(segment) < TAG_BYTES + min(index, 1):
@@ -108,9 +109,9 @@ def decrypt_envelope(data_key: bytes, header: bytes, binding: Binding, read: Rea
         yield plaintext
 
 
-def segment_key(data_key: bytes, header: bytes, binding: Binding) -> bytes:
+def _segment_key(data_key: bytes, header: bytes) -> bytes:
     """Returns the key of an envelope file's segments, if its header commits to `data_key`."""
-    key, commitment = _derive(data_key, header[:26], header[26:58], binding, parse_wrapped_key(header))
+    key, commitment = _derive(data_key, header[:26], header[26:58])
     if not hmac.compare_digest(commitment, header[58:HEADER_BYTES]):
         raise invalid_ciphertext()
     return key
@@ -121,12 +122,6 @@ def rewrap_header(header: bytes, wrapped: bytes) -> bytes:
     header = header[:6] + wrapped[6:26] + header[26:HEADER_BYTES] + _prefixed(wrapped)
     parse_wrapped_key(header)
     return header
-
-
-def convert_header(header: bytes, key: bytes, wrapped: bytes, binding: Binding) -> bytes:
-    """Returns the header that makes a legacy file's segment key its data key. `wrapped` is the encryption of `key`."""
-    start = header[:5] + bytes([CONVERTED]) + header[6:58]
-    return rewrap_header(start + _derive(key, start[:26], start[26:], binding, wrapped)[1], wrapped)
 
 
 def _segments(read: Read, size: int) -> Iterator[tuple[bytes, bytes]]:
@@ -141,11 +136,10 @@ def _segments(read: Read, size: int) -> Iterator[tuple[bytes, bytes]]:
     raise Error("the stream is longer than 256 TiB: split it", "LIMIT_EXCEEDED")
 
 
-def _derive(data_key: bytes, prefix: bytes, salt: bytes, binding: Binding, wrapped: bytes) -> tuple[bytes, bytes]:
+def _derive(data_key: bytes, prefix: bytes, salt: bytes) -> tuple[bytes, bytes]:
     """Returns the key and the commitment of one file. Each is the first block of HKDF-SHA-512 (RFC 5869)."""
-    info = prefix + hashlib.sha512(binding.encoded + _prefixed(wrapped)).digest() if prefix[5] == LEGACY else prefix[:6]
     prk = hmac.digest(salt, data_key, "sha512")
-    key, commitment = (hmac.digest(prk, label + info + b"\1", "sha512")[:32] for label in (b"enc", b"commit"))
+    key, commitment = (hmac.digest(prk, label + prefix[:6] + b"\1", "sha512")[:32] for label in (b"enc", b"commit"))
     return data_key if prefix[5] == CONVERTED else key, commitment
 
 

@@ -125,5 +125,5 @@ pub(super) async fn decryptor_from_header<K: KeyProvider>(
     let DecryptOutput { plaintext, key, version } =
         keys.decrypt_data_key(header.wrapped_data_key(), associated_data).await?;
     let data_key = Secret::<DATA_KEY_BYTES>::from_slice(plaintext.expose()).ok_or_else(invalid_ciphertext)?;
-    Ok((header.decryptor(&data_key, &associated_data.binding()?)?, key, version))
+    Ok((header.decryptor(&data_key)?, key, version))
 }

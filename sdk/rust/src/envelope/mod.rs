@@ -30,7 +30,6 @@ use std::future::Future;
 use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes};
-use kms::Binding;
 use parking_lot::Mutex;
 use types::{NamespaceName, Reason, Refusal};
 
@@ -191,15 +190,15 @@ impl AssociatedData {
             .map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))?;
         Ok(Self { namespace, context: EncryptionContext::new(context)?, aad: Vec::new() })
     }
-
-    fn binding(&self) -> Result<Binding<'_>, Refusal> {
-        Binding::new(&self.namespace, &self.context, &self.aad)
-    }
 }
 
 /// Returns the kind of the ciphertext that starts with `start`.
 fn kind_of(start: &[u8]) -> Result<CiphertextKind, Refusal> {
     check_not_vault(start)?;
+    if let [b'C', b'H', b'C', b'Y', _suite, 0x03, ..] = start {
+        let message = "this is a legacy envelope file: decrypt it with the development build that wrote it";
+        return Err(Refusal::new(Reason::InvalidCiphertext, message));
+    }
     Ok(kms::Ciphertext::parse(start)?.header.kind)
 }
 

@@ -1,18 +1,15 @@
 //! Moves a ciphertext to the primary version of a key, without revealing its plaintext.
 
-use crypto::Secret;
 use kms::CiphertextKind;
 use kms::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeHeader};
-use proto::kms::v1::{EncryptRequest, ReEncryptRequest};
+use proto::kms::v1::ReEncryptRequest;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use types::{Reason, Refusal};
 
 use super::decrypt::MAX_UNARY_BYTES;
 use super::encrypt::{read_up_to, write_error};
 use super::kms_provider::context_map;
-use super::{
-    AssociatedData, BUFFER_BYTES, EnvelopeError, KeyProvider as _, KmsKeyProvider, check_not_vault, invalid_ciphertext,
-};
+use super::{AssociatedData, BUFFER_BYTES, EnvelopeError, check_not_vault, invalid_ciphertext};
 use crate::{Client, Error};
 
 /// Summary of a completed rewrap.
@@ -24,7 +21,7 @@ pub struct RewrapSummary {
     pub source_key: String,
     /// The key version of the input.
     pub source_version: u32,
-    /// The key of the output. If a legacy file was moved to an alias, this is the alias.
+    /// The key of the output.
     pub key: String,
     /// The key version of the output.
     pub version: u32,
@@ -34,7 +31,7 @@ pub struct RewrapSummary {
 /// of a key or alias.
 ///
 /// Of an envelope file, only the first [`ENVELOPE_HEADER_BYTES`] are used and changed, so the rest may be left out. Its
-/// segments are not verified. A legacy envelope file is converted, which needs permission to decrypt and encrypt.
+/// segments are not verified.
 ///
 /// # Errors
 /// Fails if the ciphertext does not authenticate, or if the service refuses the request or is unreachable. The
@@ -131,31 +128,7 @@ impl Rewrap<'_> {
     }
 
     async fn envelope_header(&self, header: &EnvelopeHeader) -> Result<(Vec<u8>, RewrapSummary), EnvelopeError> {
-        if header.is_legacy() {
-            return self.convert(header).await;
-        }
         let (wrapped, summary) = self.re_encrypt(header.wrapped_data_key()).await?;
         Ok((header.rewrap(&wrapped)?.to_bytes(), summary))
-    }
-
-    async fn convert(&self, header: &EnvelopeHeader) -> Result<(Vec<u8>, RewrapSummary), EnvelopeError> {
-        let Self { client, associated_data, to, source_kind } = *self;
-        let keys = KmsKeyProvider::decrypt_only(client.clone());
-        let source = keys.decrypt(header.wrapped_data_key(), associated_data).await?;
-        let data_key = Secret::from_slice(source.plaintext.expose()).ok_or_else(invalid_ciphertext)?;
-        let segment_key = header.segment_key(&data_key, &associated_data.binding()?)?;
-        let key = to.unwrap_or(&source.key).to_owned();
-        let request = EncryptRequest {
-            name: key.clone(),
-            plaintext: segment_key.expose().to_vec(),
-            context: context_map(associated_data),
-            additional_authenticated_data: associated_data.aad.clone(),
-            ..Default::default()
-        };
-        let response = client.crypto().encrypt(request).await?;
-        check_not_vault(&response.ciphertext)?;
-        let (source_key, source_version, version) = (source.key, source.version, response.version);
-        let summary = RewrapSummary { source_kind, source_key, source_version, key, version };
-        Ok((header.convert(&segment_key, &response.ciphertext)?.to_bytes(), summary))
     }
 }

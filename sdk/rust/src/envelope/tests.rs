@@ -14,13 +14,17 @@ impl LocalKeyProvider {
     }
 }
 
+fn binding(data: &AssociatedData) -> Result<kms::Binding<'_>, Refusal> {
+    kms::Binding::new(&data.namespace, &data.context, &data.aad)
+}
+
 impl KeyProvider for LocalKeyProvider {
     async fn encrypt(
         &self,
         plaintext: &[u8],
         associated_data: &AssociatedData,
     ) -> Result<(Vec<u8>, u32), EnvelopeError> {
-        let ciphertext = kms::encrypt(&self.0, &associated_data.binding()?, crypto::entropy::array(), plaintext)?;
+        let ciphertext = kms::encrypt(&self.0, &binding(associated_data)?, crypto::entropy::array(), plaintext)?;
         Ok((ciphertext, self.0.version()))
     }
 
@@ -36,7 +40,7 @@ impl KeyProvider for LocalKeyProvider {
         associated_data: &AssociatedData,
     ) -> Result<DecryptOutput, EnvelopeError> {
         let ciphertext = kms::Ciphertext::parse(ciphertext)?;
-        let plaintext = kms::decrypt(&self.0, &associated_data.binding()?, &ciphertext)?;
+        let plaintext = kms::decrypt(&self.0, &binding(associated_data)?, &ciphertext)?;
         Ok(DecryptOutput { plaintext, key: "namespaces/default/keys/k".to_owned(), version: self.0.version() })
     }
 }

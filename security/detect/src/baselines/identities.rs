@@ -43,9 +43,7 @@ struct Identity {
     volumes: Vec<Volume>,
     signals: Corroboration,
     /// The signals from drills, which must not confirm a real alert.
-    #[serde(default)]
     drill_signals: Corroboration,
-    #[serde(default)]
     operations: Operations,
 }
 

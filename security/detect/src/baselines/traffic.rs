@@ -119,7 +119,7 @@ impl EdgeKey {
     }
 }
 
-/// Returns the key of the namespace whose proxy described the traffic. It is zero in the rows of earlier builds.
+/// Returns the key of the namespace whose proxy described the traffic.
 pub(super) fn witness(event: &Event) -> u64 {
     event.source.namespace().map_or(0, |namespace| hash(&[namespace.as_str()]))
 }

@@ -29,7 +29,6 @@ pub(super) struct Volume {
     /// Until this time, minutes with up to `accepted_max` items are learned, because a person has called them benign.
     accepted_until: Time,
     history: History,
-    #[serde(default)]
     accepted_max: u64,
 }
 

@@ -14,7 +14,7 @@ use kernel::node::unsealed::UnsealedNode;
 use state::ComplianceCommand;
 use state::rows::CheckStatus;
 use types::detection::{Alert, COMPLIANCE_RULE, EvidenceSource, Severity};
-use types::{Action, CheckName, Refusal, RuleName, Time};
+use types::{CheckName, Refusal, RuleName, Time};
 
 use crate::assessment::assess;
 use crate::metrics::SecurityMetrics;
@@ -30,8 +30,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
         if !next_leader_tick(&unsealed, node.config.compliance_interval).await {
             return;
         }
-        let is_supported = Action::RecordCheckStatuses.since_version() <= Some(unsealed.state().version());
-        if !is_supported || unsealed.raft.status().term != term {
+        if unsealed.raft.status().term != term {
             continue;
         }
         if let Err(refusal) = reconcile(&node, &unsealed).await {

@@ -111,7 +111,6 @@ struct NodeBackend {
 
 impl Backend for NodeBackend {
     fn cluster(&self) -> Result<ClusterInfo, Refusal> {
-        // This action needs cluster version 2, like `FrontEnd::Console` in audit records.
         let unsealed = self.node.accept_request(Action::RedeemLoginLink)?;
         unsealed.lease.check(ClockReading::now())?;
         let state = unsealed.state();

@@ -60,6 +60,7 @@ mod streaming_encryption;
 mod subjects;
 mod support;
 mod svid_revocation;
+mod upgrade;
 mod usage_limits;
 mod vault_pki;
 mod vault_transit;

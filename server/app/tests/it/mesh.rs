@@ -72,7 +72,7 @@ async fn agent_receives_policy_and_reports_only_its_own_services() {
     for (reported, is_current) in [(0, false), (revision, true)] {
         let revisions = BTreeMap::from([("cluster".to_owned(), 0), ("namespaces/default".to_owned(), reported)]);
         let request = access::ReportTrafficRequest { revisions, ..Default::default() };
-        assert!(agent.mesh().report_traffic(request).await.expect("reports").accepts_summaries);
+        agent.mesh().report_traffic(request).await.expect("reports");
         let status = agent_status(&client).await;
         assert_eq!((status.connected, status.expected_revision, status.up_to_date), (true, revision, is_current));
     }

@@ -209,12 +209,9 @@ async fn svid_under_path_prefix_authenticates_until_revoked() {
     client.identities().revoke(ca::RevokeSvidsRequest { spiffe_id, ..revoke_request() }).await.expect("revokes");
     assert_eq!(workload.who_am_i(&nodes).await, None);
 
-    // An agent of an earlier build gets no entry, and an additional revocation that it cannot parse.
-    for (supports_path_prefixes, expected) in [(true, (1, 1, 1)), (false, (0, 0, 2))] {
-        let mut updates = agent.agents().watch(ca::WatchRequest { supports_path_prefixes }).await.expect("opens");
-        let update = next_trust_update(&mut updates).await;
-        assert_eq!((update.entries.len(), update.path_prefixes.len(), update.revocations.len()), expected);
-    }
+    let mut updates = agent.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    let update = next_trust_update(&mut updates).await;
+    assert_eq!((update.entries.len(), update.path_prefixes.len(), update.revocations.len()), (1, 1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

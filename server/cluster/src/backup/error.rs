@@ -45,14 +45,9 @@ pub enum BackupError {
         /// Hash of the expected key.
         pinned: SpkiHash,
     },
-    /// The backup was created by a newer build.
-    #[error("the backup has state machine version {found}, but this build supports only versions up to {supported}")]
-    UnsupportedVersion {
-        /// The backup's state machine version.
-        found: u32,
-        /// The newest version that this build supports.
-        supported: u32,
-    },
+    /// This build does not support the backup's cluster version.
+    #[error("cannot use the backup: {0}")]
+    UnsupportedVersion(#[from] state::UnsupportedVersion),
     /// The data directory is not empty.
     #[error("`{}` is not empty: restore the backup into a directory that is empty or does not exist", path.display())]
     NotEmpty {

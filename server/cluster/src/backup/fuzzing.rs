@@ -29,7 +29,7 @@ pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
         state_time_ms: 1,
         created_time_ms: 2,
         node: 1,
-        state_version: 1,
+        state_version: state::VERSION_NEWEST,
         root_epochs: vec![1],
         namespaces: 0,
         keys: 0,

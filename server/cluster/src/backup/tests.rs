@@ -351,10 +351,15 @@ fn rejects_other_cluster_and_wrong_backup_key() {
 }
 
 #[test]
-fn rejects_newer_state_machine_version() {
+fn rejects_unsupported_cluster_versions() {
     let cluster = TestCluster::new();
-    let bytes = cluster.backup(|parts| parts.manifest.state_version = state::VERSION_NEWEST + 1);
-    assert!(matches!(cluster.verify(&bytes), Err(BackupError::UnsupportedVersion { .. })));
+    for (version, advice) in
+        [(state::VERSION_OLDEST - 1, "use the build that wrote it"), (state::VERSION_NEWEST + 1, "use a newer build")]
+    {
+        let bytes = cluster.backup(|parts| parts.manifest.state_version = version);
+        let Err(error) = cluster.verify(&bytes) else { panic!("version {version} was accepted") };
+        assert!(error.to_string().contains(advice), "{error}");
+    }
 }
 
 /// Saves a backup dated `day` days after the first.

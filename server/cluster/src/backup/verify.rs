@@ -58,10 +58,7 @@ pub(crate) fn decrypt_and_verify(
 ) -> Result<DecryptedBackup, BackupError> {
     let inspected = inspect(path, on_progress)?;
     inspected.check_pinned(pinned)?;
-    let (found, supported) = (inspected.manifest.state_version, state::VERSION_NEWEST);
-    if found > supported {
-        return Err(BackupError::UnsupportedVersion { found, supported });
-    }
+    state::SupportedVersions::CURRENT.check_data(inspected.manifest.state_version)?;
     let BackupContents { roots, probes, state, audit } = inspected.decrypt(identities)?;
     check_manifest(&inspected, &state, &roots)?;
     if audit != *state.audit_frontier() {

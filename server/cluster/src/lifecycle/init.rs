@@ -262,6 +262,6 @@ fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Co
         operator_expires: clock::now().after(limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: keyring.generate_namespace_key(FIRST_EPOCH, &default)?,
         namespace_id: KeyId(crypto::entropy::array()),
-        version: state::VERSION_NEWEST,
+        version: node.config.versions.newest,
     })))
 }

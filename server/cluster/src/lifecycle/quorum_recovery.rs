@@ -249,7 +249,7 @@ fn read_state(
     let others: Vec<&Root> =
         roots.iter().map(AsRef::as_ref).filter(|root: &&Root| root.epoch != active.epoch).collect();
     let cipher = StorageCipher::new(&others, active, membership.node()).map_err(|error| failed(&error))?;
-    let (mut machine, mut receivers) = StateMachine::new(None, state::VERSION_NEWEST, keyring.key_cache());
+    let (mut machine, mut receivers) = StateMachine::new(None, state::SupportedVersions::CURRENT, keyring.key_cache());
     let config = raft::Config::new(membership.cluster(), membership.node(), data_dir.path());
     raft::replay(&config, &mut machine, Arc::new(cipher)).map_err(|error| failed(&error))?;
     let leaves = std::iter::from_fn(|| receivers.leaves.try_recv().ok()).collect();

@@ -172,12 +172,6 @@ pub(crate) fn restore_into(
     if !options.trusts_clock {
         clock_check::check_clock(now, Time(verified.inspected.manifest.created_time_ms), reconciled.state.time())?;
     }
-    if reconciled.state.version() < kind.min_version() {
-        return Err(BackupError::Settings(format!(
-            "the backup's cluster version has no {kind} seal: restore it with `--seal shamir`, then run \
-             `chancery cluster upgrade` and `chancery seal add --type {kind}`"
-        )));
-    }
     on_step(Step::Verified)?;
 
     let signer = P256Signer::generate();

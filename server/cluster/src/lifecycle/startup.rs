@@ -94,7 +94,7 @@ pub(crate) async fn start_raft(
     let others: Vec<&Root> = roots.iter().filter(|root| root.epoch != active).collect();
     let storage_cipher = Arc::new(StorageCipher::new(&others, active_root, id)?);
     let keyring = Arc::new(Keyring::new(cluster, roots));
-    let (machine, channels) = StateMachine::new(Some(id), node.config.state_version, keyring.key_cache());
+    let (machine, channels) = StateMachine::new(Some(id), node.config.versions, keyring.key_cache());
     let seed_members = read_members(&node.data_dir)?;
     node.pins.replace(seed_members.all.values().map(|member| member.spki));
     let config = Config {

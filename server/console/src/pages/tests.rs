@@ -14,7 +14,7 @@ use proto::ca::v1::{
     ListAgentsResponse, ListCertificateIssuersResponse, ListCertificatesRequest, ListCertificatesResponse,
     ListEntriesResponse, RevocationReason, RevokeCertificateRequest,
 };
-use proto::cluster::v1::{Binding, ClusterStatus, WhoAmIResponse};
+use proto::cluster::v1::{Binding, WhoAmIResponse};
 use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
 use proto::kms::v1::{
     CreateKeyRequest, Hold, Key, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
@@ -253,16 +253,10 @@ async fn subjects_page_shows_counts_and_holds() {
 #[tokio::test]
 async fn overview_shows_external_authorities_only_if_there_are_any() {
     let admin = Browser::with_role("admin", "cluster");
-    let set_version =
-        |state_version| admin.reply(Action::GetClusterStatus, &ClusterStatus { state_version, ..Default::default() });
-    set_version(5);
     assert!(!admin.get("/console/").await.html.contains("External authorities"));
     let external = ExternalAuthorities { etag: "r1".to_owned(), sync_stopped: true, ..Default::default() };
     admin.reply(Action::GetExternalAuthorities, &external);
     assert!(admin.get("/console/").await.html.contains("The sync has stopped"));
-    set_version(4);
-    admin.get("/console/").await;
-    assert!(!admin.actions().contains(&Action::GetExternalAuthorities));
 }
 
 #[tokio::test]

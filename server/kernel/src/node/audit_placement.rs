@@ -12,8 +12,6 @@ use types::{NodeId, Reason, Refusal};
 
 use crate::node::unsealed::UnsealedNode;
 
-/// The cluster version from which holders serve relayed calls. Before it, every node is a holder.
-const RELAY_VERSION: u32 = 7;
 /// A holder relays calls while a copy lacks more records than this, as after its promotion. It fetches fewer on demand.
 const LAG_RECORDS_MAX: u64 = 20_000;
 
@@ -21,8 +19,7 @@ const LAG_RECORDS_MAX: u64 = 20_000;
 /// of the oldest learners as make [`AUDIT_HOLDERS_MIN`] in all.
 pub fn holders(state: &State) -> BTreeSet<NodeId> {
     let mut holders = state.voters();
-    let learners = if state.version() < RELAY_VERSION { usize::MAX } else { AUDIT_HOLDERS_MIN };
-    let learners = learners.saturating_sub(holders.len());
+    let learners = AUDIT_HOLDERS_MIN.saturating_sub(holders.len());
     holders.extend(state.nodes().filter(|(_, row)| !row.is_voter).map(|(node, _)| node).take(learners));
     holders
 }
@@ -78,9 +75,8 @@ fn is_near(unsealed: &UnsealedNode, state: &State, log: LogName, size: u64) -> b
 
 /// Returns the holders that a call can be relayed to. The leader is first, because it is known to be up.
 fn other_holders(unsealed: &UnsealedNode, state: &State) -> Vec<NodeId> {
-    let is_reachable = |node: &NodeId| *node != unsealed.node && state.version() >= RELAY_VERSION;
-    let (mut others, leader) =
-        (Vec::from_iter(holders(state).into_iter().filter(is_reachable)), unsealed.raft.leader());
+    let mut others: Vec<NodeId> = holders(state).into_iter().filter(|node| *node != unsealed.node).collect();
+    let leader = unsealed.raft.leader();
     others.sort_by_key(|node| Some(*node) != leader);
     others
 }

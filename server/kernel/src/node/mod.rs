@@ -253,9 +253,7 @@ impl Node {
         let unsealed = self.unsealed()?;
         unsealed.check_alive()?;
         self.check_not_removed(&unsealed)?;
-        if let Some(version) = action.since_version() {
-            unsealed.state().check_version(version)?;
-        }
+        self.config.versions.check_action(&unsealed.state(), action)?;
         // Requests about this node itself are served even while it is draining.
         let is_about_this_node = matches!(action, Action::GetClusterStatus | Action::DrainNode | Action::Seal);
         // Calls that suspend or revoke an operator are served too, so that an admin cannot prevent their own removal by

@@ -8,7 +8,9 @@ use std::io::Read;
 use std::sync::Arc;
 
 use raft::{Machine, Members};
-use state::{AuditLeaf, Comparison, Effect, Entry, HashMonitor, Proposal, Reply, State, StateHash, codec};
+use state::{
+    AuditLeaf, Comparison, Effect, Entry, HashMonitor, Proposal, Reply, State, StateHash, SupportedVersions, codec,
+};
 use tokio::sync::{mpsc, watch};
 use types::{NamespaceName, NodeId, Reason, Refusal, Time};
 
@@ -19,8 +21,7 @@ use crate::keystore::key_cache::KeyCache;
 #[derive(Debug)]
 pub struct StateMachine {
     state: State,
-    /// The newest state machine version that this node supports.
-    max_version: u32,
+    versions: SupportedVersions,
     /// This node, or `None` in an offline replay, which does not stop at a hash mismatch.
     node: Option<NodeId>,
     hashes: HashMonitor,
@@ -60,16 +61,15 @@ pub struct MachineChannels {
 }
 
 impl StateMachine {
-    /// Creates an empty state machine that supports versions up to `max_version` and wipes destroyed keys from
-    /// `key_cache`.
+    /// Creates an empty state machine that supports `versions` and wipes destroyed keys from `key_cache`.
     #[must_use]
-    pub fn new(node: Option<NodeId>, max_version: u32, key_cache: Arc<KeyCache>) -> (Self, MachineChannels) {
+    pub fn new(node: Option<NodeId>, versions: SupportedVersions, key_cache: Arc<KeyCache>) -> (Self, MachineChannels) {
         let (leaves, leaves_rx) = mpsc::unbounded_channel();
         let (durable_leaves_tx, durable_leaves) = watch::channel(0);
         let (members, members_rx) = watch::channel(Members::default());
         let machine = Self {
             state: State::new(),
-            max_version,
+            versions,
             node,
             hashes: HashMonitor::default(),
             started: clock::now(),
@@ -131,7 +131,7 @@ impl Machine for StateMachine {
             _ => None,
         };
         let proposed_at = proposal.at;
-        let outcome = self.state.apply(&Entry { index, proposal });
+        let outcome = self.state.apply_with(&Entry { index, proposal }, &self.versions);
         self.hashes.record(&self.state);
         self.hashes.update_checkpoint(proposed_at);
         if let Some((reporter, reporter_clock, hash)) = reported {
@@ -162,15 +162,10 @@ impl Machine for StateMachine {
         if let Some(error) = &self.fatal_error {
             return Err(io::Error::other(error.clone()));
         }
-        let version = self.state.version();
-        if version <= self.max_version {
+        if !self.state.is_initialized() {
             return Ok(());
         }
-        Err(io::Error::other(format!(
-            "the cluster uses state machine version {version}, but this build supports versions up to {}: \
-             upgrade this node",
-            self.max_version
-        )))
+        self.versions.check_data(self.state.version()).map_err(io::Error::other)
     }
 
     fn on_membership_applied(&mut self, _index: u64, members: &Members) {
@@ -230,13 +225,13 @@ mod tests {
 
     use super::*;
 
-    fn machine(max_version: u32) -> (StateMachine, MachineChannels) {
-        StateMachine::new(Some(NodeId(1)), max_version, Arc::new(KeyCache::default()))
+    fn machine() -> (StateMachine, MachineChannels) {
+        StateMachine::new(Some(NodeId(1)), SupportedVersions::CURRENT, Arc::new(KeyCache::default()))
     }
 
     #[test]
     fn undecodable_entry_stops_node_with_reason() {
-        let (mut machine, _channels) = machine(state::VERSION_NEWEST);
+        let (mut machine, _channels) = machine();
         let (actor, command) = (Principal::Node(NodeId(1)), Command::Cluster(ClusterCommand::ResetTime));
         let known = Proposal {
             actor,
@@ -276,7 +271,7 @@ mod tests {
             audit_size: 0,
             audit_root: [0; 32],
             api_address: "a:2".to_owned(),
-            max_version: 1,
+            max_version: state::VERSION_NEWEST,
             serves_bundle: false,
             state_hash,
         };
@@ -285,7 +280,7 @@ mod tests {
 
     /// Returns the state machine of node 1 in a cluster of three voters.
     fn first_of_three_voters() -> StateMachine {
-        let (mut machine, _channels) = machine(state::VERSION_NEWEST);
+        let (mut machine, _channels) = machine();
         machine.started = Time(1);
         let info = |number| state::NodeInfo {
             spki: types::SpkiHash([number; 32]),
@@ -366,9 +361,13 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_state_version_stops_node() {
-        let (machine, _channels) = machine(state::VERSION_FIRST - 1);
-        let message = machine.check().expect_err("the state machine stops").to_string();
-        assert!(message.contains("version 1") && message.contains("up to 0"), "{message}");
+    fn data_outside_the_supported_versions_stops_node() {
+        let mut machine = first_of_three_voters();
+        let (earlier, later) = (state::VERSION_NEWEST - 1, state::VERSION_NEWEST + 1);
+        for (version, advice) in [(earlier, "use a newer build"), (later, "use the build that wrote it")] {
+            machine.versions = SupportedVersions { oldest: version, newest: version, ..SupportedVersions::CURRENT };
+            let message = machine.check().expect_err("the state machine stops").to_string();
+            assert!(message.contains(advice), "{message}");
+        }
     }
 }

@@ -59,6 +59,8 @@ pub struct UnsealedNode {
     pub node: NodeId,
     /// The replicated log and state machine.
     pub raft: RaftHandle<StateMachine>,
+    /// The cluster versions that this node supports.
+    versions: state::SupportedVersions,
     /// The in-memory keys.
     pub keyring: Arc<Keyring>,
     /// The lease that allows this node to serve and sign.
@@ -185,6 +187,7 @@ impl UnsealedNode {
             cluster: membership.cluster(),
             node: membership.node(),
             raft,
+            versions: node.config.versions,
             keyring,
             lease: Lease::default(),
             fences: LeaseTracker::default(),
@@ -352,7 +355,7 @@ impl UnsealedNode {
     /// # Errors
     /// Fails if the entry was not acknowledged. A refusal by `apply` is returned in [`AppliedEntry::reply`] instead.
     pub async fn propose(&self, proposal: &Proposal) -> Result<AppliedEntry, ProposalError> {
-        self.state().check_version(proposal.command.min_version())?;
+        self.versions.check_command(&self.state(), &proposal.command)?;
         let payload = state::codec::encode_proposal(proposal);
         check_decodable(&payload)?;
         let _span = trace::child("commit");

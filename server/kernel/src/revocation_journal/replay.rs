@@ -78,7 +78,7 @@ pub fn reconcile(
     }
     let mut reconciled = state.reconcile_with_journals(&parsed).map_err(ReplayError::Refused)?;
     if later_key.is_some() {
-        reconciled.mark_exposed();
+        reconciled.is_exposed = true;
     }
     let to_report = |(path, (journal, damage)): (&PathBuf, _)| {
         let (journal, damage): (VerifiedJournal, Option<JournalError>) = (journal, damage);

@@ -141,8 +141,8 @@ pub(crate) fn cluster_limit(what: &str, count: usize, max: u32) -> Result<(), Re
 }
 
 /// Checks that a tenant that has `used` of a cluster-wide limit, of which `free` is left, leaves enough to the others.
-pub(crate) fn fair_share(state: &State, what: &str, used: usize, free: usize) -> Result<(), Refusal> {
-    if state.version() < 4 || (used as u64) < (free as u64).saturating_mul(SHARE_TO_FREE_RATIO) {
+pub(crate) fn fair_share(what: &str, used: usize, free: usize) -> Result<(), Refusal> {
+    if (used as u64) < (free as u64).saturating_mul(SHARE_TO_FREE_RATIO) {
         return Ok(());
     }
     let message =

@@ -4,8 +4,7 @@
 use types::limits::{MEMORY_QUOTA_DEFAULT_MIB, SHARE_TO_FREE_RATIO};
 use types::{NamespaceName, Reason, Refusal};
 
-use super::context::{ApplyContext, refuse};
-use crate::model::Settings;
+use super::context::refuse;
 use crate::store::State;
 use crate::store::indexes::memory::SUBJECT_BYTES;
 
@@ -26,9 +25,6 @@ impl State {
     /// Returns warnings about the cluster, and about up to ten namespaces, that use 80% of their memory quota.
     #[must_use]
     pub fn memory_warnings(&self) -> Vec<String> {
-        if self.version() < 4 {
-            return Vec::new();
-        }
         let is_nearly_full = |used: u64, max: u32| used.saturating_mul(5) >= bytes(max).saturating_mul(4);
         let warning = |subject: &str, used: u64, max: u32, command: &str| {
             let percent = used.saturating_mul(100).checked_div(bytes(max)).unwrap_or(100);
@@ -65,9 +61,6 @@ impl State {
     }
 
     fn check_memory_use(&self, namespace: &NamespaceName, used: u64) -> Result<(), Refusal> {
-        if self.version() < 4 {
-            return Ok(());
-        }
         let quota = self.memory_quota_mib(namespace);
         let free = bytes(self.limits().memory_mib).saturating_sub(self.total_memory());
         let (limit, command) = if used >= bytes(quota) {
@@ -89,65 +82,6 @@ impl State {
     }
 }
 
-/// Raises each quota to twice its use, so that the upgrade that introduces them stops no namespace from growing.
-pub(crate) fn fit_quotas_to_use(ctx: &mut ApplyContext<'_>) {
-    let doubled = |used: u64| to_mib(used.saturating_mul(2));
-    let needs = ctx.state.undestroyed_namespaces().filter_map(|(name, row)| {
-        let needed = doubled(ctx.state.namespace_memory(name));
-        (needed > MEMORY_QUOTA_DEFAULT_MIB).then(|| (name.clone(), row.clone(), needed))
-    });
-    for (name, mut row, needed) in needs.collect::<Vec<_>>() {
-        (row.settings.memory_max_mib, row.revision) = (Some(needed), ctx.revision);
-        ctx.state.put_namespace(name, row);
-    }
-    let (mut settings, needed) = (ctx.state.settings(), doubled(ctx.state.total_memory()));
-    if needed > settings.limits.memory_mib {
-        ctx.audit_count_change("max_memory_mib", settings.limits.memory_mib.into(), needed.into());
-        settings.limits.memory_mib = needed;
-        ctx.state.put_settings(Settings { revision: ctx.revision, ..settings });
-    }
-}
-
-/// Converts bytes to MiB, rounding up.
-fn to_mib(bytes: u64) -> u32 {
-    u32::try_from(bytes.div_ceil(MIB)).unwrap_or(u32::MAX)
-}
-
 fn bytes(mib: u32) -> u64 {
     u64::from(mib).saturating_mul(MIB)
-}
-
-#[cfg(test)]
-mod tests {
-    use kms::key::ChangeStamp;
-    use kms::{Algorithm, Key, KeySettings, WrappedMaterial};
-    use types::{KeyId, KeyName, Principal, Revision, Time};
-
-    use super::*;
-    use crate::model::{Namespace, NamespaceSettings};
-
-    #[test]
-    fn upgrade_leaves_a_large_namespace_room_to_grow() {
-        let (mut state, name) = (State::new(), NamespaceName::default_namespace());
-        let (settings, at) = (NamespaceSettings::default(), ChangeStamp { now: Time(1), revision: Revision(1) });
-        let (id, material) = (KeyId([1; 16]), WrappedMaterial::symmetric(vec![1; 81]));
-        let (key, _) =
-            Key::create(id, Algorithm::HmacSha256, KeySettings::default(), settings.min_periods(), material, at)
-                .expect("valid key");
-        state.put_namespace(name.clone(), Namespace::new(id, settings, Vec::new(), at.now, at.revision));
-        state.put_key(name.clone(), KeyName::parse("old").expect("valid name"), Key { version_count: 900_000, ..key });
-        assert!(state.total_memory() > bytes(state.limits().memory_mib));
-        let mut ctx = ApplyContext {
-            state: &mut state,
-            actor: &Principal::LocalAdmin,
-            now: at.now,
-            leader_time: at.now,
-            revision: Revision(2),
-            effects: Vec::new(),
-            detail: audit::Detail::new(),
-        };
-        let version = 4;
-        crate::areas::cluster::apply(&mut ctx, &crate::ClusterCommand::RaiseVersion { version }).expect("upgraded");
-        assert_eq!((state.version(), state.check_memory(&name)), (version, Ok(())));
-    }
 }

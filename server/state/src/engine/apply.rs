@@ -12,6 +12,7 @@ use audit::{Detail, Event, LogName};
 use types::{Reason, Refusal};
 
 use super::idempotency::Lookup;
+use super::versions::SupportedVersions;
 use super::{approval_check, idempotency, preconditions};
 use crate::areas;
 use crate::areas::context::ApplyContext;
@@ -32,6 +33,11 @@ struct CommandResult {
 impl State {
     /// Applies one log entry. Entries must be applied exactly once, in ascending index order.
     pub fn apply(&mut self, entry: &Entry) -> Outcome {
+        self.apply_with(entry, &SupportedVersions::CURRENT)
+    }
+
+    /// Applies one log entry as a build that supports `versions` does.
+    pub fn apply_with(&mut self, entry: &Entry, versions: &SupportedVersions) -> Outcome {
         let Entry { index, proposal } = entry;
         if *index <= self.index() {
             // A repeated index is a bug in the caller and must not change the state twice.
@@ -42,7 +48,7 @@ impl State {
         let description = areas::describe(&proposal.command);
         let result = match idempotency::lookup(self, proposal) {
             Lookup::New => {
-                let result = self.execute(*index, proposal, &description);
+                let result = self.execute(entry, &description, versions);
                 idempotency::store(self, proposal, &result.reply, *index);
                 result
             }
@@ -58,9 +64,10 @@ impl State {
     }
 
     /// Checks and executes a proposal that is not a retry.
-    fn execute(&mut self, index: u64, proposal: &Proposal, description: &Description<'_>) -> CommandResult {
-        let checked = self
-            .check_version(proposal.command.min_version())
+    fn execute(&mut self, entry: &Entry, description: &Description<'_>, versions: &SupportedVersions) -> CommandResult {
+        let Entry { index, proposal } = entry;
+        let checked = versions
+            .check_command(self, &proposal.command)
             .and_then(|()| self.check_initialized(&proposal.command))
             .and_then(|()| check_actor(proposal, description.actor))
             .and_then(|()| preconditions::check(self, proposal, &description.target));
@@ -72,7 +79,7 @@ impl State {
             leader_time: self.time().max(proposal.at),
             state: self,
             actor: &proposal.actor,
-            revision: types::Revision(index),
+            revision: types::Revision(*index),
             effects: Vec::new(),
             detail: Detail::new(),
         };
@@ -168,24 +175,4 @@ fn check_actor(proposal: &Proposal, permitted: Actor<'_>) -> Result<(), Refusal>
         return Ok(());
     }
     Err(Refusal::new(Reason::PermissionDenied, format!("`{}` is not allowed to propose this change", proposal.actor)))
-}
-
-#[cfg(test)]
-mod tests {
-    use types::{Principal, Revision, Time};
-
-    use super::*;
-    use crate::model::{RequestOrigin, Version};
-
-    #[test]
-    fn command_of_a_later_cluster_version_is_refused() {
-        let mut state = State::new();
-        state.put_version_number(Version { number: 0, since: Time(0), revision: Revision::NONE });
-        let (actor, origin, command) =
-            (Principal::LocalAdmin, RequestOrigin::default(), ClusterCommand::ResetTime.into());
-        let proposal = Proposal { actor, at: Time(0), request: None, preconditions: None, origin, command };
-        let refusal = state.apply(&Entry { index: 1, proposal }).reply.expect_err("needs version 1");
-        assert_eq!(refusal.reason, Reason::PreconditionFailed);
-        assert!(refusal.message.contains("chancery cluster upgrade"), "{}", refusal.message);
-    }
 }

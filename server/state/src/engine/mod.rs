@@ -5,3 +5,4 @@ mod approval_check;
 pub(crate) mod divergence;
 mod idempotency;
 mod preconditions;
+pub(crate) mod versions;

@@ -66,18 +66,6 @@ pub enum AccessTokenCommand {
     },
 }
 
-impl AccessTokenCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::CreateRenewable { .. } | Self::Renew { .. } => 4,
-            Self::CreateLink { token, .. } => token.origin.min_version().max(2),
-            Self::RedeemLink { .. } => 2,
-            Self::Create { token, .. } => token.origin.min_version(),
-            Self::Logout { .. } | Self::Revoke { .. } | Self::RevokeAll { .. } => 1,
-        }
-    }
-}
-
 /// The credential with which a token was obtained.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TokenOrigin {
@@ -145,10 +133,10 @@ pub struct AccessToken {
     pub created: Time,
     /// When the token was revoked. The row is kept for a while, so that a login's ID token cannot be used again.
     pub revoked: Option<Time>,
-    /// The login link through which the token is obtained, from cluster version 2.
+    /// The login link through which the token is obtained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<LoginLink>,
-    /// How the token can be extended, from cluster version 4.
+    /// How the token can be extended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewal: Option<Renewal>,
 }
@@ -199,15 +187,6 @@ impl TokenOrigin {
         match self {
             Self::Login(id) | Self::Parent(id) | Self::SecretIdLogin(id) => Some(*id),
             _ => None,
-        }
-    }
-
-    /// Has no wildcard, so that a new value does not compile until it is given a version.
-    const fn min_version(&self) -> u32 {
-        match self {
-            Self::IdToken | Self::Scim | Self::Login(_) | Self::Key(_) | Self::Svid { .. } | Self::Jwt { .. } => 1,
-            Self::Parent(_) | Self::FixedToken | Self::SecretId { .. } => 4,
-            Self::SecretIdLogin(_) | Self::JwtLogin { .. } => 4,
         }
     }
 }

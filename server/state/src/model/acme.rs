@@ -86,22 +86,6 @@ pub enum AcmeCommand {
     Prune,
 }
 
-impl AcmeCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Signed { change: AcmeChange::Respond { kind: ChallengeKind::TlsAlpn01, .. }, .. } => 4,
-            Self::CreateKey { .. }
-            | Self::DeleteKey { .. }
-            | Self::CreateAccount { .. }
-            | Self::RevokeAccount { .. }
-            | Self::Signed { .. }
-            | Self::RevokeByKey { .. }
-            | Self::RecordValidation { .. }
-            | Self::Prune => 2,
-        }
-    }
-}
-
 /// What an account asks for. An `index` is the position of an authorization in its order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AcmeChange {
@@ -115,7 +99,7 @@ pub enum AcmeChange {
     CreateOrder {
         /// Order ID.
         order: AcmeOrderId,
-        /// DNS names, wildcards and, from cluster version 4, IP addresses.
+        /// DNS names, wildcards and IP addresses.
         names: Vec<CertificateName>,
         /// Random bytes from which the challenge tokens are derived.
         seed: [u8; 32],
@@ -327,8 +311,8 @@ impl AcmeOrder {
 impl AcmeAuthorization {
     /// Returns the challenge types that can prove control of the name.
     #[must_use]
-    pub const fn offered(&self, cluster_version: u32) -> &'static [ChallengeKind] {
-        ChallengeKind::offered(&self.name, cluster_version)
+    pub const fn offered(&self) -> &'static [ChallengeKind] {
+        ChallengeKind::offered(&self.name)
     }
 
     /// Returns the challenge that the leader has to validate, if there is one.

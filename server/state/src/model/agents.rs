@@ -34,24 +34,12 @@ pub enum AgentCommand {
         sequence: u64,
         /// Whether the agent has replaced every SVID signed by an authority that this bundle marks as tainted.
         tainted_replaced: bool,
-        /// Whether the bundle has external authorities that the agent is too old to deliver.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        lacks_external: bool,
     },
     /// Removes an agent that has been silent for long enough.
     Prune {
         /// Agent name.
         name: AgentName,
     },
-}
-
-impl AgentCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::AckBundle { lacks_external: true, .. } => 5,
-            Self::RedeemToken { .. } | Self::Revoke { .. } | Self::AckBundle { .. } | Self::Prune { .. } => 1,
-        }
-    }
 }
 
 /// How an agent joined without a join token.
@@ -86,7 +74,4 @@ pub struct Agent {
     pub admission: Option<Admission>,
     /// Index of the log entry that last changed the agent's status. Bundle acknowledgments do not update it.
     pub revision: Revision,
-    /// Whether the last bundle that the agent acknowledged has external authorities that it is too old to deliver.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_external: bool,
 }

@@ -33,14 +33,6 @@ pub enum AliasCommand {
     },
 }
 
-impl AliasCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { name, .. } | Self::Update { name, .. } | Self::Delete { name, .. } => name.min_version(),
-        }
-    }
-}
-
 /// An alternative name for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alias {

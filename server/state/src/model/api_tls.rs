@@ -18,14 +18,6 @@ pub enum ApiTlsCommand {
     SetNames(Vec<String>),
 }
 
-impl ApiTlsCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Initialize(..) | Self::Prepare(..) | Self::Activate(..) | Self::SetNames(..) => 1,
-        }
-    }
-}
-
 /// The root CAs and extra host names against which clients with a CA file verify the API.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ApiTls {

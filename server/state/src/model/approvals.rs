@@ -40,35 +40,6 @@ pub enum ApprovalCommand {
     },
 }
 
-impl ApprovalCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Request { action, .. } | Self::Delete { action, .. } => action.since_version().unwrap_or(1),
-            Self::SetRules { required } => {
-                required.iter().flatten().map(|(kind, _)| approval_kind_version(*kind)).max().unwrap_or(1)
-            }
-            Self::Approve { .. } => 1,
-        }
-    }
-}
-
-/// Has no wildcard, so that a new value does not compile until it is given a version.
-const fn approval_kind_version(kind: ApprovalKind) -> u32 {
-    match kind {
-        ApprovalKind::Destroy
-        | ApprovalKind::Export
-        | ApprovalKind::Loosen
-        | ApprovalKind::Release
-        | ApprovalKind::ResetTime
-        | ApprovalKind::Rekey
-        | ApprovalKind::Govern
-        | ApprovalKind::Import
-        | ApprovalKind::Seal
-        | ApprovalKind::RemoveNode
-        | ApprovalKind::Policy => 1,
-    }
-}
-
 /// The rules that say which changes need other admins' approval. If this row is absent, no change needs approval.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ApprovalRules {

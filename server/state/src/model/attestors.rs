@@ -55,24 +55,6 @@ pub enum AttestorCommand {
     },
 }
 
-impl AttestorCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Set { attestor, .. } => trust_source_version(&attestor.trust_source),
-            Self::Delete { .. } | Self::Admit { .. } | Self::UpdateKeys { .. } | Self::SetFetchError { .. } => 1,
-        }
-    }
-}
-
-/// Has no wildcard, so that a new value does not compile until it is given a version.
-fn trust_source_version(source: &ca::TrustSource) -> u32 {
-    match source {
-        ca::TrustSource::Issuer(_) | ca::TrustSource::Roots(_) => 1,
-        ca::TrustSource::Kubernetes(_) => 2,
-        ca::TrustSource::Aws(_) => 5,
-    }
-}
-
 /// An attestor, which admits agents without a join token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Attestor {

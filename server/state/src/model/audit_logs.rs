@@ -45,15 +45,6 @@ pub enum AuditCommand {
     },
 }
 
-impl AuditCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Prune { .. } | Self::Archived { .. } | Self::Delivered { .. } => 1,
-            Self::Lost { .. } => 4,
-        }
-    }
-}
-
 /// Why records are pruned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PruneCause {

@@ -38,14 +38,6 @@ pub enum AuthorityCommand {
     Rotate,
 }
 
-impl AuthorityCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Publish { .. } | Self::Advance { .. } | Self::Taint { .. } | Self::Rotate => 1,
-        }
-    }
-}
-
 /// A step in an authority's lifecycle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum AuthorityStep {

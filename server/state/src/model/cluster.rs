@@ -10,11 +10,12 @@ use types::{
 
 use super::{NodeInfo, QuarantineReason};
 
-/// State machine version of a new cluster.
-pub const VERSION_FIRST: u32 = 1;
+/// The oldest cluster version whose data this build opens. Versions 1 to 7 were used only by development builds.
+pub const VERSION_OLDEST: u32 = 8;
 
-/// Newest state machine version that this build supports. A new version changes how log entries are applied, so it
-/// takes effect at the entry that raises the version, and every node must support it first (docs/spec/membership.md).
+/// The newest cluster version that this build supports, at which a new cluster starts. A new version changes how log
+/// entries are applied, so it takes effect at the entry that raises the version, and every node must support it first
+/// (`docs/spec/compatibility.md`).
 pub const VERSION_NEWEST: u32 = 8;
 
 /// A change to the cluster as a whole.
@@ -49,22 +50,6 @@ pub enum ClusterCommand {
     },
     /// Replaces the limits on agents, registration entries, role bindings and memory.
     SetLimits(ClusterLimits),
-}
-
-impl ClusterCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::SetLimits(limits) if !is_default_memory(&limits.memory_mib) => 4,
-            Self::SetLimits(_) => 2,
-            Self::Init(..)
-            | Self::OpenGeneration(..)
-            | Self::RaiseVersion { .. }
-            | Self::SetLease { .. }
-            | Self::SettleLease { .. }
-            | Self::ResetTime
-            | Self::ConfirmTime { .. } => 1,
-        }
-    }
 }
 
 /// The parameters of [`ClusterCommand::Init`].
@@ -249,7 +234,7 @@ impl Default for Settings {
     }
 }
 
-/// The state machine version. The row does not exist at the first version.
+/// The cluster version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Version {
     /// The version number.

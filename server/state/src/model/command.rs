@@ -73,18 +73,6 @@ macro_rules! commands {
             $($(#[$doc])* $variant($area),)*
         }
 
-        impl Command {
-            /// Returns the lowest cluster version at which every node understands this command
-            /// (`docs/spec/compatibility.md`). Each area's `min_version` lists its commands without a wildcard. A new
-            /// command, or a command with a new field set, gets its own arm there with the next version.
-            #[must_use]
-            pub fn min_version(&self) -> u32 {
-                match self {
-                    $(Self::$variant(command) => command.min_version(),)*
-                }
-            }
-        }
-
         $(impl From<$area> for Command {
             fn from(command: $area) -> Self {
                 Self::$variant(command)
@@ -212,50 +200,4 @@ pub enum Reply {
         /// Cluster time at which the period ends and the items expire.
         end: Time,
     },
-}
-
-#[cfg(test)]
-mod tests {
-    use kms::Algorithm;
-    use types::Action;
-
-    use super::*;
-
-    #[test]
-    fn approval_request_needs_the_version_of_its_action() {
-        for &action in Action::ALL {
-            let command = Command::Approval(ApprovalCommand::Request { action, request: Vec::new() });
-            assert_eq!(command.min_version(), action.since_version().unwrap_or(1), "{action:?}");
-        }
-    }
-
-    #[test]
-    fn masking_needs_version_2() {
-        let create = |algorithm, masking| {
-            Command::Key(KeyCommand::Create {
-                namespace: types::NamespaceName::default_namespace(),
-                name: types::KeyName::parse("cards").expect("valid name"),
-                id: types::KeyId([1; 16]),
-                algorithm,
-                settings: kms::KeySettings { masking, ..kms::KeySettings::default() },
-                material: kms::WrappedMaterial::symmetric(vec![0]),
-            })
-        };
-        assert_eq!(create(Algorithm::Aes256Gcm, None).min_version(), 1);
-        assert_eq!(create(Algorithm::Aes256Siv, None).min_version(), 2);
-        // `apply` refuses this command, but an older node could not even decode it.
-        assert_eq!(create(Algorithm::Aes256Gcm, Some(kms::masking::MaskingSettings::default())).min_version(), 2);
-    }
-
-    #[test]
-    fn aws_kms_seal_needs_version_2() {
-        use crate::{NodeChange, SealKind};
-        let update = |kind: SealKind| {
-            Command::Node(NodeCommand::Update {
-                node: types::NodeId(1),
-                change: NodeChange::Seals(kind.with_recovery()),
-            })
-        };
-        assert_eq!((update(SealKind::Shamir).min_version(), update(SealKind::AwsKms).min_version()), (1, 2));
-    }
 }

@@ -33,18 +33,6 @@ pub enum ComplianceCommand {
     },
 }
 
-impl ComplianceCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::CreateException { .. }
-            | Self::DeleteException(..)
-            | Self::PruneExceptions
-            | Self::RecordStatuses(..)
-            | Self::ReportFailure { .. } => 2,
-        }
-    }
-}
-
 /// An accepted failure of a check.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ComplianceException {

@@ -41,19 +41,6 @@ pub enum CompromiseCommand {
     },
 }
 
-impl CompromiseCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Start
-            | Self::RotateRootKey { .. }
-            | Self::ReplaceKeys(..)
-            | Self::MarkKeys
-            | Self::RenewIssuer { .. }
-            | Self::Finish { .. } => 2,
-        }
-    }
-}
-
 /// The next key set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyReplacement {

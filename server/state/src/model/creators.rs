@@ -57,7 +57,7 @@ pub enum AccessItem {
 /// The creator of an [`AccessItem`], and the operators that are responsible for it. The lists are sorted, and only grow.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Creators {
-    /// The name of the principal that created it, which may be cut short. Empty if it predates cluster version 4.
+    /// The name of the principal that created it, which may be cut short.
     pub creator: String,
     /// The operators that created or changed it, or that created the join token or ACME key with which it registered.
     pub direct: Vec<OperatorName>,

@@ -46,18 +46,6 @@ pub enum SubjectCommand {
     },
 }
 
-impl SubjectCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::CreateOnFirstUse { .. }
-            | Self::Create { .. }
-            | Self::Erase { .. }
-            | Self::Purge { .. }
-            | Self::Prune { .. } => 2,
-        }
-    }
-}
-
 /// A change to a legal hold.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum HoldCommand {
@@ -79,14 +67,6 @@ pub enum HoldCommand {
         /// Hold name.
         name: HoldName,
     },
-}
-
-impl HoldCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { .. } | Self::Delete { .. } => 2,
-        }
-    }
 }
 
 /// A data subject: a key, or the tombstone of an erased key.

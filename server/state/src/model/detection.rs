@@ -45,22 +45,6 @@ pub enum DetectionCommand {
     SetSettings(SecuritySettings),
 }
 
-impl DetectionCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::SetRule { .. }
-            | Self::DeleteRule(..)
-            | Self::SetIndicatorList { .. }
-            | Self::DeleteIndicatorList(..)
-            | Self::CreateCanary(..)
-            | Self::DeleteCanary(..)
-            | Self::CreateWindow { .. }
-            | Self::DeleteWindow(..)
-            | Self::SetSettings(..) => 2,
-        }
-    }
-}
-
 /// A configured item, with who last changed it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Authored<T> {

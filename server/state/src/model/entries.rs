@@ -45,22 +45,6 @@ pub enum EntryCommand {
     },
 }
 
-impl EntryCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        let min_version = |body: &EntryBody| match body.mesh {
-            None | Some(MeshMode::Monitor | MeshMode::Enforce) => body.labels.min_version(),
-            Some(MeshMode::EnforceExtendedPaths) => body.labels.min_version().max(4),
-        };
-        match self {
-            Self::Create { body, .. } | Self::Update { body, .. } => min_version(body),
-            Self::WriteBatch(batch) => {
-                batch.updates.iter().chain(&batch.creates).map(|(_, body)| min_version(body)).max().unwrap_or(1)
-            }
-            Self::Delete { .. } | Self::Prune { .. } => 1,
-        }
-    }
-}
-
 /// The contents of a registration entry. The `ca` crate validates them against the namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EntryBody {

@@ -25,14 +25,6 @@ pub enum ExternalAuthoritiesCommand {
     Delete,
 }
 
-impl ExternalAuthoritiesCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Set { .. } | Self::Sync { .. } | Self::Delete => 5,
-        }
-    }
-}
-
 /// Where the external authorities come from.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ExternalSource {

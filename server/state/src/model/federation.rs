@@ -40,14 +40,6 @@ pub enum FederationCommand {
     },
 }
 
-impl FederationCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Set { .. } | Self::Delete { .. } | Self::UpdateBundle { .. } | Self::SetFetchError { .. } => 1,
-        }
-    }
-}
-
 /// A federated trust domain.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Federation {

@@ -28,16 +28,6 @@ pub enum FindingCommand {
     Prune,
 }
 
-impl FindingCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Report(alert) if alert.chart.is_some() || alert.usual_rate.is_some() => 8,
-            Self::Report(alert) if matches!(alert.source, EvidenceSource::Proxy(..)) => 4,
-            Self::Report(..) | Self::Resolve { .. } | Self::Prune => 2,
-        }
-    }
-}
-
 /// One or more alerts of a rule about a subject.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {

@@ -35,14 +35,6 @@ pub enum GroupCommand {
     },
 }
 
-impl GroupCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => 1,
-        }
-    }
-}
-
 /// A named set of principals, which role bindings and policies can refer to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Group {

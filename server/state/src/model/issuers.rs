@@ -39,21 +39,6 @@ pub enum IssuerCommand {
     },
 }
 
-impl IssuerCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            // Required claims do not count: an earlier build may have proposed ` || ` as part of a value.
-            Self::Set { issuer, .. }
-                if issuer.ignores_username_case.or(issuer.requires_verified_email).is_some()
-                    || issuer.login.as_ref().is_some_and(|login| login.public_secret.is_some()) =>
-            {
-                4
-            }
-            Self::Set { .. } | Self::Delete { .. } | Self::UpdateKeys { .. } | Self::SetFetchError { .. } => 1,
-        }
-    }
-}
-
 /// A trusted issuer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Issuer {

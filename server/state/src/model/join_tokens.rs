@@ -27,14 +27,6 @@ pub enum JoinTokenCommand {
     },
 }
 
-impl JoinTokenCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { .. } | Self::Revoke { .. } => 1,
-        }
-    }
-}
-
 /// What a join token admits.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum JoinKind {

@@ -152,85 +152,6 @@ pub struct ImportedMaterial {
     pub material: kms::WrappedMaterial,
 }
 
-impl KeyCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { settings, .. } | Self::Import { settings, .. } if settings.budget.is_some() => 8,
-            Self::Update { change, .. } if change.budget.is_some() => 8,
-            Self::Create { settings, .. } | Self::Import { settings, .. }
-                if !settings.description.is_empty() || settings.labels.min_version() > 1 =>
-            {
-                6
-            }
-            Self::Update { change, .. }
-                if change.description.is_some() || change.labels.iter().any(|labels| labels.min_version() > 1) =>
-            {
-                6
-            }
-            Self::Import { .. } | Self::ImportVersions { .. } | Self::DisableAndDestroy { .. } => 4,
-            Self::Create { settings, .. } if settings.vault.is_some() => 4,
-            Self::Update { change, .. } if change.changes_vault_settings() => 4,
-            Self::Create { algorithm, settings, .. } if settings.masking.is_some() => {
-                algorithm_version(*algorithm).max(2)
-            }
-            Self::Create { algorithm, .. } => algorithm_version(*algorithm),
-            Self::AddVersion { cause: RotationCause::Compromise, .. } => 2,
-            Self::Update { .. }
-            | Self::AddVersion { .. }
-            | Self::AddPreActiveVersion { .. }
-            | Self::ActivateVersion { .. }
-            | Self::SetEnabled { .. }
-            | Self::Destroy { .. }
-            | Self::Restore { .. }
-            | Self::ExecuteDestruction { .. } => 1,
-        }
-    }
-}
-
-/// Has no wildcard, so that a new value does not compile until it is given a version.
-const fn algorithm_version(algorithm: Algorithm) -> u32 {
-    match algorithm {
-        Algorithm::Aes256Gcm
-        | Algorithm::ChaCha20Poly1305
-        | Algorithm::HmacSha256
-        | Algorithm::HmacSha384
-        | Algorithm::HmacSha512
-        | Algorithm::Ed25519
-        | Algorithm::EcdsaP256Sha256
-        | Algorithm::EcdsaP384Sha384
-        | Algorithm::RsaPss2048Sha256
-        | Algorithm::RsaPss3072Sha256
-        | Algorithm::RsaPss4096Sha512
-        | Algorithm::RsaPkcs12048Sha256
-        | Algorithm::RsaPkcs13072Sha256
-        | Algorithm::RsaPkcs14096Sha512
-        | Algorithm::RsaOaep2048Sha256
-        | Algorithm::RsaOaep3072Sha256
-        | Algorithm::RsaOaep4096Sha256
-        | Algorithm::RsaAesKeyWrap3072Sha256
-        | Algorithm::RsaAesKeyWrap4096Sha256
-        | Algorithm::RsaPss4096Sha256
-        | Algorithm::RsaPkcs14096Sha256 => 1,
-        Algorithm::Ff1Aes256
-        | Algorithm::Aes256Siv
-        | Algorithm::HmacSha256Token
-        | Algorithm::MlDsa44
-        | Algorithm::MlDsa65
-        | Algorithm::MlDsa87 => 2,
-        Algorithm::VaultAes128Gcm
-        | Algorithm::VaultAes256Gcm
-        | Algorithm::VaultChaCha20Poly1305
-        | Algorithm::VaultHmac
-        | Algorithm::VaultEd25519
-        | Algorithm::VaultEcdsaP256
-        | Algorithm::VaultEcdsaP384
-        | Algorithm::VaultEcdsaP521
-        | Algorithm::VaultRsa2048
-        | Algorithm::VaultRsa3072
-        | Algorithm::VaultRsa4096 => 4,
-    }
-}
-
 /// Records what one log entry destroyed and which nodes held that material, for the erasure receipt. This row is
 /// removed together with the key's tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -260,15 +181,3 @@ pub struct ErasureReport {
 
 /// Table key of a key version. It uses the key's ID instead of its name, so listing keys never scans versions.
 pub(crate) type VersionKey = (KeyId, u32);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_algorithm_has_a_supported_version() {
-        for &algorithm in Algorithm::ALL {
-            assert!(algorithm_version(algorithm) <= crate::VERSION_NEWEST, "{algorithm:?}");
-        }
-    }
-}

@@ -22,14 +22,6 @@ pub enum LoginRoleCommand {
     },
 }
 
-impl LoginRoleCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Set { .. } | Self::Delete { .. } => 4,
-        }
-    }
-}
-
 /// A login role. Its callers are the workload `/ns/{namespace}/login/{name}`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginRole {

@@ -31,14 +31,6 @@ pub enum MountCommand {
     },
 }
 
-impl MountCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => 4,
-        }
-    }
-}
-
 /// A path of the Vault-compatible API.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mount {

@@ -55,30 +55,6 @@ pub enum NamespaceCommand {
     },
 }
 
-impl NamespaceCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { settings, .. } | Self::Update { settings, .. } if settings.trusted_on_shared_agents => 4,
-            Self::Create { settings, .. } | Self::Update { settings, .. }
-                if settings.memory_max_mib.is_some() || settings.limits.contains_key(&Limit::NamespaceJournalBytes) =>
-            {
-                4
-            }
-            Self::Create { settings, .. } | Self::Update { settings, .. }
-                if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
-            {
-                2
-            }
-            Self::Create { .. }
-            | Self::Update { .. }
-            | Self::Release { .. }
-            | Self::Destroy { .. }
-            | Self::Restore { .. }
-            | Self::ExecuteDestruction { .. } => 1,
-        }
-    }
-}
-
 /// The restore quarantine of a namespace, which blocks its use until an admin releases it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quarantine {

@@ -47,8 +47,8 @@ pub enum NodeCommand {
         /// Remove the node even if the end of its audit log is unknown, or less than a majority of voters would be up
         /// afterward.
         forced: bool,
-        /// Whether the node's keys may be compromised. If so, its authorities are tainted, and from cluster version 2
-        /// a compromise recovery starts.
+        /// Whether the node's keys may be compromised. If so, its authorities are tainted, and a compromise
+        /// recovery starts.
         compromised: bool,
     },
     /// Records that a removed node's lease has expired.
@@ -63,23 +63,6 @@ pub enum NodeCommand {
         /// The last erased entry, inclusive.
         through: Revision,
     },
-}
-
-impl NodeCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::RedeemToken { info: NodeInfo { seals, .. }, .. }
-            | Self::Update { change: NodeChange::Seals(seals), .. } => {
-                seals.iter().map(|kind| kind.min_version()).max().unwrap_or(1)
-            }
-            Self::Report(..)
-            | Self::Update { .. }
-            | Self::Promote { .. }
-            | Self::Remove { .. }
-            | Self::SettleDeparture { .. }
-            | Self::ReportErasure { .. } => 1,
-        }
-    }
 }
 
 /// A node's addresses and identity.

@@ -63,20 +63,6 @@ pub enum OperatorCommand {
     },
 }
 
-impl OperatorCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Recover { seal_proof, .. } => seal_proof.kind.min_version(),
-            Self::Enroll { .. }
-            | Self::Renew { .. }
-            | Self::Suspend { .. }
-            | Self::Resume { .. }
-            | Self::Revoke { .. } => 1,
-            Self::EnsureRevoked { .. } => 4,
-        }
-    }
-}
-
 /// A node's seal that was unlocked as proof for an admin recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SealProof {

@@ -27,14 +27,6 @@ pub enum PeerUnsealCommand {
     TransferRootKey(KeyTransfer),
 }
 
-impl PeerUnsealCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::SetEnabled { .. } | Self::Approve { .. } | Self::CancelGrant { .. } | Self::TransferRootKey(..) => 1,
-        }
-    }
-}
-
 /// A transfer of the root key to a restarted node, as observed by the leader that sends it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyTransfer {

@@ -65,19 +65,6 @@ pub enum CertificateIssuerCommand {
     },
 }
 
-impl CertificateIssuerCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { imported_crl: Some(_), .. } => 4,
-            Self::Create { .. }
-            | Self::Update { .. }
-            | Self::Renew { .. }
-            | Self::Import { .. }
-            | Self::Delete { .. } => 2,
-        }
-    }
-}
-
 /// A change to a certificate profile.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CertificateProfileCommand {
@@ -99,17 +86,6 @@ pub enum CertificateProfileCommand {
         /// Profile name.
         name: CertificateProfileName,
     },
-}
-
-impl CertificateProfileCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Set { spec, .. } if !spec.subject.is_empty() || spec.skip_inventory => 4,
-            Self::Set { spec, .. } if !spec.dns_patterns.is_empty() || spec.min_key_bits.is_some() => 4,
-            Self::Set { spec, .. } if !spec.vault_name.is_empty() || !spec.vault_settings.is_empty() => 4,
-            Self::Set { .. } | Self::Delete { .. } => 2,
-        }
-    }
 }
 
 /// A change to the inventory of certificates. `Create` and `Revoke` reply with the serial number.
@@ -144,14 +120,6 @@ pub enum CertificateCommand {
     /// Removes one batch of certificates, and the retired issuer versions, that expired long ago. Proposed by the
     /// leader.
     Prune,
-}
-
-impl CertificateCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Create { .. } | Self::Revoke { .. } | Self::RevokeDestroyed { .. } | Self::Prune => 2,
-        }
-    }
 }
 
 /// A CA outside the SPIFFE bundle that signs ordinary certificates.

@@ -19,14 +19,6 @@ pub enum PolicyCommand {
     },
 }
 
-impl PolicyCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Apply { .. } => 1,
-        }
-    }
-}
-
 /// The policies of the cluster or of one namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PolicySet {

@@ -19,11 +19,3 @@ pub enum PostureCommand {
         agent: AgentName,
     },
 }
-
-impl PostureCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Change { .. } | Self::Refresh { .. } => 1,
-        }
-    }
-}

@@ -26,14 +26,6 @@ pub enum ResponseCommand {
     },
 }
 
-impl ResponseCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Start(..) | Self::Confirm(..) | Self::Expire(..) | Self::Undo { .. } => 2,
-        }
-    }
-}
-
 /// The response to one finding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Response {

@@ -19,14 +19,6 @@ pub struct RevocationCommand {
     pub by_admin: bool,
 }
 
-impl RevocationCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self.action {
-            RevocationAction::Quarantine | RevocationAction::ReleaseQuarantine | RevocationAction::Revoke => 1,
-        }
-    }
-}
-
 /// An action on a set of SVIDs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RevocationAction {

@@ -1,7 +1,7 @@
 //! Commands that grant and revoke role bindings.
 
 use serde::{Deserialize, Serialize};
-use types::{Binding, Budget, Revision, Role, Scope, Time};
+use types::{Binding, Budget, Revision, Time};
 
 /// A change to a role binding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -23,37 +23,6 @@ pub enum RoleCommand {
         /// The new budget, if any.
         budget: Option<Budget>,
     },
-}
-
-impl RoleCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Grant(binding) | Self::GrantUntil(binding, _) | Self::Revoke(binding) | Self::Prune(binding) => {
-                let of_scope = if let Scope::Labels(_, labels) = &binding.scope { labels.min_version() } else { 1 };
-                role_version(binding.role).max(of_scope)
-            }
-            Self::GrantWithBudget { .. } => 8,
-        }
-    }
-}
-
-/// Has no wildcard, so that a new value does not compile until it is given a version.
-const fn role_version(role: Role) -> u32 {
-    match role {
-        Role::Admin
-        | Role::KeyAdmin
-        | Role::KeyUser
-        | Role::KeyEncrypter
-        | Role::EntryAdmin
-        | Role::Auditor
-        | Role::KeySigner
-        | Role::KeyVerifier
-        | Role::Deliverer
-        | Role::KeyDecrypter
-        | Role::PolicyAdmin => 1,
-        Role::Masker | Role::Unmasker | Role::PartialUnmasker | Role::SubjectUser | Role::SubjectAdmin => 2,
-        Role::CertificateRequester | Role::CertificateAdmin => 2,
-    }
 }
 
 /// Metadata of a role binding.

@@ -48,18 +48,6 @@ pub enum RootKeyCommand {
     },
 }
 
-impl RootKeyCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Rotate { .. }
-            | Self::CancelRotation
-            | Self::Stage { .. }
-            | Self::Confirm { .. }
-            | Self::Activate { .. } => 1,
-        }
-    }
-}
-
 /// The active and the staged root key. The row exists only once a rotation has been started.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RootKeys {

@@ -60,19 +60,6 @@ pub enum ScimCommand {
     },
 }
 
-impl ScimCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::CreateUser { .. }
-            | Self::UpdateUser { .. }
-            | Self::DeleteUser { .. }
-            | Self::CreateGroup { .. }
-            | Self::UpdateGroup { .. }
-            | Self::DeleteGroup { .. } => 1,
-        }
-    }
-}
-
 /// New values for a user's attributes. `None` keeps the current value.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScimUserChange {

@@ -16,7 +16,7 @@ pub enum SealKind {
     Shamir,
     /// A key in an HSM.
     Pkcs11,
-    /// A key in AWS KMS. Since cluster version 2.
+    /// A key in AWS KMS.
     #[serde(rename = "awskms")]
     AwsKms,
 }
@@ -46,15 +46,6 @@ impl SealKind {
     #[must_use]
     pub fn with_recovery(self) -> BTreeSet<Self> {
         if self == Self::AwsKms { [Self::Shamir, self].into() } else { [self].into() }
-    }
-
-    /// The lowest cluster version at which every node knows this type.
-    #[must_use]
-    pub const fn min_version(self) -> u32 {
-        match self {
-            Self::File | Self::Passphrase | Self::Shamir | Self::Pkcs11 => 1,
-            Self::AwsKms => 2,
-        }
     }
 
     /// Formats seal types as a comma-separated list.

@@ -27,14 +27,6 @@ pub enum SignalCommand {
     Prune,
 }
 
-impl SignalCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Receive { .. } | Self::SetRisk { .. } | Self::Prune => 1,
-        }
-    }
-}
-
 /// The parts of a Security Event Token (RFC 8417) that matter to the state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SecurityEvent {

@@ -45,15 +45,6 @@ pub enum UsageCommand {
     PruneBudgets,
 }
 
-impl UsageCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::Lease { .. } | Self::Count { .. } => 1,
-            Self::LeaseBudget { .. } | Self::PruneBudgets => 8,
-        }
-    }
-}
-
 /// The position up to which key uses in a node's audit log are counted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ActivityCursor {

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use types::{Generation, Millis, NodeId, Reason, Refusal, Revision, Sequence, Time, TrustDomain};
 
-use crate::model::{
-    ClockJump, Cluster, ClusterLimits, Node, PendingClockJump, RemovedNode, Report, Settings, VERSION_FIRST,
-};
+use crate::model::{ClockJump, Cluster, ClusterLimits, Node, PendingClockJump, RemovedNode, Report, Settings};
 use crate::store::State;
 
 impl State {
@@ -86,26 +84,10 @@ impl State {
         self.progress().unconfirmed_jump
     }
 
-    /// Returns the state machine version that all nodes run.
+    /// Returns the cluster version, at which all nodes apply entries. A state without that row has version 1.
     #[must_use]
     pub fn version(&self) -> u32 {
-        self.version_row().get(&()).map_or(VERSION_FIRST, |row| row.number)
-    }
-
-    /// Checks that the cluster has reached the version that a command or RPC needs.
-    ///
-    /// # Errors
-    /// Returns [`Reason::PreconditionFailed`] until the cluster is upgraded.
-    pub fn check_version(&self, required: u32) -> Result<(), Refusal> {
-        let current = self.version();
-        if required <= current {
-            return Ok(());
-        }
-        let message = format!(
-            "this request needs cluster version {required}, but the cluster is at version {current}: upgrade every \
-             node, then run `chancery cluster upgrade`"
-        );
-        Err(Refusal::new(Reason::PreconditionFailed, message))
+        self.version_row().get(&()).map_or(1, |row| row.number)
     }
 
     /// Returns the newest state machine version that every node supports, or `None` if some node has not reported yet.

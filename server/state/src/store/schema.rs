@@ -140,7 +140,6 @@ tables! {
     /// Each principal's horizon: its highest request ID that was evicted from the idempotency table. An ID at or below
     /// the horizon is refused, unless it still has an idempotency record.
     16 horizon_table: HotTable<Principal, RequestId>, custom(State::put_horizon);
-    /// Empty in version 1.
     17 version_row: HotTable<(), Version>, single(put_version_number);
     18 settings_table: HotTable<(), Settings>, single(put_settings);
     19 quarantine_table: HotTable<NamespaceName, Quarantine>, plain(put_quarantine, remove_quarantine);
@@ -220,7 +219,6 @@ tables! {
     66 acme_order_table: Table<(NamespaceName, AcmeOrderId), AcmeOrder>, custom(State::put_acme_order);
     /// Empty until the first compromise recovery.
     67 compromise_row: HotTable<(), CompromiseRecovery>, single(put_compromise);
-    /// Empty before cluster version 4.
     68 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
     /// Keyed by path.
     69 mount_table: HotTable<String, Mount>, plain(put_mount, remove_mount);

@@ -88,7 +88,6 @@ fn cluster_with_links(ids: &[u8]) -> Cluster {
     for &id in ids {
         let token = Box::new(TokenGrant { origin: TokenOrigin::Login(TokenId([1; 16])), ..login.clone() });
         let command = AccessTokenCommand::CreateLink { id: TokenId([id; 16]), token, code_hash: [!id; 32] };
-        assert_eq!(Command::AccessToken(command.clone()).min_version(), 2);
         execute_as(&mut cluster, ALICE, command).expect("creates the link");
     }
     cluster
@@ -144,18 +143,12 @@ fn one_user_cannot_use_up_the_logins() {
 }
 
 #[test]
-fn required_claims_of_earlier_builds_apply_as_before_until_version_4() {
-    for (condition, expected) in [
-        ("hd=a || hd=b", [true, true]),
-        ("hd=a || b", [true, false]),
-        ("hd=a* || hd=b", [false, true]),
-        ("hd=*", [false, true]),
-    ] {
-        let accepted = [3, 4].map(|version| {
-            let issuer = Box::new(TrustedIssuer { required_claims: vec![condition.to_owned()], ..issuer() });
-            Cluster::at_version(version).execute(IssuerCommand::Set { name: corp(), issuer }).is_ok()
-        });
-        assert_eq!(accepted, expected, "{condition}");
+fn each_alternative_of_a_required_claim_is_validated() {
+    for (condition, is_valid) in [("hd=a || hd=b", true), ("hd=a || b", false), ("hd=a* || hd=b", true), ("hd=*", true)]
+    {
+        let issuer = Box::new(TrustedIssuer { required_claims: vec![condition.to_owned()], ..issuer() });
+        let reply = Cluster::initialized().execute(IssuerCommand::Set { name: corp(), issuer });
+        assert_eq!(reply.is_ok(), is_valid, "{condition}");
     }
 }
 

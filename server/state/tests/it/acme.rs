@@ -260,56 +260,37 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
         });
         orders.map(|_: u32| 25).sum::<usize>()
     };
-    for (version, sixth_account, last_namespace) in [(3, 0, 0), (4, 500, 2_000)] {
-        let mut cluster = crate::pki::cluster_at(version);
-        for tenant in 0..12 {
-            let (name, suffix) = (format!("n{tenant}"), "example.org");
-            cluster.execute(create_namespace(&name, 20 + tenant, suffix)).expect("created");
-            let dns_suffixes = vec![DnsName::parse(suffix).expect("valid name")];
-            let spec = Box::new(Profile { dns_suffixes, acme: true, ..Profile::default() });
-            let profile = CertificateProfileCommand::Set { namespace: ns(&name), name: web(), issuer: corp(), spec };
-            cluster.execute(profile).expect("set");
-            let settings =
-                AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 9, expires: day(7) };
-            cluster.execute(AcmeCommand::CreateKey { namespace: ns(&name), id: BINDING, settings }).expect("created");
-        }
-        for tenant in 0..11 {
-            let counts: Vec<usize> = (1..=6).map(|number| fill(&mut cluster, tenant, number)).collect();
-            assert!(tenant > 0 || counts.last() == Some(&sixth_account), "{counts:?}");
-        }
-        assert_eq!(fill(&mut cluster, 11, 1), last_namespace);
-        cluster.state.check().expect("consistent");
+    let mut cluster = crate::pki::cluster();
+    for tenant in 0..12 {
+        let (name, suffix) = (format!("n{tenant}"), "example.org");
+        cluster.execute(create_namespace(&name, 20 + tenant, suffix)).expect("created");
+        let dns_suffixes = vec![DnsName::parse(suffix).expect("valid name")];
+        let spec = Box::new(Profile { dns_suffixes, acme: true, ..Profile::default() });
+        let profile = CertificateProfileCommand::Set { namespace: ns(&name), name: web(), issuer: corp(), spec };
+        cluster.execute(profile).expect("set");
+        let settings = AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 9, expires: day(7) };
+        cluster.execute(AcmeCommand::CreateKey { namespace: ns(&name), id: BINDING, settings }).expect("created");
     }
+    for tenant in 0..11 {
+        let counts: Vec<usize> = (1..=6).map(|number| fill(&mut cluster, tenant, number)).collect();
+        assert!(tenant > 0 || counts.last() == Some(&500), "{counts:?}");
+    }
+    assert_eq!(fill(&mut cluster, 11, 1), 2_000);
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn status_warns_before_policies_govern_orders() {
-    for (version, expected) in [(3, 1), (4, 0)] {
-        let mut cluster = crate::pki::cluster_at(version);
-        set_profile(&mut cluster, true);
-        cluster.execute(create_key("example.org")).expect("created");
-        register(&mut cluster, 1, 1).expect("registered");
-        assert_eq!(cluster.state.certificate_warnings().len(), 0);
-        let set = [("p".parse().expect("valid name"), "forbid (principal, action, resource);".to_owned())].into();
-        cluster.execute(state::PolicyCommand::Apply { namespace: None, set, delete: [].into() }).expect("applied");
-        assert_eq!(cluster.state.certificate_warnings().len(), expected);
-    }
-}
-
-#[test]
-fn addresses_and_tls_challenges_need_version_4() {
-    for version in [3, 4] {
-        let mut cluster = crate::pki::cluster_at(version);
-        set_profile(&mut cluster, true);
-        let settings = AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 1, expires: day(7) };
-        cluster.execute(AcmeCommand::CreateKey { namespace: pay(), id: BINDING, settings }).expect("created");
-        register(&mut cluster, 1, 1).expect("registered");
-        send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");
-        assert_eq!(send(&mut cluster, 1, respond(1, ChallengeKind::TlsAlpn01)).is_ok(), version == 4);
-        assert_eq!(send(&mut cluster, 1, new_order(2, &["127.0.0.9"])).is_ok(), version == 4);
-        assert!(send(&mut cluster, 1, respond(2, ChallengeKind::Dns01)).is_err());
-        assert_eq!(send(&mut cluster, 1, new_order(3, &["10.0.0.9"])), Err("rejectedIdentifier"));
-    }
+fn addresses_get_only_the_challenges_that_can_prove_them() {
+    let mut cluster = crate::pki::cluster();
+    set_profile(&mut cluster, true);
+    let settings = AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 1, expires: day(7) };
+    cluster.execute(AcmeCommand::CreateKey { namespace: pay(), id: BINDING, settings }).expect("created");
+    register(&mut cluster, 1, 1).expect("registered");
+    send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");
+    send(&mut cluster, 1, respond(1, ChallengeKind::TlsAlpn01)).expect("accepted");
+    send(&mut cluster, 1, new_order(2, &["127.0.0.9"])).expect("accepted");
+    assert!(send(&mut cluster, 1, respond(2, ChallengeKind::Dns01)).is_err());
+    assert_eq!(send(&mut cluster, 1, new_order(3, &["10.0.0.9"])), Err("rejectedIdentifier"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of the issuer keys and fetch errors that are stored for an attestor.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::attest::{KubernetesTokens, TokenIssuer};
+use ca::attest::{TokenIssuer};
 use ca::{Attestor, Template, TrustSource};
 use state::{AttestorCommand, Command, Reply};
 use types::{AttestorName, NamespaceName, NodeId, Principal, Reason, Revision};
@@ -83,19 +83,4 @@ fn issuer_keys_require_current_attestor_revision() {
     assert_eq!(store_keys(&mut cluster, second, r#"{"keys":[]}"#), Ok(()), "issuer removed all keys");
     set_attestor(&mut cluster, "https://other.example");
     assert_eq!(stored_keys(&cluster), "", "changing the issuer should clear the keys");
-}
-
-#[test]
-fn kubernetes_trust_source_needs_version_2() {
-    for (version, is_stored) in [(1, false), (2, true)] {
-        let mut cluster = Cluster::at_version(version);
-        let attestor = Box::new(Attestor {
-            trust_source: TrustSource::Kubernetes(KubernetesTokens { audience: "chancery".to_owned() }),
-            conditions: vec!["kubernetes.io/node/uid={node}".to_owned()],
-            agent: Template::parse("k8s-{node}").expect("valid template"),
-            allowed_namespaces: [NamespaceName::default_namespace()].into(),
-        });
-        assert_eq!(cluster.execute(AttestorCommand::Set { name: name(), attestor }).is_ok(), is_stored);
-        assert_eq!(cluster.state.attestor(&name()).is_some(), is_stored);
-    }
 }

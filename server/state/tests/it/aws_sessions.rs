@@ -1,16 +1,15 @@
-//! Tests of the changes that end AWS credentials, and of what needs cluster version 6.
+//! Tests of the changes that end AWS credentials.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::issuer::TrustedIssuer;
-use kms::{KeyChange, KeySettings};
+use access::provider::ProviderConfig;
 use state::{
-    AccessTokenCommand, AliasCommand, AwsSession, Command, EntryBody, EntryCommand, IssuerCommand, KeyCommand,
-    RoleCommand, TokenOrigin,
+    AccessTokenCommand, AwsSession, Command, IdentityProviderCommand,
+    TokenOrigin,
 };
 use types::limits::AWS_REVOCATIONS_MAX;
-use types::{Authentication, Binding, IssuerName, KeyId, Labels, Reason, Revision, Role, Scope};
+use types::{Authentication, IdentityProviderName, Revision, };
 
-use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, key, refusal_reason};
+use crate::common::{Cluster, INIT_TIME, default_ns};
 use crate::compromise::remove_compromised;
 use crate::membership::join;
 use crate::responses::{HOUR, NODES, alert, as_leader, enforcing, principal};
@@ -144,39 +143,4 @@ fn full_table_applies_its_oldest_revocation_to_everyone() {
     remove_compromised(&mut cluster, node);
     revoke_all(&mut cluster, "users/corp/dave");
     assert!(is_revoked(&cluster, &latest));
-}
-
-#[test]
-fn wide_names_and_descriptions_need_version_6() {
-    let (namespace, text) = (default_ns, || "Orders".to_owned());
-    let labels = || Labels::new([("Cost center", "a/b")]).expect("valid labels");
-    let create = |name: &str, settings| KeyCommand::Create {
-        namespace: namespace(),
-        name: key(name),
-        id: KeyId([u8::try_from(name.len()).expect("short"); 16]),
-        algorithm: kms::Algorithm::Aes256Gcm,
-        settings,
-        material: kms::WrappedMaterial::symmetric(vec![1; 81]),
-    };
-    let update = |change| KeyCommand::Update { namespace: namespace(), name: key("orders"), change };
-    let body = EntryBody { labels: labels(), ..entry_body("/ns/default/api", ca::Parent::AnyAgent) };
-    let scope = Scope::Labels(namespace(), labels());
-    let commands: [Command; 7] = [
-        create("new", KeySettings { description: text(), ..KeySettings::default() }).into(),
-        create("new", KeySettings { labels: labels(), ..KeySettings::default() }).into(),
-        update(KeyChange { description: Some(text()), ..KeyChange::default() }).into(),
-        update(KeyChange { labels: Some(labels()), ..KeyChange::default() }).into(),
-        AliasCommand::Create { namespace: namespace(), name: text().parse().expect("valid"), key: key("orders") }
-            .into(),
-        EntryCommand::Create { namespace: namespace(), name: "api".parse().expect("valid"), body }.into(),
-        RoleCommand::Grant(Binding { principal: principal("operators/root"), role: Role::KeyDecrypter, scope }).into(),
-    ];
-    for command in commands {
-        let reasons = [5, 6].map(|version| {
-            let mut cluster = Cluster::at_version(version);
-            cluster.execute(create("orders", KeySettings::default())).expect("creates");
-            refusal_reason(cluster.execute(command.clone()))
-        });
-        assert_eq!(reasons, [Some(Reason::PreconditionFailed), None], "{command:?}");
-    }
 }

@@ -194,8 +194,4 @@ fn budget_is_refused_where_it_would_not_be_enforced() {
     for command in [create_key(Algorithm::HmacSha256, "1/1h").into(), grant(&format!("{API} masker cluster"), "1/1h")] {
         assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::InvalidArgument));
     }
-    let create = create_key(Algorithm::Aes256Gcm, "1/1h").into();
-    for command in [create, set_budget("1/1h"), grant(&format!("{API} key-user cluster"), "1/1h")] {
-        assert_eq!(command.min_version(), 8, "{command:?}");
-    }
 }

@@ -107,10 +107,3 @@ fn exception_is_validated_and_removed_after_its_retention() {
     assert_eq!(as_leader(&mut cluster, ComplianceCommand::PruneExceptions), Ok(Reply::Done));
     assert_eq!(cluster.state.exceptions().count(), 0);
 }
-
-#[test]
-fn version_1_stores_nothing() {
-    let mut cluster = Cluster::at_version(1);
-    assert!(record(&mut cluster, CheckStatus::Pass).is_err());
-    assert!(create(&mut cluster, "pay", Millis::from_days(1)).is_err());
-}

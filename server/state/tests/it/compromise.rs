@@ -115,14 +115,6 @@ fn replace_all_keys(cluster: &mut Cluster) -> Outcome {
 }
 
 #[test]
-fn version_1_only_removes_the_node() {
-    let mut cluster = Cluster::at_version(1);
-    let (node, token) = (join(&mut cluster, 2, false), create_join_token(&mut cluster));
-    remove_compromised(&mut cluster, node);
-    assert!(cluster.state.compromise_recovery().is_none() && cluster.state.token(&token).is_some());
-}
-
-#[test]
 fn steps_run_in_order_and_end_derived_tokens() {
     let mut cluster = Cluster::initialized();
     let (node, token) = (join(&mut cluster, 2, false), create_join_token(&mut cluster));

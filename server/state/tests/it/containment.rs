@@ -193,14 +193,13 @@ fn ended_tokens_stay_revoked_but_quarantined_ones_work_again() {
 }
 
 #[test]
-fn isolation_from_one_namespace_reaches_only_its_agent_if_that_supports_it() {
+fn isolation_from_one_namespace_reaches_only_its_agent() {
     let mut cluster = enforcing();
-    let mut feeds =
-        [("a", true), ("b", true), ("a", false)].map(|(name, is_new)| feed(&cluster, name).with_isolated(is_new));
+    let mut feeds = ["a", "b"].map(|name| feed(&cluster, name));
     let id = alert(&mut cluster, 0, API, "a/evil", "isolate");
     let isolated = MeshChange::Isolated([(crate::common::ns("evil"), api())].into());
-    assert_eq!(feeds.each_mut().map(|feed| advance(feed, &cluster)), [vec![isolated], vec![], vec![]]);
-    assert_eq!(feeds.each_ref().map(Feed::has_new_response), [true, false, false]);
+    assert_eq!(feeds.each_mut().map(|feed| advance(feed, &cluster)), [vec![isolated], vec![]]);
+    assert_eq!(feeds.each_ref().map(Feed::has_new_response), [true, false]);
     undo(&mut cluster, id).expect("undone");
     assert_eq!(advance(&mut feeds[0], &cluster), [MeshChange::Isolated(BTreeSet::new())]);
 }

@@ -4,16 +4,15 @@
 use ca::Parent;
 use ca::issuer::{LoginSettings, TrustedIssuer};
 use state::{
-    ClusterCommand, Command, EntryBody, EntryCommand, GroupCommand, IssuerCommand, NodeReport, OperatorCommand,
-    RoleCommand,
+    Command, EntryBody, EntryCommand, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand,
 };
 use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use types::{
-    Binding, EntryName, GroupName, IssuerName, Member, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope,
-    SpkiHash,
+    Binding, EntryName, GroupName, IdentityProviderName, Member, Millis, OperatorName, Principal, Role,
+    Scope, SpkiHash,
 };
 
-use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, node_report, refusal_reason, snapshot_bytes};
+use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, snapshot_bytes};
 
 const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
 const ROOT: &str = "operators/root";
@@ -150,23 +149,6 @@ fn her_change_counts_until_the_item_is_deleted() {
     assert_eq!(left_by_mallory(&cluster), ["issuers/corp"]);
 }
 
-#[test]
-fn rows_from_before_version_4_are_counted_as_unknown() {
-    let mut cluster = Cluster::at_version(2);
-    run(&mut cluster, MALLORY, enroll("second", 10));
-    run(&mut cluster, MALLORY, set_issuer("own", "cli"));
-    let revoke = OperatorCommand::EnsureRevoked { name: operator("second"), with_secrets: true };
-    assert_eq!(refusal_reason(cluster.execute(revoke)), Some(Reason::PreconditionFailed));
-    cluster.send_report(NodeReport { max_version: 4, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("is accepted");
-    run(&mut cluster, ROOT, ClusterCommand::RaiseVersion { version: 4 });
-    // A later change does not make its author the creator.
-    run(&mut cluster, ROOT, set_issuer("own", "other"));
-    run(&mut cluster, MALLORY, enroll("third", 11));
-    assert_eq!(left_by_mallory(&cluster), ["operators/third"]);
-    let unknown = cluster.state.remaining_access(&operator("mallory")).unknown;
-    assert_eq!(unknown, [("issuer", 1), ("namespace", 1), ("node", 1), ("operator", 2), ("role", 1)].into());
-}
-
 /// The table is filled by comparing trees, whose shape differs between a node that loaded a snapshot and one that did not.
 #[test]
 fn table_follows_the_rows_whatever_their_history() {
@@ -196,5 +178,4 @@ fn table_follows_the_rows_whatever_their_history() {
         (remaining.items.len(), remaining.omitted),
         (REMAINING_ACCESS_PER_KIND_MAX, [("entry", omitted)].into())
     );
-    assert!(remaining.unknown.is_empty());
 }

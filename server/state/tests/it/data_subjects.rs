@@ -185,15 +185,6 @@ fn tombstone_spans_every_key_of_a_recreated_subject() {
 }
 
 #[test]
-fn version_1_refuses_subjects_holds_and_their_quota() {
-    let mut cluster = Cluster::at_version(1);
-    assert_eq!(run(&mut cluster, create_namespace(Some(1))), Err(Reason::PreconditionFailed));
-    run(&mut cluster, create_namespace(None)).expect("created");
-    assert_eq!(as_node(&mut cluster, first_use(&[ALICE], 1)), Err(Reason::PreconditionFailed));
-    assert_eq!(run(&mut cluster, hold(None)), Err(Reason::PreconditionFailed));
-}
-
-#[test]
 fn erasure_is_atomic_and_idempotent() {
     let mut cluster = cluster_with(&[ALICE]);
     assert_eq!(run(&mut cluster, erase(&[ALICE, BOB], false)), Err(Reason::NotFound));
@@ -367,15 +358,4 @@ fn restore_replays_holds_but_not_releases() {
 
     let mut quarantined = open_next_generation(before_hold.reconcile_with_journals(&[]).expect("no journal"), 0xe1);
     assert_eq!(run(&mut quarantined, erase(&[ALICE], true)), Err(Reason::RestoreQuarantine));
-}
-
-#[test]
-fn replay_raises_the_version_of_an_older_backup() {
-    let mut old = Cluster::at_version(1);
-    run(&mut old, create_namespace(None)).expect("created");
-    let mut upgraded = cluster_with(&[]);
-    assert_eq!(restore(&old.state, &upgraded, 0xe1).state.version(), 1);
-    run(&mut upgraded, hold(None)).expect("placed");
-    let restored = restore(&old.state, &upgraded, 0xe1).state;
-    assert_eq!((restored.version(), restored.has_holds(&ns())), (2, true));
 }

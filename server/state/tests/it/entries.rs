@@ -352,7 +352,6 @@ fn inactive_agent_is_pruned_after_months() {
         agent: agent("here"),
         sequence: cluster.state.bundle_sequence(),
         tainted_replaced: true,
-        lacks_external: false,
     });
     cluster.propose(proposal(Principal::Agent(agent("here")), ack)).reply.expect("should be present");
     let expiry = cluster.state.agent(&agent("here")).expect("row exists").expires;
@@ -419,7 +418,6 @@ fn reattestation_does_not_restore_revoked_roles() {
         agent: agent("host-a"),
         sequence: cluster.state.bundle_sequence(),
         tainted_replaced: true,
-        lacks_external: false,
     });
     cluster.propose(proposal(Principal::Agent(agent("host-a")), ack)).reply.expect("should be present");
     let acknowledged = cluster.state.agent(&agent("host-a")).expect("row exists").acknowledged;
@@ -448,7 +446,7 @@ fn reattestation_does_not_restore_revoked_roles() {
 }
 
 #[test]
-fn aws_instance_needs_version_5_and_enrolls_only_once() {
+fn aws_instance_enrolls_only_once() {
     let certificates = include_bytes!("../../../../ca/core/src/attest/testdata/aws.pem");
     let certificates = crypto::pki_file::certificates(certificates).expect("has a certificate");
     let attestor = Box::new(ca::Attestor {
@@ -458,8 +456,7 @@ fn aws_instance_needs_version_5_and_enrolls_only_once() {
         allowed_namespaces: [ns("default")].into(),
     });
     let set = AttestorCommand::Set { name: AttestorName::parse("fleet").expect("valid name"), attestor };
-    assert!(Cluster::at_version(4).execute(set.clone()).is_err());
-    let mut cluster = Cluster::at_version(5);
+    let mut cluster = Cluster::initialized();
     cluster.execute(set).expect("set");
     admit_agent(&mut cluster, 1).expect("enrolls");
     cluster.advance_to(INIT_TIME.after(limits::REATTESTATION_INTERVAL_MIN));
@@ -467,32 +464,6 @@ fn aws_instance_needs_version_5_and_enrolls_only_once() {
     admit_agent(&mut cluster, 1).expect("enrolls again with the same key");
     cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: false }).expect("evicted");
     admit_agent(&mut cluster, 2).expect("enrolls with a new key");
-}
-
-#[test]
-fn new_selectors_need_version_5() {
-    let name = |name: &str| EntryName::parse(name).expect("valid name");
-    for selector in ["unix:user:api", "docker:label:app:api", "k8s:node-name:n1", "agent:group:web"] {
-        let selectors = vec!["unix:uid:1".to_owned(), selector.to_owned()];
-        let plain = entry_body("/ns/default/api", Parent::AnyAgent);
-        let body = EntryBody { selectors: selectors.clone(), ..plain.clone() };
-        let settings = NamespaceSettings { selectors, ..NamespaceSettings::default() };
-        let (id, kek_wrapped) = (KeyId([0x70; 16]), vec![0x77; 81]);
-        let commands: [Command; 4] = [
-            EntryCommand::Create { namespace: ns("default"), name: name("new"), body: body.clone() }.into(),
-            EntryCommand::Update { namespace: ns("default"), name: name("api"), body }.into(),
-            NamespaceCommand::Create { name: ns("pay"), id, settings: settings.clone(), kek_wrapped }.into(),
-            NamespaceCommand::Update { name: ns("default"), settings }.into(),
-        ];
-        for command in commands {
-            for (version, expected) in [(4, Some(Reason::InvalidArgument)), (5, None)] {
-                let mut cluster = Cluster::at_version(version);
-                let create = EntryCommand::Create { namespace: ns("default"), name: name("api"), body: plain.clone() };
-                cluster.execute(create).expect("created");
-                assert_eq!(refusal_reason(cluster.execute(command.clone())), expected, "{command:?}");
-            }
-        }
-    }
 }
 
 #[test]

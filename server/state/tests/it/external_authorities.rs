@@ -93,7 +93,6 @@ fn only_the_named_principal_can_sync() {
     assert_eq!(cluster.state.external_bundle(), Some(new.clone()));
     cluster.execute(set(&old)).expect("ends the sync");
     assert_eq!(refusal_reason(cluster.execute(sync(&new, 0))), Some(Reason::PreconditionFailed));
-    assert!(Cluster::at_version(4).execute(start_sync()).is_err());
 }
 
 #[test]

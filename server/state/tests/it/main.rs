@@ -48,5 +48,6 @@ mod stored_types;
 mod tenants;
 mod time;
 mod trust;
+mod upgrade;
 mod usage;
 mod vault_keys;

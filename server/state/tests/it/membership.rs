@@ -1,4 +1,4 @@
-//! Tests of cluster membership: joining, promoting, replacing and removing nodes, and raising the cluster version.
+//! Tests of cluster membership: joining, promoting, replacing and removing nodes.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, forced_removal, join_token, node_info, node_report, proposal, refusal_reason};
@@ -34,9 +34,8 @@ pub(crate) fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
     }
 }
 
-fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
-    let report =
-        NodeReport { audit_size, api_address: "a:2".to_owned(), max_version: supports, ..node_report(node, INIT_TIME) };
+fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64) {
+    let report = NodeReport { audit_size, api_address: "a:2".to_owned(), ..node_report(node, INIT_TIME) };
     cluster.send_report(report).reply.expect("report is accepted");
 }
 
@@ -54,7 +53,7 @@ fn remove(cluster: &mut Cluster, node: NodeId, audit_closed: Option<u64>, forced
 fn removed_node_key_and_id_are_never_reused() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
-    report(&mut cluster, two, 7, 1);
+    report(&mut cluster, two, 7);
     let (before, trust) = (cluster.state.global_revision(), cluster.state.trust_sequence());
     assert_eq!(remove(&mut cluster, two, Some(7), false), Ok(Reply::Done));
     assert!(cluster.state.node(two).is_none() && cluster.state.report(two).is_none());
@@ -78,7 +77,7 @@ fn removed_node_key_and_id_are_never_reused() {
 fn removal_needs_committed_audit_log_or_force() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
-    report(&mut cluster, two, 7, 1);
+    report(&mut cluster, two, 7);
     for audit_closed in [None, Some(8)] {
         let refusal =
             remove(&mut cluster, two, audit_closed, false).expect_err("end of the audit log is not committed");
@@ -95,7 +94,7 @@ fn removal_needs_committed_audit_log_or_force() {
 #[test]
 fn last_voter_cannot_be_removed() {
     let mut cluster = Cluster::initialized();
-    report(&mut cluster, NodeId(1), 0, 1);
+    report(&mut cluster, NodeId(1), 0);
     join(&mut cluster, 2, true);
     let refusal = remove(&mut cluster, NodeId(1), Some(0), true).expect_err("last voter cannot be removed");
     assert_eq!(refusal.reason, Reason::PreconditionFailed);
@@ -153,28 +152,10 @@ fn node_can_only_remove_replaced_node() {
 }
 
 #[test]
-fn raising_version_needs_support_from_all_nodes() {
-    let mut cluster = Cluster::at_version(1);
-    let two = join(&mut cluster, 2, false);
-    let raise = |version| Command::Cluster(ClusterCommand::RaiseVersion { version });
-    assert_eq!((cluster.state.version(), cluster.state.max_supported_version()), (1, None));
-    report(&mut cluster, NodeId(1), 0, 3);
-    let refusal = cluster.execute(raise(2)).expect_err("node-2 has not reported");
-    assert!(refusal.message.contains("node-2") && !refusal.message.contains("node-1"), "{}", refusal.message);
-    report(&mut cluster, two, 0, 2);
-    assert_eq!(cluster.state.max_supported_version(), Some(2));
-    assert_eq!(refusal_reason(cluster.execute(raise(3))), Some(Reason::PreconditionFailed));
-    assert_eq!(cluster.execute(raise(2)), Ok(Reply::Done));
-    assert_eq!(cluster.state.version(), 2);
-    assert_eq!(refusal_reason(cluster.execute(raise(2))), Some(Reason::PreconditionFailed), "version must increase");
-    cluster.state.check().expect("consistent");
-}
-
-#[test]
 fn removed_node_is_tracked_until_departure_settles() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
-    report(&mut cluster, two, 0, 1);
+    report(&mut cluster, two, 0);
     assert!(remove(&mut cluster, two, None, true).is_ok());
     assert_eq!(cluster.state.removed_nodes().map(|(node, _)| node).collect::<Vec<_>>(), [two]);
     let settle = || proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::SettleDeparture { node: two }));

@@ -31,10 +31,6 @@ impl Feed {
         Self(MeshFeed::for_agent(agent), Arc::default())
     }
 
-    pub(crate) fn with_isolated(self, supports_isolated: bool) -> Self {
-        Self(self.0.with_isolated(supports_isolated), self.1)
-    }
-
     pub(crate) const fn has_new_response(&self) -> bool {
         self.0.has_new_response()
     }

@@ -17,8 +17,7 @@ use crate::mesh::Feed;
 const API: &str = "spiffe://example.org/billing/api";
 
 #[test]
-fn prefixes_need_version_2_and_cannot_overlap() {
-    assert_eq!(assign(&mut Cluster::at_version(1), "default", &["/billing"]), Err(Reason::PreconditionFailed));
+fn prefixes_cannot_overlap() {
     let mut cluster = two_namespaces();
     assign(&mut cluster, "pay", &["/billing/eu"]).expect("assigned");
     for prefix in ["/billing", "/billing/eu", "/billing/eu/api"] {
@@ -95,7 +94,7 @@ fn mesh_agents_receive_prefixes_only_when_they_change() {
         let changes = feed.advance(&cluster.state, &BTreeSet::from([ns("default")]));
         changes.iter().any(|change| matches!(change, MeshChange::PathPrefixes(_)))
     };
-    assert!(!has_prefixes(&cluster), "an agent of an earlier build could not parse the update");
+    assert!(!has_prefixes(&cluster));
     assign(&mut cluster, "pay", &["/billing"]).expect("assigned");
     assert!(has_prefixes(&cluster));
     assert!(!has_prefixes(&cluster));

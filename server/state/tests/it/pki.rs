@@ -134,11 +134,7 @@ fn versions(state: &State) -> Vec<(u32, &'static str)> {
 
 /// Returns a cluster in which `pay` has `example.org` and a profile, and `ops` has `ops.internal.example.org`.
 pub(crate) fn cluster() -> Cluster {
-    cluster_at(state::VERSION_NEWEST)
-}
-
-pub(crate) fn cluster_at(version: u32) -> Cluster {
-    let mut cluster = Cluster::at_version(version);
+    let mut cluster = Cluster::initialized();
     run(&mut cluster, create_namespace("pay", 8, "example.org")).expect("created");
     run(&mut cluster, create_namespace("ops", 9, "ops.internal.example.org")).expect("created");
     run(&mut cluster, create_issuer(1, Some(chain(200)))).expect("created");
@@ -193,24 +189,12 @@ fn expiry_queries_skip_renewed_revoked_and_expired_certificates() {
 }
 
 #[test]
-fn issuer_needs_version_2_and_a_plain_url() {
-    assert_eq!(run(&mut Cluster::at_version(1), create_issuer(1, None)), Err(Reason::PreconditionFailed));
+fn issuer_needs_a_plain_url() {
     let mut cluster = cluster();
     let update = |url| CertificateIssuerCommand::Update { name: corp(), settings: settings(url) };
     assert_eq!(run(&mut cluster, update("https://[::1]:8080/ca")), Ok(Reply::Done));
     for url in ["", "http://", "ldap://a", "http://a/", "http://a?b", "http://u@a", "http://ä", "http:///a"] {
         assert_eq!(run(&mut cluster, update(url)), Err(Reason::InvalidArgument), "{url}");
-    }
-}
-
-#[test]
-fn profile_subject_needs_version_4() {
-    for (version, expected) in [(3, Err(Reason::PreconditionFailed)), (4, Ok(Reply::Done))] {
-        let mut command = set_profile("example.org");
-        if let CertificateProfileCommand::Set { spec, .. } = &mut command {
-            "O=Example".clone_into(&mut spec.subject);
-        }
-        assert_eq!(run(&mut cluster_at(version), command), expected);
     }
 }
 
@@ -257,37 +241,33 @@ fn create_entry(name: &str, dns_name: &str) -> EntryCommand {
 
 #[test]
 fn entry_cannot_have_the_name_of_another_namespace() {
-    for (version, expected) in [(3, Ok(Reply::Done)), (4, Err(Reason::OutsideNamespace))] {
-        let mut cluster = cluster_at(version);
-        assert_eq!(run(&mut cluster, create_entry("own", "{host}.example.org")), Ok(Reply::Done));
-        for (name, dns_name) in [("a", "DB.ops.internal.example.org"), ("b", "{host}.ops.internal.example.org")] {
-            assert_eq!(run(&mut cluster, create_entry(name, dns_name)), expected, "{dns_name}");
-            let EntryCommand::Create { namespace, body, .. } = create_entry(name, dns_name) else { unreachable!() };
-            let update = EntryCommand::Update { namespace, name: "own".parse().expect("valid name"), body };
-            assert_eq!(run(&mut cluster, update), expected, "{dns_name}");
-        }
+    let mut cluster = cluster();
+    assert_eq!(run(&mut cluster, create_entry("own", "{host}.example.org")), Ok(Reply::Done));
+    for (name, dns_name) in [("a", "DB.ops.internal.example.org"), ("b", "{host}.ops.internal.example.org")] {
+        assert_eq!(run(&mut cluster, create_entry(name, dns_name)), Err(Reason::OutsideNamespace), "{dns_name}");
+        let EntryCommand::Create { namespace, body, .. } = create_entry(name, dns_name) else { unreachable!() };
+        let update = EntryCommand::Update { namespace, name: "own".parse().expect("valid name"), body };
+        assert_eq!(run(&mut cluster, update), Err(Reason::OutsideNamespace), "{dns_name}");
     }
 }
 
 #[test]
 fn later_suffix_takes_its_names_from_entries_and_warns() {
-    for (version, taken, effect) in [(3, 0, "will omit after"), (4, 1, "SVIDs omit")] {
-        let mut cluster = cluster_at(version);
-        run(&mut cluster, create_entry("db", "db.hr.example.org")).expect("created");
-        issue(&mut cluster, signed(1, "*.example.org", 90)).expect("issued");
-        assert_eq!(cluster.state.certificate_warnings(), Vec::<String>::new());
+    let mut cluster = cluster();
+    run(&mut cluster, create_entry("db", "db.hr.example.org")).expect("created");
+    issue(&mut cluster, signed(1, "*.example.org", 90)).expect("issued");
+    assert_eq!(cluster.state.certificate_warnings(), Vec::<String>::new());
 
-        run(&mut cluster, create_namespace("hr", 10, "hr.example.org")).expect("created");
-        let mut names = ["db.hr.example.org", "a.example.org"].map(|name| name.parse().expect("valid name")).to_vec();
-        assert_eq!((cluster.state.take_foreign_names(&ns("pay"), &mut names).len(), names.len()), (taken, 2 - taken));
-        let warnings = cluster.state.certificate_warnings();
-        let [entry, certificate] = warnings.as_slice() else { unreachable!("{warnings:?}") };
-        assert!(entry.contains("namespaces/pay/entries/db") && entry.contains(effect), "{entry}");
-        assert!(certificate.contains(&serial(1).to_hex()), "{certificate}");
+    run(&mut cluster, create_namespace("hr", 10, "hr.example.org")).expect("created");
+    let mut names = ["db.hr.example.org", "a.example.org"].map(|name| name.parse().expect("valid name")).to_vec();
+    assert_eq!((cluster.state.take_foreign_names(&ns("pay"), &mut names).len(), names.len()), (1, 1));
+    let warnings = cluster.state.certificate_warnings();
+    let [entry, certificate] = warnings.as_slice() else { unreachable!("{warnings:?}") };
+    assert!(entry.contains("namespaces/pay/entries/db") && entry.contains("SVIDs omit"), "{entry}");
+    assert!(certificate.contains(&serial(1).to_hex()), "{certificate}");
 
-        run(&mut cluster, destroy_namespace("hr")).expect("destroyed");
-        assert_eq!((cluster.state.certificate_warnings().len(), cluster.state.check()), (0, Ok(())));
-    }
+    run(&mut cluster, destroy_namespace("hr")).expect("destroyed");
+    assert_eq!((cluster.state.certificate_warnings().len(), cluster.state.check()), (0, Ok(())));
 }
 
 #[test]
@@ -297,18 +277,14 @@ fn address_belongs_to_the_narrowest_range() {
         let (name, spec) = ("hosts".parse().expect("valid name"), Profile { ip_ranges, ..Profile::default() });
         CertificateProfileCommand::Set { namespace: ns(namespace), name, issuer: corp(), spec: Box::new(spec) }
     };
-    for (version, expected, warnings) in [(3, Ok(()), 1), (4, Err(Reason::OutsideNamespace), 0)] {
-        let mut cluster = cluster_at(version);
-        run(&mut cluster, set_range("ops")).expect("set");
-        assert_eq!(issue(&mut cluster, signed(1, "127.2.0.1", 90)), Ok(()));
-        assert_eq!(issue(&mut cluster, signed(2, "127.1.0.1", 90)), expected);
-        let presented = Some(signed(3, "127.1.0.1", 90));
-        assert_eq!(run(&mut cluster, revoke("pay", 3, presented)).map(drop), expected);
-        assert_eq!(cluster.state.certificate_warnings().len(), warnings);
-        run(&mut cluster, set_range("pay")).expect("shared");
-        assert_eq!(issue(&mut cluster, signed(4, "127.1.0.1", 90)), Ok(()));
-        assert_eq!(cluster.state.certificate_warnings().len(), 0);
-    }
+    let mut cluster = cluster();
+    run(&mut cluster, set_range("ops")).expect("set");
+    assert_eq!(issue(&mut cluster, signed(1, "127.2.0.1", 90)), Ok(()));
+    assert_eq!(issue(&mut cluster, signed(2, "127.1.0.1", 90)), Err(Reason::OutsideNamespace));
+    let presented = Some(signed(3, "127.1.0.1", 90));
+    assert_eq!(run(&mut cluster, revoke("pay", 3, presented)), Err(Reason::OutsideNamespace));
+    run(&mut cluster, set_range("pay")).expect("shared");
+    assert_eq!(issue(&mut cluster, signed(4, "127.1.0.1", 90)), Ok(()));
 }
 
 #[test]
@@ -337,7 +313,7 @@ fn revocation_is_permanent_and_limited_to_the_namespace() {
 
 #[test]
 fn shared_suffix_does_not_allow_revoking_with_another_namespaces_issuer() {
-    let mut cluster = cluster_at(4);
+    let mut cluster = cluster();
     run(&mut cluster, create_namespace("other", 21, "example.org")).expect("created");
     let presented = || Some(signed(2, "a.example.org", 90));
     assert_eq!(run(&mut cluster, revoke("other", 2, presented())), Err(Reason::OutsideNamespace));
@@ -367,16 +343,13 @@ fn inventory_size_is_limited_per_namespace() {
 #[test]
 fn requester_leaves_room_for_the_others() {
     let half = INVENTORY_BYTES_PER_NAMESPACE_MAX / 2;
-    for (version, expected) in [(3, Ok(())), (4, Err(Reason::LimitExceeded))] {
-        let mut cluster = cluster_at(version);
-        issue(&mut cluster, SignedCertificate { der: vec![0; half], ..signed(1, "a.example.org", 90) })
-            .expect("issued");
-        run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
-        assert_eq!(issue(&mut cluster, signed(2, "a.example.org", 90)), expected);
-        assert!(cluster.state.certificate_warnings().concat().contains("`operators/root` has"));
-        let other = Principal::parse("operators/other").expect("valid principal");
-        assert_eq!(cluster.state.check_requester_share(&ns("pay"), &other, half / 2), Ok(()));
-    }
+    let mut cluster = cluster();
+    issue(&mut cluster, SignedCertificate { der: vec![0; half], ..signed(1, "a.example.org", 90) }).expect("issued");
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+    assert_eq!(issue(&mut cluster, signed(2, "a.example.org", 90)), Err(Reason::LimitExceeded));
+    assert!(cluster.state.certificate_warnings().concat().contains("`operators/root` has"));
+    let other = Principal::parse("operators/other").expect("valid principal");
+    assert_eq!(cluster.state.check_requester_share(&ns("pay"), &other, half / 2), Ok(()));
 }
 
 #[test]
@@ -499,7 +472,6 @@ fn restore_replays_revocations_even_without_the_certificate() {
     assert_eq!((crl(&second.state), revocation(&second.state)), (crl(&cluster.state), revocation(&cluster.state)));
     assert_eq!(crl(&restore(&backup, &second, 0xe2).state), (2, vec![serial(1), serial(2)]));
     assert_eq!(crl(&restore(&cluster.state, &second, 0xe2).state).0, 2, "nothing is counted twice");
-    assert_eq!(restore(&Cluster::at_version(1).state, &cluster, 0xe1).state.version(), 2);
     assert_eq!(second.state.check(), Ok(()));
 
     let mut quarantined = open_next_generation(backup.reconcile_with_journals(&[]).expect("no journal"), 0xe1);
@@ -525,9 +497,8 @@ fn imported_issuer_keeps_revocations_and_accepts_new_ones() {
     if let CertificateIssuerCommand::Create { imported_crl, .. } = &mut command {
         *imported_crl = Some(vec![(serial(7), revocation)]);
     }
-    assert!(run(&mut Cluster::at_version(3), command.clone()).is_err());
 
-    let mut cluster = Cluster::at_version(4);
+    let mut cluster = Cluster::initialized();
     run(&mut cluster, command).expect("imported");
     assert_eq!(cluster.state.imported_revocations(&KEY), [(serial(7), revocation)]);
 

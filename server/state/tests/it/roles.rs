@@ -56,28 +56,25 @@ fn roles_at(cluster: &Cluster, principal: &str, now: Time) -> Vec<Role> {
 
 #[test]
 fn records_show_access_gained_through_a_group() {
-    for version in [7, 8] {
-        let mut cluster = Cluster::at_version(version);
-        enroll(&mut cluster, "eve", 7);
-        let grant = |text| Command::from(RoleCommand::Grant(binding(text)));
-        for (actor, command, expected) in [
-            ("root", create_group("admins", &["operators/root"]).into(), [false, false]),
-            ("root", grant("groups/admins admin cluster"), [false, true]),
-            ("eve", create_group("team", &[WORKLOAD]).into(), [false, false]),
-            ("eve", update_group("team", &["operators/eve"], &[]).into(), [true, false]),
-            ("eve", update_group("team", &["operators/root"], &[]).into(), [false, false]),
-            ("eve", grant("groups/team key-user namespaces/default"), [true, false]),
-            ("root", update_group("admins", &["operators/eve"], &[]).into(), [false, true]),
-            ("root", update_group("admins", &[], &["operators/eve"]).into(), [false, false]),
-        ] {
-            let (description, is_grant) = (format!("{version} {command:?}"), matches!(command, Command::Role(_)));
-            let outcome = cluster.execute_as(Principal::parse(&format!("operators/{actor}")).expect("valid"), command);
-            assert!(outcome.reply.is_ok(), "{description}: {:?}", outcome.reply);
-            let event = record(outcome);
-            let found = [event.detail.get("includes_caller").is_some(), detail(&event, "role") == Some("admin")];
-            let expected = [expected[0] && version >= 8, expected[1] && (is_grant || version >= 8)];
-            assert_eq!(found, expected, "{description}");
-        }
+    let mut cluster = Cluster::initialized();
+    enroll(&mut cluster, "eve", 7);
+    let grant = |text| Command::from(RoleCommand::Grant(binding(text)));
+    for (actor, command, expected) in [
+        ("root", create_group("admins", &["operators/root"]).into(), [false, false]),
+        ("root", grant("groups/admins admin cluster"), [false, true]),
+        ("eve", create_group("team", &[WORKLOAD]).into(), [false, false]),
+        ("eve", update_group("team", &["operators/eve"], &[]).into(), [true, false]),
+        ("eve", update_group("team", &["operators/root"], &[]).into(), [false, false]),
+        ("eve", grant("groups/team key-user namespaces/default"), [true, false]),
+        ("root", update_group("admins", &["operators/eve"], &[]).into(), [false, true]),
+        ("root", update_group("admins", &[], &["operators/eve"]).into(), [false, false]),
+    ] {
+        let description = format!("{command:?}");
+        let outcome = cluster.execute_as(Principal::parse(&format!("operators/{actor}")).expect("valid"), command);
+        assert!(outcome.reply.is_ok(), "{description}: {:?}", outcome.reply);
+        let event = record(outcome);
+        let found = [event.detail.get("includes_caller").is_some(), detail(&event, "role") == Some("admin")];
+        assert_eq!(found, expected, "{description}");
     }
 }
 

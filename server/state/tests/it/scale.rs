@@ -86,13 +86,10 @@ fn limits_refuse_growth_until_they_are_raised() {
 
 #[test]
 fn new_agent_does_not_make_other_changes_conflict() {
-    for version in [1, 2] {
-        let mut cluster = Cluster::at_version(version);
-        let before = cluster.state.global_revision();
-        enroll(&mut cluster, 0x51).expect("enrolls");
-        assert_eq!(cluster.state.global_revision() == before, version == 2);
-        assert_eq!(execute(&mut cluster, set_limits(ClusterLimits::default())).is_ok(), version == 2);
-    }
+    let mut cluster = Cluster::initialized();
+    let before = cluster.state.global_revision();
+    enroll(&mut cluster, 0x51).expect("enrolls");
+    assert_eq!(cluster.state.global_revision(), before);
 }
 
 #[test]

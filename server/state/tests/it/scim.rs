@@ -56,8 +56,8 @@ fn eng() -> GroupName {
 }
 
 /// Returns a cluster in which the group `eng` lists the provisioned group `Engineering`, whose member is `Alice`.
-fn cluster_with_mapping(version: u32) -> Cluster {
-    let mut cluster = Cluster::at_version(version);
+fn cluster_with_mapping() -> Cluster {
+    let mut cluster = Cluster::initialized();
     assert_eq!(set_case_rule(&mut cluster, None), None);
     create(&mut cluster, "1", "Alice", "").expect("created");
     send(&mut cluster, 0, create_group(["1".to_owned()].into())).expect("created");
@@ -80,50 +80,45 @@ fn is_in_eng(cluster: &Cluster, name: &str) -> bool {
 }
 
 #[test]
-fn a_mapping_stays_with_its_group_from_version_4() {
-    for (version, is_stable) in [(3, false), (4, true)] {
-        let mut cluster = cluster_with_mapping(version);
-        create(&mut cluster, "2", "eve", "").expect("created");
-        let named = |name: &str| ScimGroupChange {
-            display_name: Some(name.to_owned()),
-            add: ["2".to_owned()].into(),
-            ..ScimGroupChange::default()
-        };
-        let create = |id: &str, name| ScimCommand::CreateGroup { issuer: corp(), id: id.into(), change: named(name) };
-        let rename = |id: &str, name| {
-            let change = ScimGroupChange { add: BTreeSet::new(), ..named(name) };
-            ScimCommand::UpdateGroup { issuer: corp(), id: id.into(), change }
-        };
-        send(&mut cluster, 0, create("h", "Book club")).expect("created");
-        assert_eq!(send(&mut cluster, 0, rename("h", "Admins")).is_err(), is_stable, "mapped, but not provisioned");
-        send(&mut cluster, 0, rename("g", "R&D")).expect("renamed");
-        send(&mut cluster, 0, rename("h", "Engineering")).expect("renamed");
-        assert_eq!(["Alice", "eve"].map(|name| is_in_eng(&cluster, name)), [is_stable, !is_stable]);
+fn a_mapping_stays_with_its_group() {
+    let mut cluster = cluster_with_mapping();
+    create(&mut cluster, "2", "eve", "").expect("created");
+    let named = |name: &str| ScimGroupChange {
+        display_name: Some(name.to_owned()),
+        add: ["2".to_owned()].into(),
+        ..ScimGroupChange::default()
+    };
+    let create = |id: &str, name| ScimCommand::CreateGroup { issuer: corp(), id: id.into(), change: named(name) };
+    let rename = |id: &str, name| {
+        let change = ScimGroupChange { add: BTreeSet::new(), ..named(name) };
+        ScimCommand::UpdateGroup { issuer: corp(), id: id.into(), change }
+    };
+    send(&mut cluster, 0, create("h", "Book club")).expect("created");
+    assert!(send(&mut cluster, 0, rename("h", "Admins")).is_err(), "mapped, but not provisioned");
+    send(&mut cluster, 0, rename("g", "R&D")).expect("renamed");
+    send(&mut cluster, 0, rename("h", "Engineering")).expect("renamed");
+    assert_eq!(["Alice", "eve"].map(|name| is_in_eng(&cluster, name)), [true, false]);
 
-        send(&mut cluster, 0, ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }).expect("deleted");
-        send(&mut cluster, 0, create("i", "R&D")).expect("created");
-        assert_eq!(is_in_eng(&cluster, "eve"), !is_stable);
-        cluster.state.check().expect("consistent");
-    }
+    send(&mut cluster, 0, ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }).expect("deleted");
+    send(&mut cluster, 0, create("i", "R&D")).expect("created");
+    assert!(!is_in_eng(&cluster, "eve"));
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn a_new_user_inherits_no_roles_with_a_name_from_version_4() {
-    for (version, expected) in [(3, None), (4, Some(Reason::AlreadyExists))] {
-        let mut cluster = cluster_with_mapping(version);
-        cluster.execute(RoleCommand::Grant(auditor("Alice"))).expect("granted");
-        create(&mut cluster, "2", "eve", "").expect("created");
-        send(&mut cluster, 0, update("1", Some("Alicia"), None)).expect("renamed");
-        assert_eq!(refusal_reason(send(&mut cluster, 0, update("2", Some("Alice"), None))), expected);
-        cluster.execute(RoleCommand::Revoke(auditor("Alice"))).expect("revoked");
-        send(&mut cluster, 0, update("2", Some("Alice"), None)).expect("the name has nothing left");
-    }
+fn a_new_user_inherits_no_roles_with_a_name() {
+    let mut cluster = cluster_with_mapping();
+    cluster.execute(RoleCommand::Grant(auditor("Alice"))).expect("granted");
+    create(&mut cluster, "2", "eve", "").expect("created");
+    send(&mut cluster, 0, update("1", Some("Alicia"), None)).expect("renamed");
+    assert_eq!(refusal_reason(send(&mut cluster, 0, update("2", Some("Alice"), None))), Some(Reason::AlreadyExists));
+    cluster.execute(RoleCommand::Revoke(auditor("Alice"))).expect("revoked");
+    send(&mut cluster, 0, update("2", Some("Alice"), None)).expect("the name has nothing left");
 }
 
 #[test]
 fn another_spelling_has_no_provisioned_groups_if_case_matters() {
-    assert!(set_case_rule(&mut cluster_with_mapping(2), Some(false)).is_some(), "the setting needs version 4");
-    let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(4), Feed::default(), [default_ns()].into());
+    let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(), Feed::default(), [default_ns()].into());
     feed.advance(&cluster.state, &namespaces);
     assert!(is_in_eng(&cluster, "alice"));
     assert_eq!(set_case_rule(&mut cluster, Some(false)), None);
@@ -135,7 +130,7 @@ fn another_spelling_has_no_provisioned_groups_if_case_matters() {
 
 #[test]
 fn ignoring_case_converts_existing_grants_and_refuses_other_spellings() {
-    let mut cluster = cluster_with_mapping(4);
+    let mut cluster = cluster_with_mapping();
     cluster.execute(RoleCommand::Grant(auditor("Eve"))).expect("granted");
     cluster.execute(RoleCommand::GrantUntil(auditor("eVe"), at(600))).expect("granted");
     let add = [Member::Principal(user("Eve"))].into();

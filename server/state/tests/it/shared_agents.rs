@@ -3,15 +3,16 @@
 
 use ca::Parent;
 use state::{
-    AttestorCommand, ClusterCommand, Command, DeliveryDiff, EntryBody, EntryCommand, GroupCommand, JoinKind,
-    JoinTokenCommand, NamespaceCommand, NamespaceSettings, NodeReport, RoleCommand,
+    AttestorCommand, Command, DeliveryDiff, EntryBody, EntryCommand, GroupCommand, JoinKind,
+    JoinTokenCommand, NamespaceCommand, NamespaceSettings, RoleCommand,
 };
 use types::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use types::{
-    AttestorName, Binding, EntryName, GroupName, KeyId, Member, Millis, NodeId, Principal, Reason, Role, Scope, TokenId,
+    AttestorName, Binding, EntryName, GroupName, KeyId, Member, Millis, Principal, Reason, Role, Scope, TokenId,
 };
 
-use crate::common::{Cluster, INIT_TIME, edge, entry_body, node_report, ns, refusal_reason};
+use crate::common::{Cluster, INIT_TIME, edge, entry_body, ns, refusal_reason};
+use crate::pki::restore;
 
 const REFUSED: Option<Reason> = Some(Reason::PreconditionFailed);
 
@@ -20,8 +21,8 @@ fn settings(selectors: &str) -> NamespaceSettings {
 }
 
 /// Returns a cluster with the namespaces `pay` and `evil`, in which the agent `edge` serves `pay`.
-fn cluster(version: u32, pay: &str, evil: &str) -> Cluster {
-    let mut cluster = Cluster::at_version(version);
+fn cluster(pay: &str, evil: &str) -> Cluster {
+    let mut cluster = Cluster::initialized();
     for (number, name, selectors) in [(1, "pay", pay), (2, "evil", evil)] {
         let (id, kek_wrapped, settings) = (KeyId([number; 16]), vec![number; 64], settings(selectors));
         cluster.execute(NamespaceCommand::Create { name: ns(name), id, settings, kek_wrapped }).expect("created");
@@ -91,13 +92,11 @@ fn no_route_shares_an_agent_between_namespaces_that_overlap() {
         (separate(), update("evil", settings("unix:uid:1"))),
     ];
     for (before, last) in routes {
-        for (version, expected) in [(3, None), (4, REFUSED)] {
-            let mut cluster = cluster(version, "", "");
-            before.iter().for_each(|command| drop(cluster.execute(command.clone()).expect("is harmless")));
-            assert_eq!(refusal_reason(cluster.execute(last.clone())), expected, "{last:?}");
-            assert_eq!(cluster.state.shared_agent_warnings().is_empty(), expected.is_some(), "{last:?}");
-            assert_eq!(cluster.state.check(), Ok(()));
-        }
+        let mut cluster = cluster("", "");
+        before.iter().for_each(|command| drop(cluster.execute(command.clone()).expect("is harmless")));
+        assert_eq!(refusal_reason(cluster.execute(last.clone())), REFUSED, "{last:?}");
+        assert!(cluster.state.shared_agent_warnings().is_empty(), "{last:?}");
+        assert_eq!(cluster.state.check(), Ok(()));
     }
 }
 
@@ -113,7 +112,7 @@ fn selectors_of_one_kind_with_different_values_separate_namespaces() {
         ("unix:uid:1", "", REFUSED),
         ("", "unix:uid:2", REFUSED),
     ] {
-        let granted = cluster(4, pay, evil).execute(grant("agents/edge", "namespaces/evil"));
+        let granted = cluster(pay, evil).execute(grant("agents/edge", "namespaces/evil"));
         assert_eq!(refusal_reason(granted), expected, "{pay} and {evil}");
     }
 }
@@ -121,9 +120,9 @@ fn selectors_of_one_kind_with_different_values_separate_namespaces() {
 #[test]
 fn trust_exempts_only_the_trusted_namespace() {
     let trusted = NamespaceSettings { trusted_on_shared_agents: true, ..settings("") };
-    assert_eq!(refusal_reason(cluster(2, "", "").execute(update("pay", trusted.clone()))), REFUSED);
+    assert_eq!(refusal_reason(cluster("", "").execute(update("pay", trusted.clone()))), REFUSED);
     for (evil, expected) in [("", REFUSED), ("node:zone:a", REFUSED), ("unix:uid:2", None)] {
-        let mut cluster = cluster(4, "", evil);
+        let mut cluster = cluster("", evil);
         cluster.execute(update("pay", trusted.clone())).expect("trusted");
         assert_eq!(refusal_reason(cluster.execute(grant("agents/edge", "namespaces/evil"))), expected, "{evil}");
         assert_eq!(cluster.execute(update("pay", settings(""))).is_ok(), expected.is_some());
@@ -132,7 +131,7 @@ fn trust_exempts_only_the_trusted_namespace() {
 
 #[test]
 fn destroyed_namespace_leaves_no_entries_on_a_reused_agent() {
-    let mut cluster = cluster(3, "", "");
+    let mut cluster = cluster("", "");
     cluster.execute(entry("pay", "old", body("pay"))).expect("created");
     cluster
         .execute(update("pay", NamespaceSettings { min_waiting_period: Millis::ZERO, ..settings("") }))
@@ -150,18 +149,22 @@ fn destroyed_namespace_leaves_no_entries_on_a_reused_agent() {
 }
 
 #[test]
-fn upgraded_cluster_keeps_serving_but_freezes_overlapping_entries() {
-    let mut cluster = cluster(2, "", "");
-    cluster.grant_deliverer("edge", &ns("evil"));
-    cluster
-        .execute(entry("evil", "old", EntryBody { selectors: vec!["unix:uid:2".to_owned()], ..body("evil") }))
+fn conflict_after_a_restore_keeps_serving_but_freezes_overlapping_entries() {
+    let trusted = |selectors| NamespaceSettings { trusted_on_shared_agents: true, ..settings(selectors) };
+    let mut lost = cluster("", "unix:uid:2");
+    lost.execute(update("pay", trusted(""))).expect("trusted");
+    lost.grant_deliverer("edge", &ns("evil"));
+    lost.execute(entry("evil", "old", EntryBody { selectors: vec!["unix:uid:2".to_owned()], ..body("evil") }))
         .expect("created");
-    cluster.execute(entry("pay", "api", body("pay"))).expect("created");
-    cluster.send_report(NodeReport { max_version: 4, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("accepted");
-    cluster.execute(ClusterCommand::RaiseVersion { version: 4 }).expect("upgraded");
+    lost.execute(entry("pay", "api", body("pay"))).expect("created");
+    let backup = lost.state.clone();
+    // The restore replays the new selector, but not the trust that made it acceptable.
+    lost.execute(update("evil", trusted("unix:uid:2"))).expect("trusted");
+    lost.execute(update("pay", trusted("unix:gid:7"))).expect("requires a selector");
+    let mut cluster = restore(&backup, &lost, 0xe1);
     assert_eq!(cluster.state.entries_delivered_by(&edge()).count(), 2);
     let warnings = cluster.state.shared_agent_warnings();
-    assert!(warnings.len() == 2 && warnings[0].contains("namespace update evil --selector"), "{warnings:?}");
+    assert!(warnings.len() == 1 && warnings[0].contains("namespace update evil --selector"), "{warnings:?}");
 
     let change = |namespace: &str, name: &str, body| {
         Command::from(EntryCommand::Update {
@@ -181,8 +184,7 @@ fn upgraded_cluster_keeps_serving_but_freezes_overlapping_entries() {
         cluster.grant_deliverer("replacement", &ns(name));
     }
 
-    cluster.execute(update("evil", settings("unix:uid:2"))).expect("confines one");
-    cluster.execute(update("pay", settings("unix:uid:1000"))).expect("confines the other");
+    cluster.execute(update("pay", settings("unix:uid:1000"))).expect("has a selector of the same kind");
     assert_eq!(cluster.state.shared_agent_warnings(), [""; 0]);
     cluster.execute(change("evil", "old", body("evil"))).expect("can no longer match the victim");
 }
@@ -196,18 +198,15 @@ fn entries_of_one_namespace_are_bounded_on_a_shared_agent() {
         (0..1_000).find_map(|n| refusal_reason(cluster.execute(entry("evil", &format!("e{n}"), large.clone()))))
     }
     for parent in [Parent::Agent(edge()), Parent::AnyAgent] {
-        for (version, expected) in [(3, None), (4, Some(Reason::LimitExceeded))] {
-            let mut shared = cluster(version, "unix:uid:1", "unix:uid:2");
-            shared.grant_deliverer("edge", &ns("evil"));
-            assert_eq!(fill(&mut shared, &parent), expected);
-            let bytes: u64 =
-                shared.state.entries_delivered_by(&edge()).map(|(.., row)| row.spec().delivered_bytes()).sum();
-            assert_eq!(bytes <= SHARED_AGENT_ENTRY_BYTES_MAX, expected.is_some());
-            shared.execute(entry("pay", "api", body("pay"))).expect("the other namespace has its own limit");
-            assert_eq!(shared.state.check(), Ok(()));
-        }
+        let mut shared = cluster("unix:uid:1", "unix:uid:2");
+        shared.grant_deliverer("edge", &ns("evil"));
+        assert_eq!(fill(&mut shared, &parent), Some(Reason::LimitExceeded));
+        let bytes: u64 = shared.state.entries_delivered_by(&edge()).map(|(.., row)| row.spec().delivered_bytes()).sum();
+        assert!(bytes <= SHARED_AGENT_ENTRY_BYTES_MAX);
+        shared.execute(entry("pay", "api", body("pay"))).expect("the other namespace has its own limit");
+        assert_eq!(shared.state.check(), Ok(()));
     }
-    let mut dedicated = cluster(4, "unix:uid:1", "unix:uid:2");
+    let mut dedicated = cluster("unix:uid:1", "unix:uid:2");
     dedicated.grant_deliverer("own", &ns("evil"));
     assert_eq!(fill(&mut dedicated, &Parent::AnyAgent), None);
     assert_eq!(refusal_reason(dedicated.execute(grant("agents/edge", "namespaces/evil"))), REFUSED);

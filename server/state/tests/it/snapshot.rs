@@ -9,7 +9,7 @@ use state::{
 use types::{AgentName, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, SpkiHash, TokenId};
 
 fn sample_state() -> State {
-    let mut cluster = Cluster::at_version(state::VERSION_FIRST);
+    let mut cluster = Cluster::initialized();
     let command = Command::Key(KeyCommand::Create {
         namespace: NamespaceName::default_namespace(),
         name: KeyName::parse("orders").expect("valid name"),
@@ -65,8 +65,8 @@ fn bit_flips_and_truncation_are_detected() {
     assert!(matches!(read_snapshot(&mut longer.as_slice()), Err(SnapshotError::Trailing)));
 }
 
-/// Pins the bytes of format version 1. A failure means that snapshots from earlier builds can no longer be read. Add a
-/// new format version and a reader for the old one instead of updating the expected text.
+/// Pins the bytes of format version 1. If the change is meant (`docs/spec/compatibility.md`), accept it with
+/// `UPDATE_EXPECT=1`.
 #[test]
 fn golden_bytes() {
     let bytes = snapshot_bytes(&sample_state());

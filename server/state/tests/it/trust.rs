@@ -39,12 +39,10 @@ fn api() -> SpiffeId {
 fn long_variable_names_cannot_enlarge_a_tenants_revocation() {
     let template = format!("spiffe://example.org/ns/default{}", format!("/{{{}}}", "a".repeat(32)).repeat(100));
     let quarantine = || revocation_command(&template, RevocationAction::Quarantine);
-    for (version, expected) in [(3, None), (4, Some(Reason::LimitExceeded))] {
-        let mut cluster = Cluster::at_version(version);
-        let tenant = Principal::parse("operators/mallory").expect("valid principal");
-        assert_eq!(refusal_reason(cluster.execute_as(tenant, quarantine()).reply), expected);
-        cluster.execute(quarantine()).expect("an admin can quarantine any entry");
-    }
+    let mut cluster = Cluster::initialized();
+    let tenant = Principal::parse("operators/mallory").expect("valid principal");
+    assert_eq!(refusal_reason(cluster.execute_as(tenant, quarantine()).reply), Some(Reason::LimitExceeded));
+    cluster.execute(quarantine()).expect("an admin can quarantine any entry");
 }
 
 #[test]

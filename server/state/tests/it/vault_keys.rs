@@ -68,7 +68,6 @@ fn mounts_cannot_overlap_or_hide_system_routes() {
     let split = |path| cluster.state.mount_of(path).map(|(own, _, rest)| (own, rest));
     assert_eq!(split("team/transit/keys/a"), Some(("team/transit", "keys/a")));
     assert_eq!(split("transit2/keys"), None);
-    assert_eq!(refusal_reason(Cluster::at_version(3).execute(mount("transit"))), Some(Reason::PreconditionFailed));
 }
 
 #[test]

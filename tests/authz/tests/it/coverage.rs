@@ -1,4 +1,4 @@
-//! Checks that no step of adding an RPC was forgotten: its CLI command and its cluster version.
+//! Checks that the CLI command of a new RPC was not forgotten.
 #![expect(clippy::unwrap_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeSet;
@@ -38,19 +38,6 @@ fn every_mutation_has_a_cli_command() {
         TokenService.RenewAccessToken
     "#]]
     .assert_eq(&rpcs_unused_in("cli/src/commands", is_mutation));
-}
-
-/// A node of a baseline build cannot decode an audit record with an action that it does not know.
-#[test]
-fn new_actions_name_their_cluster_version() {
-    for entry in repository().join("tests/baseline").read_dir().unwrap().map(Result::unwrap) {
-        let version: u32 = entry.file_name().to_str().unwrap().strip_prefix('v').unwrap().parse().unwrap();
-        let known = std::fs::read_to_string(entry.path().join("actions.txt")).unwrap();
-        let allowed = Action::ALL.iter().filter(|action| action.since_version().is_none_or(|since| since <= version));
-        let mut new: Vec<&str> = allowed.map(|action| action.as_str()).collect();
-        new.retain(|name| !known.lines().any(|line| line == *name));
-        assert!(new.is_empty(), "give these actions a `since` above {version} in their actions.toml: {new:?}");
-    }
 }
 
 /// Lists the selected public RPCs whose request message is not named by the code in `dir`. Each RPC has its own request

@@ -205,7 +205,7 @@ impl Agent {
     }
 
     async fn watch_entries(&self, channel: &Channel, backoff: &mut Backoff) -> Result<(), BoxError> {
-        let mut stream = call(channel.server_streaming(WatchRequest { supports_path_prefixes: true })).await?;
+        let mut stream = call(channel.server_streaming(WatchRequest {})).await?;
         let (round, mut received) = (self.shared.round.load(SeqCst), 0);
         while let Some(message) = stream.message().await? {
             received += message.entries.len() as u64;

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use chancery_client::Client;
-use chancery_client::envelope::{
-    AssociatedData, KeyProvider as _, KmsKeyProvider, decrypt_value, encrypt_value, rewrap_value,
-};
+use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value, rewrap_value};
 use serde_json::Value;
 
 use crate::support::{Cluster, ClusterSpec, command, create_key, files_under, run_ok, wait_until};
@@ -22,8 +20,8 @@ const LENGTHS: [usize; 3] = [10, 60_000, 70_000];
 async fn directory_is_rewrapped_and_old_version_can_be_disabled() {
     let tree = Tree::new().await;
     create_key(&tree.client, "bills").await;
-    let mut names = vec!["legacy".to_owned()];
-    tree.write_legacy("legacy", "acme").await;
+    let mut names = vec!["small".to_owned()];
+    tree.write("small", "orders", "acme", 1_000).await;
     for (key, length) in LENGTHS.into_iter().flat_map(|length| [("orders", length), ("bills", length)]) {
         let name = format!("{key}/{length}");
         tree.write(&name, key, "acme", length).await;
@@ -46,11 +44,11 @@ async fn directory_is_rewrapped_and_old_version_can_be_disabled() {
     assert!(tree.contents() == before, "a dry run changed a file");
 
     let segments = |name: &str| fs::read(tree.path(name)).expect("reads").split_off(ENVELOPE_HEADER);
-    let old_segments = ["legacy", "bills/70000"].map(segments);
+    let old_segments = ["orders/70000", "bills/70000"].map(segments);
     let (code, report) = tree.rewrap("acme", &[]);
-    assert_eq!((code, counts(&report)), (0, [7, 1, 3, 2, 0]), "{report}");
+    assert_eq!((code, counts(&report)), (0, [7, 3, 2, 0]), "{report}");
     assert_eq!(report["primary_versions"]["namespaces/default/keys/bills"], 2);
-    assert!(["legacy", "bills/70000"].map(segments) == old_segments, "more than a header changed");
+    assert!(["orders/70000", "bills/70000"].map(segments) == old_segments, "more than a header changed");
     assert_eq!(version(&tree.path("../outside")), 1, "a symbolic link was followed");
     for length in LENGTHS {
         let metadata = fs::metadata(tree.path(&format!("link-{length}"))).expect("metadata");
@@ -58,12 +56,11 @@ async fn directory_is_rewrapped_and_old_version_can_be_disabled() {
     }
 
     let after = tree.contents();
-    assert_eq!(counts(&tree.rewrap("acme", &[]).1), [0, 0, 10, 2, 0]);
+    assert_eq!(counts(&tree.rewrap("acme", &[]).1), [0, 10, 2, 0]);
     assert!(tree.contents() == after, "a second run changed a file");
 
-    // A converted file is rewrapped like any other.
     tree.rotate("orders");
-    assert_eq!(counts(&tree.rewrap("acme", &[]).1), [4, 0, 6, 2, 0]);
+    assert_eq!(counts(&tree.rewrap("acme", &[]).1), [4, 6, 2, 0]);
     for (key, version) in [("orders", "1"), ("orders", "2"), ("bills", "1")] {
         run_ok(&tree.cluster, &["key", "disable", key, "--version", version]);
     }
@@ -80,10 +77,10 @@ async fn files_that_stay_on_an_old_version_fail_the_command() {
     }
     tree.rotate("orders");
     let (code, report) = tree.rewrap("acme", &[]);
-    assert_eq!((code, counts(&report)), (7, [3, 0, 0, 0, 3]), "{report}");
+    assert_eq!((code, counts(&report)), (7, [3, 0, 0, 3]), "{report}");
     assert_eq!(report["failed"][0]["error"]["reason"], "INVALID_CIPHERTEXT");
     let (code, report) = tree.rewrap("globex", &[]);
-    assert_eq!((code, counts(&report)), (0, [3, 0, 3, 0, 0]), "{report}");
+    assert_eq!((code, counts(&report)), (0, [3, 3, 0, 0]), "{report}");
 
     tree.rotate("orders");
     tree.write("truncated", "orders", "acme", 10).await;
@@ -141,7 +138,7 @@ async fn killed_and_concurrent_runs_lose_no_file() {
 async fn envelope_file_is_copied_or_moved_to_another_key() {
     let tree = Tree::new().await;
     tree.write("big", "orders", "acme", 3_000_000).await;
-    tree.write_legacy("legacy", "acme").await;
+    tree.write("small", "orders", "acme", 1_000).await;
     tree.rotate("orders");
     let [input, output] = ["big", "copy"].map(|name| tree.path(name).to_str().expect("text").to_owned());
     let arguments = ["crypto", "rewrap", "--context", "tenant=acme", "--in", &input, "--out", &output, "-o", "json"];
@@ -157,7 +154,7 @@ async fn envelope_file_is_copied_or_moved_to_another_key() {
 
     run_ok(&tree.cluster, &["namespace", "create", "archive"]);
     run_ok(&tree.cluster, &["key", "create", "cold", "--namespace", "archive", "--algorithm", "chacha20-poly1305"]);
-    for expected in [[3, 1, 0, 0, 0], [0, 0, 3, 0, 0]] {
+    for expected in [[3, 0, 0, 0], [0, 3, 0, 0]] {
         let (_, report) = tree.rewrap("acme", &["--to", "namespaces/archive/keys/cold"]);
         assert_eq!(counts(&report), expected, "{report}");
     }
@@ -202,25 +199,6 @@ impl Tree {
         fs::write(self.path(name), file).expect("writes");
     }
 
-    /// Writes a legacy envelope file with one segment, following docs/spec/ciphertext.md.
-    async fn write_legacy(&self, name: &str, tenant: &str) {
-        let prefixed = |bytes: &[u8]| [&u32::try_from(bytes.len()).expect("short").to_be_bytes(), bytes].concat();
-        let data_key = self.keys("orders").generate_data_key(&binding(tenant)).await.expect("generates");
-        let (wrapped, salt) = (&data_key.wrapped, [7_u8; 32]);
-        let prefix = [&wrapped[..5], &[3], &wrapped[6..26]].concat();
-        let context = [prefixed(b"tenant"), prefixed(tenant.as_bytes())].concat();
-        let bound = [prefixed(b"default"), prefixed(&context), prefixed(b""), prefixed(wrapped)].concat();
-        let digest = crypto::hash::sha512(&bound);
-        let prk = crypto::kdf::extract_sha512(&salt, data_key.plaintext.expose());
-        let (key, commitment) = (prk.expand(&[b"enc", &prefix, &digest]), prk.expand(&[b"commit", &prefix, &digest]));
-        let (mut segment, last) = (vec![b'x'; 1_000], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
-        let cipher = crypto::aead::Key::with_cipher(crypto::aead::Cipher::Aes256Gcm, key.expose());
-        cipher.seal(last, &[], &mut segment).expect("encrypts");
-        let file = [&prefix[..], &salt, commitment.expose(), &prefixed(wrapped), &segment].concat();
-        fs::write(self.path(name), file).expect("writes");
-        self.assert_decrypts(name, tenant).await;
-    }
-
     fn rotate(&self, key: &str) {
         run_ok(&self.cluster, &["key", "rotate", key]);
     }
@@ -253,8 +231,8 @@ fn version(path: &Path) -> u32 {
     u32::from_be_bytes(fs::read(path).expect("reads")[22..26].try_into().expect("four bytes"))
 }
 
-/// Returns how many paths were rewrapped, converted, current, skipped and failed.
-fn counts(report: &Value) -> [u64; 5] {
+/// Returns how many paths were rewrapped, current, skipped and failed.
+fn counts(report: &Value) -> [u64; 4] {
     let count = |field: &Value| field.as_u64().or_else(|| field.as_array().map(|list| list.len() as u64));
-    ["rewrapped", "converted", "current", "skipped", "failed"].map(|name| count(&report[name]).expect(name))
+    ["rewrapped", "current", "skipped", "failed"].map(|name| count(&report[name]).expect(name))
 }

@@ -50,7 +50,7 @@ pub(super) const ENVELOPE: Target = Target::new("kms-envelope", envelope, || {
     materials()
         .iter()
         .map(|material| with_split_offset(9, &envelope_file(material, b"attack at dawn")))
-        .chain([with_split_offset(0, &read_test_vector("envelope-file-two-segments.bin")[..600])])
+        .chain([with_split_offset(0, &read_test_vector("envelope-standard-two-segments.bin")[..600])])
         .collect()
 })
 .tokens(HEADER_TOKENS);
@@ -190,8 +190,10 @@ fn ciphertext(input: &[u8]) {
 
 /// Returns the unary ciphertexts with the HKDF and the XAES derivation.
 fn encrypt_both_ways(material: &KeyMaterial, salt: [u8; 32], plain: &[u8]) -> [Vec<u8>; 2] {
-    [UnaryCipher::default(), UnaryCipher::for_cluster_version(::kms::unary::XAES_CLUSTER_VERSION)]
-        .map(|mut cipher| with_binding(|binding| cipher.encrypt(material, binding, salt, plain).unwrap()))
+    with_binding(|binding| {
+        [::kms::encrypt(material, binding, salt, plain), UnaryCipher::default().encrypt(material, binding, salt, plain)]
+            .map(Result::unwrap)
+    })
 }
 
 fn encrypt_stream(material: &KeyMaterial, plain: &[u8], salt: [u8; 32]) -> Vec<u8> {
@@ -249,7 +251,7 @@ fn envelope(input: &[u8]) {
     let Ok(header) = EnvelopeHeader::parse(head) else { return };
     assert_eq!(header.to_bytes(), head, "accepted a non-canonical envelope header");
     let data_key = Secret::from_bytes([7; 32]);
-    let result = with_binding(|binding| header.decryptor(&data_key, binding));
+    let result = header.decryptor(&data_key);
     let Some(plain) = result.ok().and_then(|decryptor| decrypt_in_two_chunks(decryptor, *offset, body)) else { return };
     // Only the standard format can be written again. The suite of its segments need not be that of its wrapped key.
     if header.header().kind == CiphertextKind::EnvelopeFile(::kms::EnvelopeFormat::Standard) {

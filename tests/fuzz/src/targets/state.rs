@@ -143,7 +143,7 @@ fn commands() -> Vec<Command> {
         audit_size: 3,
         audit_root: [1; 32],
         api_address: "127.0.0.1:7443".to_owned(),
-        max_version: 1,
+        max_version: ::state::VERSION_NEWEST,
         serves_bundle: false,
         state_hash: None,
     };
@@ -326,7 +326,6 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             agent: AgentName::parse("node-1").unwrap(),
             sequence: u64::MAX,
             tainted_replaced: true,
-            lacks_external: false,
         }),
         Command::Authority(AuthorityCommand::Advance { authority: spki, step: AuthorityStep::Activate }),
         Command::Authority(AuthorityCommand::Taint { authority: spki, force: true }),

@@ -319,7 +319,7 @@ fn report(world: &mut World, view: &State) -> Command {
     }
     let rng = &mut world.rng;
     let port = 7_443 + rng.below(2);
-    let (api_address, supports) = (format!("127.0.0.1:{port}"), 1 + u32::from(rng.chance(97)));
+    let (api_address, supports) = (format!("127.0.0.1:{port}"), state::VERSION_NEWEST + u32::from(rng.chance(97)));
     Command::Node(NodeCommand::Report(NodeReport {
         node,
         clock,
@@ -597,7 +597,9 @@ fn membership_command(world: &mut World, view: &State) -> Command {
         }
         5..=6 => Command::Node(NodeCommand::Promote { node }),
         7 => Command::Node(NodeCommand::SettleDeparture { node: NodeId(1 + rng.below(5)) }),
-        _ => Command::Cluster(ClusterCommand::RaiseVersion { version: u32::try_from(1 + rng.below(3)).unwrap_or(1) }),
+        _ => Command::Cluster(ClusterCommand::RaiseVersion {
+            version: state::VERSION_NEWEST + u32::try_from(rng.below(3)).unwrap_or(0),
+        }),
     }
 }
 

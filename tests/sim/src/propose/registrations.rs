@@ -177,12 +177,7 @@ pub(super) fn join_command(world: &mut World, view: &State) -> Command {
         },
         _ => {
             let sequence = view.bundle_sequence().saturating_sub(rng.below(2)).saturating_add(rng.below(2));
-            Command::Agent(AgentCommand::AckBundle {
-                agent: agent(rng),
-                sequence,
-                tainted_replaced: rng.chance(50),
-                lacks_external: false,
-            })
+            Command::Agent(AgentCommand::AckBundle { agent: agent(rng), sequence, tainted_replaced: rng.chance(50) })
         }
     }
 }

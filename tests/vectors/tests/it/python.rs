@@ -19,7 +19,7 @@ fn python_decoder_accepts_vectors_and_rejects_tampering() {
     let output = decode(&vectors_dir().join("vectors.json"));
     let (stdout, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{stdout}{error}");
-    assert!(stdout.contains("opened 24 vectors, refused 28 bad ones"), "{stdout}");
+    assert!(stdout.contains("opened 20 vectors, refused 26 bad ones"), "{stdout}");
 }
 
 /// Verifies that the decoder can fail, by changing one value at a time.

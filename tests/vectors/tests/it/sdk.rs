@@ -99,7 +99,7 @@ async fn client_decrypts_all_client_side_vectors() {
             client_side += 1;
         }
     }
-    assert_eq!((client_side, server_only), (19, 5));
+    assert_eq!((client_side, server_only), (15, 5));
 }
 
 #[tokio::test]
@@ -112,6 +112,8 @@ async fn client_rejects_all_invalid_vectors() {
             decrypt_with_all_apis(&invalid.namespace, &invalid.context, &invalid.aad, &invalid.material, &encrypted)
                 .await;
         assert!(decrypted.is_err(), "{}: {}", invalid.name, invalid.why);
+        let is_explained = format!("{decrypted:?}").contains("legacy envelope file");
+        assert_eq!(is_explained, invalid.name == "envelope-legacy", "{}", invalid.name);
     }
-    assert_eq!(set.refused.len(), 28);
+    assert_eq!(set.refused.len(), 26);
 }

@@ -70,7 +70,7 @@ fn kms_decrypts_all_valid_vectors() {
             .map_or_else(|| counting_plaintext(vector.plaintext_counting.unwrap_or(0)), decode_hex);
         assert!(decrypted.expect(&vector.name) == plaintext, "{}", vector.name);
     }
-    assert_eq!(set.vectors.len(), 24);
+    assert_eq!(set.vectors.len(), 20);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn kms_rejects_all_invalid_vectors() {
     };
     let decrypted: Vec<_> = set.refused.iter().filter(decrypts).map(|invalid| (&invalid.name, &invalid.why)).collect();
     assert_eq!(decrypted, []);
-    assert_eq!(set.refused.len(), 28);
+    assert_eq!(set.refused.len(), 26);
 }
 
 /// A client must reject invalid envelope headers before it asks the service to decrypt the data key.
@@ -90,7 +90,7 @@ fn kms_rejects_all_invalid_vectors() {
 fn header_parsing_rejects_invalid_envelopes() {
     let set = load_vectors();
     let envelopes: Vec<_> = set.refused.iter().filter(|invalid| invalid.name.starts_with("envelope-")).collect();
-    assert_eq!(envelopes.len(), 8);
+    assert_eq!(envelopes.len(), 6);
     for invalid in envelopes {
         let encrypted = ciphertext(invalid.ciphertext.as_ref(), invalid.ciphertext_file.as_ref());
         let head = &encrypted[..encrypted.len().min(kms::envelope::ENVELOPE_HEADER_BYTES)];
@@ -158,7 +158,7 @@ fn decrypt_vector(
             let envelope = EnvelopeHeader::parse(head)?;
             let data_key = decrypt(&material, &binding, &Ciphertext::parse(envelope.wrapped_data_key())?)?;
             let data_key = crypto::Secret::from_slice(data_key.expose()).expect("32 bytes");
-            decrypt_segments(envelope.decryptor(&data_key, &binding)?, segments)
+            decrypt_segments(envelope.decryptor(&data_key)?, segments)
         }
     }
 }

@@ -20,9 +20,6 @@ use crate::AccessFeature;
 use crate::mesh_agents::{MeshAgents, MeshEntry};
 use crate::metrics::AccessMetrics;
 
-/// The cluster version from which any leader's detector understands the period of a record.
-const SUMMARIES_VERSION: u32 = 7;
-
 /// A valid record about one of the agent's services.
 struct Accepted {
     /// The position in the request.
@@ -71,8 +68,7 @@ impl Query<AccessFeature> for wire::ReportTrafficRequest {
             entries.extend(current.map(|(namespace, entry)| (namespace.clone(), entry.clone())));
             entries.extend(context.unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.removed()));
         }
-        let accepts_summaries = context.state.version() >= SUMMARIES_VERSION;
-        let mut response = wire::ReportTrafficResponse { accepts_summaries, ..Default::default() };
+        let mut response = wire::ReportTrafficResponse::default();
         let mut by_namespace = BTreeMap::<NamespaceName, Vec<Accepted>>::new();
         for (position, record) in (0..).zip(&self.records) {
             match accept(context, &entries, position, record) {
@@ -146,7 +142,7 @@ fn accept(
     let mut event = context.caller.event(if record.http { Action::HttpRequest } else { Action::TcpConnect });
     event.resource = Text::sanitize(&format!("namespaces/{namespace}/services/{service}"));
     let mut detail = describe(record)?;
-    if let Some(period) = record.period.as_ref().filter(|_| context.state.version() >= SUMMARIES_VERSION) {
+    if let Some(period) = &record.period {
         // The agent sends ages, so its clock need not agree with this node's.
         let before = |age_ms: u64| event.at.before(Millis(age_ms)).0;
         detail = detail

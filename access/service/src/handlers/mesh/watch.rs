@@ -43,7 +43,7 @@ impl Query<AccessFeature> for wire::WatchMeshRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let accepted = self.max_heartbeat_interval.map(|length| parse_duration("max_heartbeat_interval", &length));
         let heartbeat_max = Some(accepted.transpose()?.unwrap_or(HEARTBEAT_INTERVAL_DEFAULT).to_std());
-        let mut watch = MeshWatch::open(context, self.supports_isolated)?;
+        let mut watch = MeshWatch::open(context)?;
         let stream = watch_stream(context, heartbeat_max, move |check| Ok(watch.next_messages(check)?));
         Ok((stream.await?, Detail::new()))
     }
@@ -83,7 +83,7 @@ struct MeshWatch {
 }
 
 impl MeshWatch {
-    fn open(context: &QueryContext<'_>, supports_isolated: bool) -> Result<Self, Refusal> {
+    fn open(context: &QueryContext<'_>) -> Result<Self, Refusal> {
         let (agent, unsealed) = (calling_agent(context.caller)?, context.node.unsealed()?);
         unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.streams += 1);
         context.node.local::<AccessMetrics>().mesh_streams.inc();
@@ -92,7 +92,7 @@ impl MeshWatch {
             unsealed: Arc::downgrade(&unsealed),
             newest: unsealed.local::<SharedSnapshot>().get(&context.state),
             caller: context.caller.clone(),
-            feed: MeshFeed::for_agent(agent.clone()).with_isolated(supports_isolated),
+            feed: MeshFeed::for_agent(agent.clone()),
             agent,
             opened: None,
             state: None,

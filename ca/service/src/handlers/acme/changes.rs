@@ -103,10 +103,8 @@ pub(super) fn check_repeats_finalization(
 
 /// Returns the permission that an order or its finalization needs for the certificate. The handler rejects a request
 /// that does not parse, or whose order does not exist.
-///
-/// Policies govern orders from cluster version 4, so that an admin can first review those that are stored.
 fn certificate_access(state: &State, caller: &Caller, target: &Target, (url, jws): (&str, &[u8])) -> Option<Access> {
-    let request = AcmeRequest::parse(url, jws).ok().filter(|_| state.version() >= 4)?;
+    let request = AcmeRequest::parse(url, jws).ok()?;
     let AcmePath { namespace, profile, .. } = &request.signed.path;
     let names = match &request.operation {
         Operation::NewOrder(names) => names.clone(),

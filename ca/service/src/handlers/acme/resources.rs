@@ -33,13 +33,12 @@ pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeR
             response.order = Some(order(id, state.acme_order(namespace, owner, id)?, now));
         }
         Resource::Authorization(id, index) => {
-            response.authorization =
-                Some(authorization(state.acme_order(namespace, owner, id)?, index, now, state.version())?);
+            response.authorization = Some(authorization(state.acme_order(namespace, owner, id)?, index, now)?);
         }
         Resource::Challenge(id, index, kind) => {
             let row = state.acme_order(namespace, owner, id)?;
             let found = row.authorization(index)?;
-            if !found.offered(state.version()).contains(&kind) {
+            if !found.offered().contains(&kind) {
                 return Err(Refusal::not_found("challenge", &kind.as_str()));
             }
             response.challenge = Some(challenge(found, kind, challenge_token(&row.seed, index)));
@@ -81,15 +80,9 @@ pub(super) fn order(id: AcmeOrderId, row: &AcmeOrder, now: Time) -> wire::AcmeOr
     }
 }
 
-fn authorization(
-    order: &AcmeOrder,
-    index: usize,
-    now: Time,
-    cluster_version: u32,
-) -> Result<wire::AcmeAuthorization, Refusal> {
+fn authorization(order: &AcmeOrder, index: usize, now: Time) -> Result<wire::AcmeAuthorization, Refusal> {
     let row = order.authorization(index)?;
-    let kinds =
-        row.challenge.as_ref().map_or(row.offered(cluster_version), |chosen| std::slice::from_ref(&chosen.kind));
+    let kinds = row.challenge.as_ref().map_or(row.offered(), |chosen| std::slice::from_ref(&chosen.kind));
     Ok(wire::AcmeAuthorization {
         identifier: row.name.dns_name().map_or_else(|| row.name.to_string(), ToString::to_string),
         wildcard: matches!(row.name, CertificateName::Wildcard(_)),

@@ -1,8 +1,6 @@
 //! Builds an agent's `AgentWatch` stream: the entries it serves, the trust bundles and the revocations. The cost of an
 //! update depends on the size of the change, not on the number of entries or agents.
 
-use std::collections::BTreeSet;
-
 use kernel::node::unsealed::effective_time;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::watch_stream::StreamEnd;
@@ -17,7 +15,6 @@ use crate::wire::identity as ca;
 pub(super) struct AgentWatch {
     agent: AgentName,
     caller: Caller,
-    supports_path_prefixes: bool,
     last_sent: Option<SentState>,
 }
 
@@ -28,8 +25,8 @@ struct SentState {
 }
 
 impl AgentWatch {
-    pub(super) fn new(agent: AgentName, caller: Caller, supports_path_prefixes: bool) -> Self {
-        Self { agent, caller, supports_path_prefixes, last_sent: None }
+    pub(super) fn new(agent: AgentName, caller: Caller) -> Self {
+        Self { agent, caller, last_sent: None }
     }
 
     /// Returns the messages to send for `state`: a full snapshot on the first call, then only the changes, which may be
@@ -55,10 +52,7 @@ impl AgentWatch {
             let empty_snapshot = wire::WatchResponse { revision: state.index(), ..wire::WatchResponse::default() };
             return Err(StreamEnd { final_messages: vec![empty_snapshot], refusal });
         }
-        let mut messages = messages(state, &self.agent, self.last_sent.as_ref())?;
-        if !self.supports_path_prefixes {
-            withhold_prefixed_identities(&mut messages);
-        }
+        let messages = messages(state, &self.agent, self.last_sent.as_ref())?;
         self.last_sent = Some(SentState {
             bundle_sequence: state.bundle_sequence(),
             deliveries: state.delivery_snapshot(&self.agent),
@@ -113,24 +107,6 @@ fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Resul
     Ok(messages)
 }
 
-/// Adapts an update for an older agent, which ignores revocations under path prefixes. The agent gets no entries under
-/// them. If a revocation may apply to such an ID, the agent also gets a revocation that it cannot parse, which makes it
-/// refuse to validate JWT-SVIDs.
-fn withhold_prefixed_identities(messages: &mut [wire::WatchResponse]) {
-    let prefixes = messages.last_mut().map(|last| std::mem::take(&mut last.path_prefixes)).unwrap_or_default();
-    let parents: BTreeSet<String> = prefixes.values().map(|namespace| format!("namespaces/{namespace}")).collect();
-    for message in messages {
-        let withheld = message.entries.extract_if(.., |entry| !entry.path.starts_with("/ns/"));
-        message.removed_entries.extend(withheld.map(|entry| entry.name));
-        let may_be_prefixed = |revocation: &wire::Revocation| {
-            parents.contains(&revocation.parent) && revocation.spiffe_id.split('/').nth(3) != Some("ns")
-        };
-        if message.revocations.iter().any(may_be_prefixed) {
-            message.revocations.push(wire::Revocation::default());
-        }
-    }
-}
-
 fn add_trust_data(state: &State, agent: &AgentName, parts: &mut UpdateBuilder) {
     for (namespace, subject, row) in state.revocations_for_agent(agent) {
         // The principal and the reason are for operators; agents do not need them.
@@ -155,29 +131,4 @@ fn entry_for_agent(state: &State, namespace: &NamespaceName, name: &EntryName, e
     // Labels are only for operators.
     entry.labels.clear();
     entry
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_agent_fails_closed_under_path_prefixes() {
-        let entry = |path: &str| wire::Entry { name: path.to_owned(), path: path.to_owned(), ..wire::Entry::default() };
-        for (revoked, is_unparsable) in [("spiffe://td/billing/api", true), ("", true), ("spiffe://td/ns/pay/a", false)]
-        {
-            let (parent, spiffe_id) = ("namespaces/pay".to_owned(), revoked.to_owned());
-            let mut messages = [wire::WatchResponse {
-                entries: vec![entry("/ns/pay/a"), entry("/billing/api")],
-                revocations: vec![wire::Revocation { parent, spiffe_id, ..wire::Revocation::default() }],
-                path_prefixes: [("/billing".to_owned(), "pay".to_owned())].into(),
-                ..wire::WatchResponse::default()
-            }];
-            withhold_prefixed_identities(&mut messages);
-            let [message] = messages;
-            assert_eq!(message.entries, [entry("/ns/pay/a")]);
-            assert_eq!(message.removed_entries, ["/billing/api"]);
-            assert_eq!(message.revocations.contains(&wire::Revocation::default()), is_unparsable, "{revoked}");
-        }
-    }
 }

@@ -112,10 +112,6 @@ impl Mutation<CaFeature> for wire::DeleteAgentRequest {
     }
 }
 
-fn lacks_external(request: &wire::AckBundleRequest, state: &State) -> bool {
-    !request.supports_external_authorities && state.external_authorities().is_some()
-}
-
 impl Mutation<CaFeature> for wire::AckBundleRequest {
     const ACTION: Action = Action::AckBundle;
     type Output = wire::AckBundleResponse;
@@ -129,7 +125,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
         let row = state.agent(&calling_agent(caller).ok()?)?;
         let is_known =
             self.sequence <= row.acknowledged && (self.replacement_pending || self.sequence <= row.tainted_replaced);
-        (is_known && row.lacks_external == lacks_external(self, state)).then_some(wire::AckBundleResponse {})
+        is_known.then_some(wire::AckBundleResponse {})
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
@@ -144,7 +140,6 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
             agent,
             sequence: self.sequence,
             tainted_replaced: !self.replacement_pending,
-            lacks_external: lacks_external(self, context.state),
         }))
     }
 
@@ -188,11 +183,7 @@ impl Query<CaFeature> for wire::WatchRequest {
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let agent = calling_agent(context.caller)?;
-        let mut watch = crate::handlers::identity::agent_watch::AgentWatch::new(
-            agent,
-            context.caller.clone(),
-            self.supports_path_prefixes,
-        );
+        let mut watch = crate::handlers::identity::agent_watch::AgentWatch::new(agent, context.caller.clone());
         let registration =
             context.caller.spki.map(|key| context.unsealed.local::<Arc<ConnectedAgents>>().register(key));
         let stream = watch_stream(context, None, move |check| {

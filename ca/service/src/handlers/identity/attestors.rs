@@ -128,11 +128,10 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
     }
 
     /// Checks that the leader can review tokens, so that a missing setting or permission is reported to the admin.
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        // `command` reports an invalid attestor, and the pipeline a cluster version that is too old.
+    async fn prepare(&self, node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        // `command` reports an invalid attestor.
         let source = self.attestor.as_ref().and_then(|attestor| from_wire(attestor).ok());
-        let is_supported = unsealed.state().version() >= 2;
-        if is_supported && let Some(TrustSource::Kubernetes(source)) = source.map(|attestor| attestor.trust_source) {
+        if let Some(TrustSource::Kubernetes(source)) = source.map(|attestor| attestor.trust_source) {
             let review = Box::pin(token_review::review(&node.config.kubernetes, &source, "connection-test")).await;
             review.map_err(|reason| {
                 let message = format!("the leader cannot review Kubernetes tokens: {reason}");

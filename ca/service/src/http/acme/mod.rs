@@ -23,7 +23,7 @@ use kernel::http::{ApiConnection, HttpApi, has_media_type};
 use kernel::pipeline::context::RequestContext;
 use proto::ca::v1::AcmeResponse;
 use types::limits::REQUEST_TIMEOUT;
-use types::{Action, FrontEnd, Reason, Refusal};
+use types::{FrontEnd, Reason, Refusal};
 
 use self::documents::Urls;
 use crate::handlers::acme::dispatch;
@@ -141,15 +141,12 @@ fn parse_url(head: &Parts) -> Result<Urls, Refusal> {
     Ok(Urls { host: host.to_owned(), path: path.ok_or_else(unknown)? })
 }
 
-/// Returns the key that authenticates nonces. Fails if the node is sealed, or the cluster's version has no ACME.
+/// Returns the key that authenticates nonces. Fails if the node is sealed.
 fn nonce_key(api: &HttpApi) -> Result<Secret<32>, Refusal> {
     let unsealed = api.node.unsealed()?;
     let state = unsealed.state();
     let cluster =
         state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
-    if let Some(version) = Action::ReadAcmeResource.since_version() {
-        state.check_version(version).map_err(|refusal| Refusal::new(Reason::NotFound, refusal.message))?;
-    }
     unsealed.keyring.acme_nonce_key(state.root_epoch(), &cluster.key_wrapped)
 }
 

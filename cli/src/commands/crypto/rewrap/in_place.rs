@@ -8,7 +8,7 @@ use std::io;
 use std::path::PathBuf;
 
 use chancery_client::Client;
-use chancery_client::envelope::{AssociatedData, CiphertextKind, EnvelopeFormat, rewrap_value};
+use chancery_client::envelope::{AssociatedData, CiphertextKind, rewrap_value};
 use chancery_client::proto::kms::v1::{GetKeyRequest, Key};
 use futures::StreamExt as _;
 use rustix::fs::OFlags;
@@ -28,8 +28,6 @@ use crate::output::progress::{Progress, Spinner};
 
 /// How many files are in progress at once. A file spends most of its time waiting for a node or the disk.
 const CONCURRENCY: usize = 16;
-
-const LEGACY: CiphertextKind = CiphertextKind::EnvelopeFile(EnvelopeFormat::Legacy);
 
 /// Rewraps every ciphertext at or below `paths`, and prints a report. Fails unless all of them are current afterward.
 pub(super) async fn run(
@@ -97,7 +95,6 @@ enum Status {
     Current,
     /// The file was, or needs to be, rewrapped to at least this version.
     Outdated {
-        kind: CiphertextKind,
         primary_version: u32,
     },
 }
@@ -116,10 +113,7 @@ impl Run<'_> {
                 Ok(Status::NotCiphertext) => report.skip(&link.path(), "not a ciphertext"),
                 Ok(Status::VaultText) => report.skip(&link.path(), "vault:vN: text, which needs `--key` and `--in`"),
                 Ok(Status::Current) => report.current += 1,
-                Ok(Status::Outdated { kind, .. }) => {
-                    report.rewrapped += 1;
-                    report.converted += u64::from(kind == LEGACY);
-                }
+                Ok(Status::Outdated { .. }) => report.rewrapped += 1,
                 Err(failure) => {
                     let is_fatal = matches!(failure.exit(), Exit::Unavailable | Exit::Untrusted)
                         || failure.reason() == Some(Reason::CredentialRejected);
@@ -143,7 +137,7 @@ impl Run<'_> {
         let file = blocking(move || LockedFile::open(name, timeout)).await?;
         // Another run may have held the lock.
         let status = self.status(&file.start).await?;
-        let Status::Outdated { kind, primary_version } = status else { return Ok(status) };
+        let Status::Outdated { primary_version } = status else { return Ok(status) };
 
         let (mut new, to) = (decode(&file.start), self.to.as_ref().map(|key| key.name.as_str()));
         let summary = rewrap_value(&self.client, self.binding, to, &mut new).await;
@@ -154,7 +148,7 @@ impl Run<'_> {
             let failure = Failure::new(Exit::Unavailable, "a node has not applied the key's latest rotation yet");
             return Err(failure.hint("run the command again"));
         }
-        if kind != LEGACY && (&summary.source_key, summary.source_version) == (&summary.key, summary.version) {
+        if (&summary.source_key, summary.source_version) == (&summary.key, summary.version) {
             return Ok(Status::Current);
         }
         let new = if armor::is_only_text(&file.start) { armor::replace_start(&file.start, &new) } else { new };
@@ -168,7 +162,7 @@ impl Run<'_> {
         let start = &decode(start);
         let Some(header) = parse_header(start) else {
             if start.starts_with(armor::MAGIC) {
-                let message = "the ciphertext's header is damaged, or is from a newer version of Chancery";
+                let message = "the ciphertext's header is damaged, or is from another version of Chancery";
                 return Err(Failure::new(Exit::Unverified, message));
             }
             return Ok(if vault_text::has_prefix(start) { Status::VaultText } else { Status::NotCiphertext });
@@ -176,14 +170,14 @@ impl Run<'_> {
         let key_id = header.key_id.to_hex();
         let destination = self.destination(&key_id).await?;
         let is_current = |(id, primary): &(String, u32)| *id == key_id && header.version >= *primary;
-        if header.kind != LEGACY && destination.as_ref().is_some_and(is_current) {
+        if destination.as_ref().is_some_and(is_current) {
             return Ok(Status::Current);
         }
         if header.kind == CiphertextKind::Stream {
             let failure = Failure::new(Exit::Invalid, "the file is from the EncryptStream RPC, and has no data key");
             return Err(failure.hint("decrypt it with the DecryptStream RPC, and then run `chancery encrypt`"));
         }
-        Ok(Status::Outdated { kind: header.kind, primary_version: destination.map_or(0, |(_, primary)| primary) })
+        Ok(Status::Outdated { primary_version: destination.map_or(0, |(_, primary)| primary) })
     }
 
     /// Returns the ID and primary version of the key that the files of key `key_id` move to, if the caller may know.

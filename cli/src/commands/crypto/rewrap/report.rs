@@ -11,8 +11,6 @@ use crate::output::{Show, counted, printable};
 
 /// How many skipped paths, and how many failed ones, the table format lists.
 const LISTED_MAX: usize = 10;
-/// The fewest decryptions for which the rule `bulk-decryption` throttles a caller.
-const BULK_DECRYPTIONS_MIN: u64 = 1_000;
 
 /// What happened to each path. A file with several names counts once for each.
 #[derive(Serialize, Default, Debug)]
@@ -21,8 +19,6 @@ pub(super) struct Report {
     /// The primary version of each destination key, by resource name. Empty if the caller may not look up keys.
     pub(super) primary_versions: BTreeMap<String, u32>,
     pub(super) rewrapped: u64,
-    /// How many of the rewrapped files had the legacy envelope format.
-    pub(super) converted: u64,
     pub(super) current: u64,
     /// Files that were not tried, because the cluster stopped serving the caller.
     pub(super) remaining: u64,
@@ -73,7 +69,6 @@ impl Show for Report {
         let verb = if self.dry_run { "would be rewrapped" } else { "rewrapped" };
         let mut summary = vec![format!("{} {verb}", counted(self.rewrapped, "file"))];
         for (count, label) in [
-            (self.converted, "of them from the legacy format"),
             (self.current, "already current"),
             (self.skipped.len() as u64, "skipped"),
             (self.failed.len() as u64, "failed"),
@@ -86,11 +81,6 @@ impl Show for Report {
         lines.extend(
             (!self.primary_versions.is_empty()).then(|| format!("primary: {}", Vec::from_iter(keys).join(", "))),
         );
-        if self.converted >= BULK_DECRYPTIONS_MIN && (self.dry_run || self.remaining > 0) {
-            let advice = "converting this many files can get you throttled for `bulk-decryption`: announce it with \
-                          `chancery security window create`";
-            lines.push(advice.to_owned());
-        }
         lines.join("\n")
     }
 }

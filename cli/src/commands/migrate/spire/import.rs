@@ -476,7 +476,6 @@ impl<'a> Import<'a> {
                         .map(|namespace| format!("run `chancery role grant {name} deliverer --namespace {namespace}`"));
                     let waits = [
                         (agent.acknowledged_sequence < sequence, "it has yet to acknowledge the current bundle"),
-                        (agent.lacks_external_authorities, "upgrade it: it is too old to deliver SPIRE's roots"),
                         (is_behind, "`apply` has yet to import some of its entries or aliases"),
                     ];
                     grants

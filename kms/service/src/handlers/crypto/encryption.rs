@@ -149,7 +149,7 @@ async fn encrypt_items<'a>(
     let encrypted = {
         let (mut materials, mut pseudonyms) =
             (MaterialCache::new(&current, key_use.key), ContextPseudonyms::new(&current));
-        let mut cipher = UnaryCipher::for_cluster_version(current.state.version());
+        let mut cipher = UnaryCipher::default();
         let (salts, nonces) = if vault_key.is_some() { (0, items.len()) } else { (items.len(), 0) };
         let (mut next_salt, mut next_nonce) = (entropy::arrays(salts), entropy::arrays(nonces));
         let encrypt_one = |(version, item): (u32, PlaintextItem)| {
@@ -225,7 +225,7 @@ async fn generate_data_keys(
             "set only one of `without_plaintext` and `recipient_public_key`",
         ));
     }
-    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
+    let recipient = Recipient::parse(recipient_public_key)?;
     // Shorter keys are insecure, but AWS allows them.
     let min_bytes = if context.caller.front_end == FrontEnd::Aws { 1 } else { 16 };
     let length = match usize::try_from(length_bytes).unwrap_or(usize::MAX) {
@@ -562,7 +562,7 @@ impl Query<KmsFeature> for wire::DecryptRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DecryptResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
+        let recipient = Recipient::parse(&self.recipient_public_key)?;
         let (ns, key) = decryption_key(context, &self.ciphertext)?;
         let item = wire::DecryptItem {
             ciphertext: self.ciphertext,
@@ -585,7 +585,7 @@ batch! {
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        let recipient = Recipient::parse(&context.state, &batch.recipient_public_key)?;
+        let recipient = Recipient::parse(&batch.recipient_public_key)?;
         decrypt(context, (&ns, &key), recipient, items).await
     }
 }

@@ -5,11 +5,7 @@
 use ::kms::RecipientPublicKey;
 use audit::{Detail, DetailValue};
 use crypto::SecretBytes;
-use state::State;
 use types::Refusal;
-
-/// The cluster version that introduced recipients. A node of an earlier build ignores the field.
-const VERSION_MIN: u32 = 2;
 
 /// The recipient of a request's plaintexts, if it has one.
 #[derive(Clone, Copy, Debug)]
@@ -17,11 +13,10 @@ pub(crate) struct Recipient(Option<RecipientPublicKey>);
 
 impl Recipient {
     /// Parses the field `recipient_public_key`, which is empty if the request has no recipient.
-    pub(crate) fn parse(state: &State, public_key: &[u8]) -> Result<Self, Refusal> {
+    pub(crate) fn parse(public_key: &[u8]) -> Result<Self, Refusal> {
         if public_key.is_empty() {
             return Ok(Self(None));
         }
-        state.check_version(VERSION_MIN)?;
         Ok(Self(Some(RecipientPublicKey::parse(public_key)?)))
     }
 
@@ -39,20 +34,5 @@ impl Recipient {
             None => detail,
             Some(key) => detail.with("recipient", DetailValue::Digest(key.digest())),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use types::Reason;
-
-    use super::*;
-
-    #[test]
-    fn recipient_is_refused_until_the_cluster_is_upgraded() {
-        let state = State::new();
-        assert!(Recipient::parse(&state, &[]).is_ok());
-        let refusal = Recipient::parse(&state, &[9; 32]).expect_err("the cluster is at version 1");
-        assert_eq!(refusal.reason, Reason::PreconditionFailed);
     }
 }

@@ -399,7 +399,7 @@ async fn asymmetric_decrypt(
     recipient_public_key: &[u8],
     items: ItemResults<wire::AsymmetricDecryptItem>,
 ) -> Result<BatchOutput<wire::AsymmetricDecryptResponse>, Refusal> {
-    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
+    let recipient = Recipient::parse(recipient_public_key)?;
     let (ns, key) = context.target.key()?;
     let fingerprint_of = kernel::pipeline::pseudonym::fingerprinter(context)?;
     let check = |item: wire::AsymmetricDecryptItem| {

@@ -87,7 +87,7 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
             }
         }
         let mut pseudonyms = ContextPseudonyms::new(context);
-        let mut cipher = UnaryCipher::for_cluster_version(state.version());
+        let mut cipher = UnaryCipher::default();
         let mut next_salt = crypto::entropy::arrays(items.len());
         let encrypt = |Item { subject, data, associated_data }: Item<SecretBytes>| {
             let material = keys.material(&state, subject)?.ok_or_else(|| not_created.clone())?;
@@ -131,7 +131,7 @@ impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let keys = open_keys(context, self.items.len(), self.encoded_len())?;
-        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
+        let recipient = Recipient::parse(&self.recipient_public_key)?;
         let namespace = context.target.namespace()?;
         let check = |item: wire::SubjectCiphertext| -> Result<_, Refusal> {
             let associated_data = AssociatedData::new(namespace, item.context, item.additional_authenticated_data)?;

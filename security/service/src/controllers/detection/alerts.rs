@@ -84,7 +84,6 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
             sleep(IDLE_DELAY).await;
             continue;
         };
-        let alert = for_version(alert, unsealed.state().version(), unsealed.state().path_prefixes());
         while unsealed.state().is_new_alert(&alert) {
             while let Err(delay) = limiter.try_acquire(1) {
                 sleep(delay).await;
@@ -96,24 +95,6 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
         }
         tokio::task::yield_now().await;
     }
-}
-
-/// Adapts an alert to an earlier cluster version. Before version 8, the state stores no charts or rates. Before version 4, it
-/// knows only the agent behind a proxy, and would take a namespace's word about another's workload for the agent's, so
-/// such an alert loses its steps.
-fn for_version(mut alert: Alert, version: u32, prefixes: &PathPrefixes) -> Alert {
-    if version < 8 {
-        (alert.chart, alert.usual_rate) = (None, None);
-    }
-    if version < 4
-        && let EvidenceSource::Proxy(agent, namespace) = alert.source.clone()
-    {
-        if !SpiffeId::parse(&alert.subject).is_ok_and(|id| prefixes.owns(&namespace, &id)) {
-            alert.steps.clear();
-        }
-        alert.source = EvidenceSource::Agent(agent);
-    }
-    alert
 }
 
 /// Proposes an alert. Returns true if it was committed or finally refused.
@@ -202,28 +183,5 @@ mod tests {
         let current = queue.advance().expect("has an alert");
         assert_eq!(queue.to_vec(), [current]);
         assert_eq!((queue.advance(), queue.to_vec()), (None, Vec::new()));
-    }
-
-    #[test]
-    fn before_version_8_an_alert_has_no_chart() {
-        let (unit, interval) = ("items".to_owned(), types::Millis(1));
-        let chart = types::detection::Chart { unit, interval, end: Time::EPOCH, values: vec![9], usual: 1 };
-        let original = Alert { chart: Some(chart), ..alert("operators/eve", Severity::High) };
-        assert_eq!(for_version(original.clone(), 7, &PathPrefixes::default()).chart, None);
-        assert_eq!(for_version(original.clone(), 8, &PathPrefixes::default()), original);
-    }
-
-    #[test]
-    fn before_version_4_a_proxy_causes_no_response_in_another_namespace() {
-        let agent = types::AgentName::parse("edge").expect("valid name");
-        for (namespace, has_steps) in [("pay", true), ("evil", false)] {
-            let namespace = types::NamespaceName::parse(namespace).expect("valid name");
-            let source = EvidenceSource::Proxy(agent.clone(), namespace);
-            let steps = [types::detection::ResponseStep::Isolate].into();
-            let original = Alert { source, steps, ..alert("spiffe://td/ns/pay/api", Severity::High) };
-            let adapted = for_version(original.clone(), 2, &PathPrefixes::default());
-            assert_eq!((adapted.source, !adapted.steps.is_empty()), (EvidenceSource::Agent(agent.clone()), has_steps));
-            assert_eq!(for_version(original.clone(), 4, &PathPrefixes::default()), original);
-        }
     }
 }

@@ -14,7 +14,6 @@ use state::State;
 use types::detection::Alert;
 use types::{NodeId, Time};
 
-use super::VERSION_MIN;
 use super::engine::Worker;
 use crate::detection::checkpoint;
 use crate::detection::checkpoint::{Header, Origin};
@@ -108,7 +107,7 @@ pub(super) async fn copy_from_leader(node: &Node, unsealed: &UnsealedNode) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(leader) = unsealed.raft.leader().filter(|leader| *leader != unsealed.node) else { continue };
-        if unsealed.state().version() < VERSION_MIN || unsealed.check_disk_space().is_err() {
+        if unsealed.check_disk_space().is_err() {
             continue;
         }
         if let Err(error) = copy_if_newer(node, unsealed, leader).await {

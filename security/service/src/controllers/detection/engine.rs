@@ -5,10 +5,10 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
 
-use detect::{Config, Detector, Event, Outcome};
+use detect::{Config, Detector, Event};
 use tokio::sync::oneshot;
 use types::detection::Alert;
-use types::{Action, Millis, Time};
+use types::{Millis, Time};
 
 /// The thread's nice value.
 const NICENESS: i32 = 10;
@@ -97,12 +97,15 @@ impl Engine {
 
     pub(super) fn evaluate(&mut self, batch: &Batch) -> Evaluation {
         let mut result = Evaluation::default();
-        self.note_gap(batch.gap_end);
+        if batch.gap_end > self.gap_end {
+            self.gap_end = batch.gap_end;
+            self.detector.note_gap(batch.gap_end);
+        }
         self.detector.set_awaiting_log(batch.is_awaiting_log);
         for leaf in &batch.leaves {
             let observed = Event::from_leaf(leaf).and_then(|mut event| {
                 event.at = event.at.min(batch.now.after(FUTURE_MAX));
-                catch_panic(|| self.observe(&event, &mut result.alerts))
+                catch_panic(|| self.detector.observe(&event, &mut result.alerts))
             });
             if observed.is_none() {
                 result.failed_records += 1;
@@ -115,24 +118,6 @@ impl Engine {
                 catch_panic(|| self.detector.advance(batch.complete_until, &mut result.alerts)).is_none();
         }
         result
-    }
-
-    fn observe(&mut self, event: &Event, alerts: &mut Vec<Alert>) {
-        // Builds before cluster version 2 did not record the certificate's hash.
-        if event.operation == Action::IssueSvid.as_str()
-            && event.outcome == Outcome::Allow
-            && !event.details.contains_key("certificate")
-        {
-            self.note_gap(event.at);
-        }
-        self.detector.observe(event, alerts);
-    }
-
-    fn note_gap(&mut self, end: Time) {
-        if end > self.gap_end {
-            self.gap_end = end;
-            self.detector.note_gap(end);
-        }
     }
 }
 

@@ -23,8 +23,6 @@ use tokio::time::sleep;
 use crate::EnforcementSource;
 use crate::detection::Detection;
 
-/// The cluster version that introduced findings.
-const VERSION_MIN: u32 = 2;
 /// How long a deposed or stopping leader may take to save its last checkpoint.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before the detector is started again after a failure.
@@ -38,9 +36,6 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, enforcemen
 
 async fn detect_while_leader(node: &Node, unsealed: &UnsealedNode, enforcement: EnforcementSource) {
     while next_leader_tick(unsealed, TICK_INTERVAL).await {
-        if unsealed.state().version() < VERSION_MIN {
-            continue;
-        }
         let result = tokio::select! {
             result = term::run(node, unsealed, enforcement) => result,
             () = wait_until_overdue(unsealed) => Ok(()),

@@ -562,6 +562,11 @@ impl Cluster {
         task.await.expect("should finish").expect("node should exit cleanly");
     }
 
+    /// Makes a node act as a build that supports `versions`, from its next start.
+    pub(crate) fn install_build(&mut self, index: usize, versions: state::SupportedVersions) {
+        self.nodes[index].versions = versions;
+    }
+
     /// Restarts a stopped node, and waits until it accepts connections or has exited.
     pub(crate) async fn start(&mut self, index: usize) {
         self.nodes[index].kill();

@@ -28,6 +28,7 @@ pub(super) struct Node {
     pub(super) configure_audit: fn(&mut AuditConfig),
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
+    pub(super) versions: state::SupportedVersions,
     /// IP address of the node's peer port.
     pub(super) peer_ip: [u8; 4],
     pub(super) running: Option<(CancellationToken, JoinHandle<Result<(), server::RunError>>)>,
@@ -63,6 +64,7 @@ impl Node {
             limits: LimitValues::new(),
             configure_audit: |_| {},
             learner: false,
+            versions: state::SupportedVersions::CURRENT,
             peer_ip,
             running: None,
             exit_result: Arc::default(),
@@ -105,7 +107,7 @@ impl Node {
         let mut resolved = Config::resolve(settings).expect("complete");
         resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);
-        Config { join_as_learner: self.learner, ..resolved }
+        Config { join_as_learner: self.learner, versions: self.versions, ..resolved }
     }
 
     pub(super) fn start(&mut self, token: Option<String>) {

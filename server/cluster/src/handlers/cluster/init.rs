@@ -10,7 +10,6 @@ use proto::cluster::v1 as wire;
 use types::{Action, Reason, Refusal, SpkiHash};
 
 use crate::lifecycle::init;
-use crate::trust_document::ClientPin;
 use crate::{ClusterFeature, trust_document};
 
 /// Available only on the admin socket, whose file mode controls access.
@@ -38,9 +37,8 @@ impl CustomRequest<ClusterFeature> for wire::GetTrustDocumentRequest {
 
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::TrustDocument>, Refusal> {
         let pin = match self.cluster_key_hash.as_str() {
-            "" if context.is_local() => ClientPin::Current,
-            "" => ClientPin::Unknown,
-            text => ClientPin::Key(SpkiHash::from_hex(text).ok_or_else(|| {
+            "" => None,
+            text => Some(SpkiHash::from_hex(text).ok_or_else(|| {
                 Refusal::new(Reason::InvalidArgument, "`cluster_key_hash` must be 64 lowercase hexadecimal digits")
             })?),
         };

@@ -40,11 +40,7 @@ impl Query<ClusterFeature> for wire::AddSealRequest {
             }
             Some(Seal::Shamir(seal)) => ("shamir", SealSpec::Shamir(ShamirParams::from_wire(&seal)?)),
             Some(Seal::Pkcs11(wire::Pkcs11Seal {})) => ("pkcs11", SealSpec::Pkcs11),
-            Some(Seal::AwsKms(wire::AwsKmsSeal {})) => {
-                // Checked before `seal.json` changes: after a rollback, an older build could not read the file.
-                context.state.check_version(state::SealKind::AwsKms.min_version())?;
-                ("awskms", SealSpec::AwsKms)
-            }
+            Some(Seal::AwsKms(wire::AwsKmsSeal {})) => ("awskms", SealSpec::AwsKms),
             None => {
                 return Err(Refusal::new(
                     Reason::InvalidArgument,

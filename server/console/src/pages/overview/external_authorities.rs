@@ -1,17 +1,15 @@
 //! The overview's section about the external authorities. Live updates skip it.
 
 use proto::ca::v1::{ExternalAuthorities, GetExternalAuthoritiesRequest};
-use proto::cluster::v1::ClusterStatus;
 use types::Action;
 
 use crate::pages::context::Context;
 use crate::pages::view::{Cell, Part, Section, Tone, time};
 
 /// Returns the section if the bundle has external authorities, or a sync that will add them.
-pub(super) async fn section(context: &Context, cluster: Option<&ClusterStatus>) -> Option<Section> {
+pub(super) async fn section(context: &Context) -> Option<Section> {
     let action = Action::GetExternalAuthorities;
-    if context.is_refresh || Some(cluster?.state_version) < action.since_version() || !context.access.allows(action, "")
-    {
+    if context.is_refresh || !context.access.allows(action, "") {
         return None;
     }
     let parts = match context.call::<ExternalAuthorities>(action, GetExternalAuthoritiesRequest {}).await {

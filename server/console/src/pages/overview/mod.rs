@@ -33,7 +33,7 @@ pub(crate) async fn show(context: Context) -> Response {
         expiry::fetch(&context)
     );
     let cluster = status.as_ref().and_then(|status| status.as_ref().ok());
-    let external = external_authorities::section(&context, cluster).await;
+    let external = external_authorities::section(&context).await;
     let description = match cluster {
         Some(cluster) => format!("Trust domain {}", cluster.trust_domain),
         None => format!("What {} has access to.", context.session.principal),

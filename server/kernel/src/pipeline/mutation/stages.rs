@@ -227,7 +227,6 @@ impl<'a> Authorized<'a> {
     fn build(self, inputs: &Inputs) -> Result<Built<'a>, Refusal> {
         let Self { request, state, decision } = self;
         let command = request.message.command(&request.context(&state, inputs.0.clone()))?;
-        state.check_version(command.min_version())?;
         // The preconditions must come from the state used for authorization, not from a newer one.
         let preconditions = state.preconditions(&command, state.time().after(limits::DECISION_TTL));
         let caller = request.caller;

@@ -80,10 +80,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
         AccessTokenCommand::RevokeAll { principal } => {
             let has_logged_in = |origin: &TokenOrigin| matches!((origin, principal), (TokenOrigin::JwtLogin { user, .. }, Principal::User(it)) if user == it);
             let count = revoke_where(ctx, |_, grant| grant.principal == *principal || has_logged_in(&grant.origin));
-            if ctx.state.version() >= 6 {
-                aws_sessions::revoke(ctx, principal);
-                ctx.bump_global_revision();
-            }
+            aws_sessions::revoke(ctx, principal);
+            ctx.bump_global_revision();
             (principal.clone(), count)
         }
     };
@@ -288,7 +286,7 @@ impl State {
         } else if total >= ACCESS_TOKENS_MAX {
             ("the cluster".to_owned(), ACCESS_TOKENS_MAX)
         } else {
-            return checks::fair_share(self, &format!("{what}s"), of_tenant, ACCESS_TOKENS_MAX.saturating_sub(total));
+            return checks::fair_share(&format!("{what}s"), of_tenant, ACCESS_TOKENS_MAX.saturating_sub(total));
         };
         let message = format!(
             "{holder} has reached the limit of {max} {what}s: reuse one, or revoke some and wait {ACCESS_TOKEN_RETENTION}"
@@ -344,7 +342,7 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     {
         Some(candidate)
     } else if shares.total() >= RENEWABLE_TOKENS_MAX {
-        shares.eviction_candidate_by_tenant()
+        shares.eviction_candidate()
     } else {
         None
     };
@@ -398,7 +396,7 @@ fn store(ctx: &mut ApplyContext<'_>, id: TokenId, row: AccessToken) -> HandlerRe
     ctx.audit_text("holder", &row.grant.principal.to_string());
     ctx.audit_text("kind", row.grant.kind().as_str());
     ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
-    if ctx.state.version() >= 8 && row.grant.kind().is_long_lived() {
+    if row.grant.kind().is_long_lived() {
         ctx.audit_count("ttl_ms", row.grant.expires.since(row.created).0);
     }
     ctx.state.put_access_token(id, row);

@@ -82,9 +82,6 @@ pub(crate) fn revoke_all(ctx: &mut ApplyContext<'_>) {
 }
 
 fn record(ctx: &mut ApplyContext<'_>, key: Principal) {
-    if ctx.state.version() < 6 {
-        return;
-    }
     ctx.state.put_aws_revocation(key, ctx.revision);
     // A full table applies its oldest revocation to everyone. Credentials of that age have normally expired.
     let table = ctx.state.aws_revocation_table();

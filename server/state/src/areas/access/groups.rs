@@ -109,9 +109,7 @@ pub(super) fn has_actor(ctx: &ApplyContext<'_>, name: &GroupName) -> bool {
 
 /// Records that the actor gains access through a group, which the rule `privilege-escalation` reports.
 pub(super) fn audit_own_access(ctx: &mut ApplyContext<'_>) {
-    if ctx.state.version() >= 8 {
-        ctx.audit_count("includes_caller", 1);
-    }
+    ctx.audit_count("includes_caller", 1);
 }
 
 /// Removes a member that no longer exists from all groups, so that a later holder of its name inherits nothing.
@@ -237,7 +235,7 @@ fn write(
     if !members.is_subset(&old_members) {
         ctx.add_to_journal(AccessEvent::GroupExtended { group: name.clone() });
         let group = Principal::Group(name.clone());
-        if ctx.state.version() >= 8 && ctx.state.bindings_of(&group).any(|binding| binding.role == Role::Admin) {
+        if ctx.state.bindings_of(&group).any(|binding| binding.role == Role::Admin) {
             ctx.audit_text("role", Role::Admin.as_str());
         }
     }

@@ -124,16 +124,7 @@ impl State {
 }
 
 fn set(ctx: &mut ApplyContext<'_>, name: &IssuerName, issuer: &TrustedIssuer) -> HandlerResult {
-    issuer.check_at_version(ctx.state.version())?;
-    if ctx.state.version() < 4
-        && let Some((other, _)) = ctx.state.issuers_with_url(&issuer.url).find(|(other, _)| *other != name)
-    {
-        let message = format!(
-            "issuer `{other}` has the same URL: run `chancery cluster upgrade`, after which issuers with one URL are \
-             told apart by their keys"
-        );
-        return refuse(Reason::AlreadyExists, message);
-    }
+    issuer.check()?;
     let old = ctx.state.issuer(name).map(|row| row.issuer.clone());
     if old.is_none() {
         checks::capacity("issuers", ctx.state.issuer_table().len(), ISSUERS_MAX)?;

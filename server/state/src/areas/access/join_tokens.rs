@@ -126,7 +126,7 @@ pub(crate) fn create(
     ctx.state.put_token(id, row);
     ctx.audit_text("token_for", &join_kind(kind));
     ctx.audit_text("expires", &expires.to_rfc3339());
-    if ctx.state.version() >= 8 && !matches!(kind, JoinKind::Agent(_)) {
+    if !matches!(kind, JoinKind::Agent(_)) {
         // The rule `persistence` does not report the nodes that form a new cluster.
         ctx.audit_count("keys", ctx.state.key_table().len() as u64);
     }

@@ -49,8 +49,6 @@ pub struct MeshFeed {
     /// Without a name, the agent gets only the responses that apply everywhere.
     agent: Option<AgentName>,
     has_new_response: bool,
-    /// Whether the agent understands [`MeshChange::Isolated`]. An earlier build would reject the whole update.
-    supports_isolated: bool,
 }
 
 impl MeshSnapshot {
@@ -120,12 +118,6 @@ impl MeshFeed {
         Self { agent: Some(agent), ..Self::default() }
     }
 
-    /// Sets whether the agent receives [`MeshChange::Isolated`].
-    #[must_use]
-    pub fn with_isolated(self, supports_isolated: bool) -> Self {
-        Self { supports_isolated, ..self }
-    }
-
     /// Whether the last [`Self::advance`] covered an automated response that is waiting for this agent to enforce it.
     #[must_use]
     pub const fn has_new_response(&self) -> bool {
@@ -160,15 +152,14 @@ impl MeshFeed {
         parts.extend(new.common_since(old, self.agent.as_ref()));
 
         let (old, new, mut own) = (&old.state, &new.state, Vec::new());
-        if let Some(agent) = self.agent.as_ref().filter(|_| self.supports_isolated)
+        if let Some(agent) = &self.agent
             && new.response_table().sum() != old.response_table().sum()
         {
             let isolated = new.isolated_peers(agent);
             own.extend((isolated != old.isolated_peers(agent)).then_some(MeshChange::Isolated(isolated)));
         }
         let has_new_response = new.response_table().changes_since(old.response_table()).any(|(_, _, row)| {
-            row.filter(|row| self.supports_isolated || !row.is_limited_to_proxies())
-                .is_some_and(|row| row.effective.is_none() && row.concerns_agent(self.agent.as_ref()))
+            row.is_some_and(|row| row.effective.is_none() && row.concerns_agent(self.agent.as_ref()))
         });
         if self.has_postures || has_postures {
             let old = if self.has_postures { old } else { &EMPTY.state };
@@ -336,7 +327,6 @@ fn group_changes(old: &State, new: &State) -> Vec<MeshChange> {
 
 /// Adds the changes to what decides whether a peer's SVID or an end user's JWT is accepted.
 fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, changes: &mut Vec<MeshChange>) {
-    // An agent that does not know this change rejects the update. It could not enforce revocations under a prefix.
     if new.path_prefixes() != old.path_prefixes() {
         changes.push(MeshChange::PathPrefixes(new.path_prefixes().clone()));
     }

@@ -61,7 +61,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     let (mut written, mut changed) = (Vec::new(), Vec::new());
     for (name, text) in set {
         let is_unchanged = documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated);
-        if !is_unchanged || ctx.state.version() < 4 {
+        if !is_unchanged {
             changed.push(name);
         }
         let row = PolicyDocument {
@@ -162,12 +162,12 @@ impl State {
             return refuse(Reason::LimitExceeded, message);
         }
         if files > old_files {
-            checks::fair_share(self, "policies", old_files, NAMESPACE_POLICIES_MAX.saturating_sub(all_files))?;
+            checks::fair_share("policies", old_files, NAMESPACE_POLICIES_MAX.saturating_sub(all_files))?;
         }
         if bytes > old_bytes {
             let free =
                 NAMESPACE_POLICIES_BYTES_MAX.saturating_sub(all_bytes.saturating_add(bytes).saturating_sub(old_bytes));
-            checks::fair_share(self, "the size of policies", bytes, free)?;
+            checks::fair_share("the size of policies", bytes, free)?;
         }
         Ok(())
     }

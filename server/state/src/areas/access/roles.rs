@@ -461,7 +461,7 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
             refuse(Reason::InvalidArgument, format!("a label selector must have 1 to {BINDING_LABELS_MAX} labels"))
         }
         // The audit record of the grant must show its scope exactly.
-        Scope::Labels(_, labels) if labels.min_version() > 1 && audit::Text::parse(&scope.to_string()).is_err() => {
+        Scope::Labels(..) if audit::Text::parse(&scope.to_string()).is_err() => {
             refuse(Reason::InvalidArgument, "a role can select only labels in ASCII, of less than 2 KiB in total")
         }
         Scope::Labels(_, labels) => labels.check(),
@@ -496,7 +496,7 @@ fn check_capacity(state: &State, binding: &Binding) -> Result<(), Refusal> {
         return refuse(Reason::LimitExceeded, message);
     }
     let free = (limits.bindings as usize).saturating_sub(state.binding_table().len());
-    checks::fair_share(state, "role bindings", usize::try_from(count).unwrap_or(usize::MAX), free)
+    checks::fair_share("role bindings", usize::try_from(count).unwrap_or(usize::MAX), free)
 }
 
 fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {

@@ -2,8 +2,8 @@
 //!
 //! Deactivation, deletion and renaming are copied to the signals table, which is all that authentication reads.
 //!
-//! Group mappings name a provisioned group by its display name, which its owner at the provider can change. From
-//! cluster version 4 they therefore follow the group when it is renamed, and end when it is deleted.
+//! Group mappings name a provisioned group by its display name, which its owner at the provider can change. They
+//! therefore follow the group when it is renamed, and end when it is deleted.
 
 use std::collections::BTreeSet;
 
@@ -84,9 +84,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             ctx.state.remove_scim_group(&(issuer.clone(), id.clone()));
             ctx.audit_changes(&group_values(&old), &Values::new());
             ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.clone() });
-            if ctx.state.version() >= 4 {
-                groups::remove_member(ctx, &mapping(issuer, &old));
-            }
+            groups::remove_member(ctx, &mapping(issuer, &old));
             Ok(Reply::Done)
         }
     }
@@ -191,7 +189,7 @@ fn put_user(
     };
     check_name(ctx.state, issuer, id, ("userName", ScimAttribute::UserName), &new.user_name)?;
     let is_renamed = old.is_some_and(|old| !old.user_name.eq_ignore_ascii_case(&new.user_name));
-    if ctx.state.version() >= 4 && (old.is_none() || is_renamed) {
+    if old.is_none() || is_renamed {
         check_new_user_name(ctx.state, issuer, &new.user_name)?;
     }
     let has_new_identifier = is_renamed || !base.external_id.eq_ignore_ascii_case(&new.external_id);
@@ -268,8 +266,7 @@ fn put_group(
     };
     check_name(ctx.state, issuer, id, ("displayName", ScimAttribute::GroupDisplayName), &new.display_name)?;
     let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
-    let moves_mappings = is_renamed && ctx.state.version() >= 4;
-    if moves_mappings && ctx.state.indexes().memberships.contains_key(&mapping(issuer, &new)) {
+    if is_renamed && ctx.state.indexes().memberships.contains_key(&mapping(issuer, &new)) {
         let message = format!(
             "the displayName `{}` is mapped to a group, which a rename must not give to other users: choose another, \
              or ask an admin to remove the mapping",
@@ -320,7 +317,7 @@ fn put_group(
     if is_renamed || !added.is_empty() {
         groups::journal_provisioned_additions(ctx, issuer, &new.display_name);
     }
-    if moves_mappings {
+    if is_renamed {
         let (from, to) = (mapping(issuer, old), mapping(issuer, &new));
         groups::rename_members(ctx, |member| (*member == from).then(|| to.clone()));
     }

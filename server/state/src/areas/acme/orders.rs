@@ -109,8 +109,7 @@ pub(super) fn create(
         _ => refusal,
     })?;
     let is_allowed = |name: &&CertificateName| {
-        (name.dns_name().is_some() || ctx.state.version() >= 4)
-            && (owner.dns_suffixes.is_empty() || owner.dns_suffixes.iter().any(|suffix| name.is_under(suffix)))
+        owner.dns_suffixes.is_empty() || owner.dns_suffixes.iter().any(|suffix| name.is_under(suffix))
     };
     if let Some(name) = names.iter().find(|name| !is_allowed(name)) {
         let message = format!("`{name}` is not under a DNS suffix of the ACME key that bound this account");
@@ -141,7 +140,7 @@ pub(super) fn respond(
 ) -> HandlerResult {
     let order = ctx.state.acme_order(namespace, account, id)?.clone();
     let mut authorization = order.authorization(index)?.clone();
-    if !authorization.offered(ctx.state.version()).contains(&kind) {
+    if !authorization.offered().contains(&kind) {
         return Err(Refusal::not_found("challenge", &kind.as_str()));
     }
     if authorization.challenge.is_none() {
@@ -272,11 +271,8 @@ fn orders_to_evict(
         }
     }
     finished.sort_unstable();
-    let mut account_max = ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX;
-    if state.version() >= 4 {
-        let share = shares::requester_share(ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX, in_namespace - in_account);
-        account_max = account_max.min(share);
-    }
+    let share = shares::requester_share(ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX, in_namespace - in_account);
+    let account_max = ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX.min(share);
     let index = &state.indexes().acme;
     let total = index.authorization_count;
     let cluster_max =

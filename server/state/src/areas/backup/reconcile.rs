@@ -35,15 +35,6 @@ pub struct ReconciledBackup {
     pub is_exposed: bool,
 }
 
-impl ReconciledBackup {
-    /// Records that a node was compromised after the backup, and raises the cluster version to one that can recover.
-    pub fn mark_exposed(&mut self) {
-        let at = ChangeStamp { now: self.state.time(), revision: Revision(self.state.index()) };
-        self.state.raise_version_for_replay(at);
-        self.is_exposed = true;
-    }
-}
-
 impl State {
     /// Replays revocation journals onto a copy of this state, which was read from a backup. Each element of `journals`
     /// holds the records that verified, and the error that stopped verification, if any.
@@ -76,7 +67,7 @@ impl State {
             ReconciledBackup { state, quarantine, latest_generation, replayed_count, is_exposed: false };
         if lines().any(|line| line.event == JournalEvent::RecoveryStarted && (line.generation, line.index) > backup_end)
         {
-            reconciled.mark_exposed();
+            reconciled.is_exposed = true;
         }
         Ok(reconciled)
     }

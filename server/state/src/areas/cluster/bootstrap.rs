@@ -5,9 +5,7 @@ use types::{Binding, Generation, NamespaceName, NodeId, Principal, Reason, Role,
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::{checks, namespaces};
-use crate::model::{
-    Cluster, Namespace, NamespaceSettings, NewCluster, Node, Operator, Reply, RoleGrant, VERSION_FIRST, Version,
-};
+use crate::model::{Cluster, Namespace, NamespaceSettings, NewCluster, Node, Operator, Reply, RoleGrant, Version};
 
 pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResult {
     let NewCluster {
@@ -73,9 +71,7 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
         NamespaceName::default_namespace(),
         Namespace::new(*namespace_id, settings, namespace_kek_wrapped.clone(), now, revision),
     );
-    if *version > VERSION_FIRST {
-        ctx.state.put_version_number(Version { number: *version, since: now, revision });
-    }
+    ctx.state.put_version_number(Version { number: *version, since: now, revision });
     ctx.bump_global_revision();
     ctx.bump_bundle_revision();
     ctx.audit_text("trust_domain", trust_domain.as_str());

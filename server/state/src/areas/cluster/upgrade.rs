@@ -1,9 +1,8 @@
-//! The state machine version, which is raised once every node supports it (`docs/spec/membership.md`).
+//! The state machine version, which is raised once every node supports it (`docs/spec/compatibility.md`).
 
 use types::{NodeId, Reason};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::memory;
 use crate::model::{Reply, Version};
 
 /// Raises the state machine version on all nodes at the same entry.
@@ -22,9 +21,6 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
     }
     let row = Version { number: version, since: ctx.now, revision: ctx.revision };
     ctx.state.put_version_number(row);
-    if current < 4 && version >= 4 {
-        memory::fit_quotas_to_use(ctx);
-    }
     ctx.bump_global_revision();
     ctx.audit_count_change("version", current.into(), version.into());
     Ok(Reply::Done)

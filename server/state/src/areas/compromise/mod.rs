@@ -20,9 +20,6 @@ use crate::model::{
 use crate::queries::page::range_after;
 use crate::store::State;
 
-/// The cluster version that added compromise recovery.
-const SINCE_VERSION: u32 = 2;
-
 pub(crate) fn describe(command: &CompromiseCommand) -> Description<'_> {
     let by_admin = |action, impact| {
         let target = Target::cluster().with_revision(|state| state.compromise_recovery().map(|row| row.revision));
@@ -110,11 +107,7 @@ impl State {
 
 /// Starts a recovery, or starts the steps of an unfinished one again, and ends the credentials that a node can derive.
 /// `node` is the compromised node, if there is one. It cannot fail, so a removal or a restore can call it at any point.
-/// It does nothing at cluster version 1.
 pub(crate) fn begin(ctx: &mut ApplyContext<'_>, node: Option<NodeId>) {
-    if ctx.state.version() < SINCE_VERSION {
-        return;
-    }
     let mut nodes = ctx.state.unfinished_recovery().map(|row| row.nodes.clone()).unwrap_or_default();
     nodes.extend(node);
     if nodes.len() > NODES_MAX {

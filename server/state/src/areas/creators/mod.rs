@@ -27,7 +27,7 @@ use crate::store::State;
 
 /// Updates the table of creators after a command has changed the tables from `before`.
 pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, proposal: &Proposal) {
-    let changes = if ctx.state.version() >= 4 { before.changes(ctx.state) } else { Vec::new() };
+    let changes = before.changes(ctx.state);
     if changes.is_empty() {
         return;
     }
@@ -156,23 +156,8 @@ fn inherit(state: &State, creator: &str, items: impl IntoIterator<Item = AccessI
 }
 
 impl State {
-    /// Returns what is known about an item's creators. Some rows named one before cluster version 4.
+    /// Returns an item's creators.
     fn creators(&self, item: &AccessItem) -> Creators {
-        let mut row = self.creator_table().get(item).cloned().unwrap_or_default();
-        let creator = match item {
-            _ if !row.creator.is_empty() => None,
-            AccessItem::JoinToken(id) => self.token(id).map(|token| &token.created_by),
-            AccessItem::AcmeKey(namespace, id) => self.acme_key(namespace, *id).map(|key| &key.actor),
-            AccessItem::Certificate(serial) => {
-                self.certificate_table().get(serial).and_then(|row| row.requester.as_ref())
-            }
-            _ => None,
-        };
-        // Any other principal may have acted for an operator that is not known.
-        if let Some(principal @ Principal::Operator(name)) = creator {
-            row.creator = principal.to_string();
-            row.add(std::slice::from_ref(name), &[]);
-        }
-        row
+        self.creator_table().get(item).cloned().unwrap_or_default()
     }
 }

@@ -15,8 +15,6 @@ pub struct RemainingAccess {
     pub items: Vec<RemainingItem>,
     /// The number of further items, by kind.
     pub omitted: BTreeMap<&'static str, u64>,
-    /// The number of other items that give access and whose creator is not known, by kind.
-    pub unknown: BTreeMap<&'static str, u64>,
 }
 
 /// One item of [`RemainingAccess`].
@@ -24,7 +22,7 @@ pub struct RemainingAccess {
 pub struct RemainingItem {
     /// What gives access.
     pub item: AccessItem,
-    /// The principal that created it. Empty if that is not known.
+    /// The principal that created it.
     pub creator: String,
     /// Whether the operator created or changed it itself, and not through another principal.
     pub is_direct: bool,
@@ -45,10 +43,9 @@ impl State {
             let row = self.creators(&item);
             let is_direct = row.direct.contains(operator);
             if !is_direct && !row.indirect.contains(operator) {
-                if row.creator.is_empty() {
-                    count(&mut remaining.unknown, &item);
-                }
-            } else if count(&mut listed, &item) > REMAINING_ACCESS_PER_KIND_MAX as u64 {
+                continue;
+            }
+            if count(&mut listed, &item) > REMAINING_ACCESS_PER_KIND_MAX as u64 {
                 count(&mut remaining.omitted, &item);
             } else {
                 remaining.items.push(RemainingItem { item, creator: row.creator, is_direct });

@@ -128,7 +128,7 @@ fn create(
     }
     checks::capacity("holds", ctx.state.hold_table().len(), HOLDS_MAX)?;
     let count = ctx.state.holds_after(namespace, None).count();
-    checks::fair_share(ctx.state, "holds", count, HOLDS_MAX.saturating_sub(ctx.state.hold_table().len()))?;
+    checks::fair_share("holds", count, HOLDS_MAX.saturating_sub(ctx.state.hold_table().len()))?;
     if count >= HOLDS_PER_NAMESPACE_MAX {
         let message = format!(
             "namespace `{namespace}` has reached its limit of {HOLDS_PER_NAMESPACE_MAX} holds: replace some with one \

@@ -239,7 +239,7 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
         return refuse(Reason::LimitExceeded, message);
     }
     let used = usize::try_from(active.saturating_add(erased)).unwrap_or(usize::MAX);
-    checks::fair_share(state, "subjects", used, free)?;
+    checks::fair_share("subjects", used, free)?;
     state.check_memory(namespace)
 }
 

@@ -4,11 +4,8 @@ use audit::ErasedSubject;
 use kms::key::ChangeStamp;
 use types::{HoldName, KeyId, NamespaceName, Principal, SubjectHash};
 
-use crate::model::{Destruction, Hold, RevokedItem, Subject, SubjectState, Version};
+use crate::model::{Destruction, Hold, RevokedItem, Subject, SubjectState};
 use crate::store::State;
-
-/// The cluster version that introduced subjects, holds, certificates and path prefixes.
-const MIN_VERSION: u32 = 2;
 
 impl State {
     /// Erases the subject's key, unless it was created after the key that the event names.
@@ -48,7 +45,6 @@ impl State {
                 Destruction { key: namespace_id, versions: Vec::new(), at: at.now, urgent: true, nodes, root_epoch };
             self.put_destruction(at.revision, row);
         }
-        self.raise_version_for_replay(at);
         Some(RevokedItem::SubjectErased(event.clone()))
     }
 
@@ -72,18 +68,10 @@ impl State {
         let (reason, actor) = ("replayed from the revocation journal".to_owned(), Principal::LocalAdmin);
         let hold = Hold { subject, reason, actor, created: at.now, revision: at.revision };
         self.put_hold((namespace.clone(), name.clone()), hold);
-        self.raise_version_for_replay(at);
         Some(RevokedItem::HoldPlaced { namespace: namespace.clone(), namespace_id, hold: name.clone(), subject })
     }
 
     fn has_undestroyed(&self, namespace: &NamespaceName, id: KeyId) -> bool {
         self.namespace(namespace).is_some_and(|row| row.id == id && row.lifecycle.destruction().is_none())
-    }
-
-    /// Repeats the upgrade that followed an older backup, because earlier builds cannot read the replayed rows.
-    pub(crate) fn raise_version_for_replay(&mut self, at: ChangeStamp) {
-        if self.version() < MIN_VERSION {
-            self.put_version_number(Version { number: MIN_VERSION, since: at.now, revision: at.revision });
-        }
     }
 }

@@ -77,7 +77,6 @@ impl State {
         let mut namespaces = self.namespace_table().changes_since(older.namespace_table());
         sums(self) != sums(older)
             || self.time() < older.time()
-            || self.version() != older.version()
             || self.bundle_sequence() != older.bundle_sequence()
             || self.path_prefixes() != older.path_prefixes()
             || self.indexes().revoked_agents != older.indexes().revoked_agents

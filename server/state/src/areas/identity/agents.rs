@@ -43,8 +43,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AgentCommand) -> Handl
             redeem(ctx, token, secret_hash, *spki, *expires)
         }
         AgentCommand::Revoke { name, ban } => revoke(ctx, name, *ban),
-        AgentCommand::AckBundle { agent, sequence, tainted_replaced, lacks_external } => {
-            acknowledge(ctx, agent, *sequence, *tainted_replaced, *lacks_external)
+        AgentCommand::AckBundle { agent, sequence, tainted_replaced } => {
+            acknowledge(ctx, agent, *sequence, *tainted_replaced)
         }
         AgentCommand::Prune { name } => prune(ctx, name),
     }
@@ -102,7 +102,7 @@ fn redeem(
     }
 
     // A new agent invalidates no decision. Changing the revision would make concurrent enrollments conflict.
-    if ctx.state.version() < 2 || ctx.state.agent(&name).is_some() {
+    if ctx.state.agent(&name).is_some() {
         ctx.bump_global_revision();
     }
     ctx.state.remove_token(id);
@@ -139,7 +139,6 @@ pub(crate) fn enroll(
         tainted_replaced: same_key.as_ref().map_or(0, |same_key| same_key.tainted_replaced),
         last_seen: ctx.now,
         admission,
-        lacks_external: false,
         revision: ctx.revision,
     };
     ctx.state.put_agent(name.clone(), row);
@@ -195,13 +194,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
 }
 
 /// Records that the agent has pushed a bundle to all its subscribed streams. Authority activation waits for this.
-fn acknowledge(
-    ctx: &mut ApplyContext<'_>,
-    name: &AgentName,
-    sequence: u64,
-    tainted_replaced: bool,
-    lacks_external: bool,
-) -> HandlerResult {
+fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tainted_replaced: bool) -> HandlerResult {
     let Some(row) = ctx.state.agent(name).cloned() else {
         return Err(Refusal::not_found("agent", name));
     };
@@ -220,7 +213,6 @@ fn acknowledge(
     let updated = Agent {
         acknowledged: row.acknowledged.max(sequence),
         tainted_replaced: if tainted_replaced { row.tainted_replaced.max(sequence) } else { row.tainted_replaced },
-        lacks_external,
         ..row.clone()
     };
     if updated != row {

@@ -74,10 +74,6 @@ impl State {
     }
 
     fn agent_groups(&self, agent: &AgentName) -> BTreeSet<GroupName> {
-        // Before version 5, an agent may be rolled back to a build that cannot read `agent:group` from its cache.
-        if self.version() < 5 {
-            return BTreeSet::new();
-        }
         self.groups_of(&Principal::Agent(agent.clone()), &BTreeSet::new())
     }
 

@@ -237,11 +237,10 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         checks::quota(ctx.state, namespace, checks::Quota::Entries)?;
         let free = (ctx.state.limits().entries as usize).saturating_sub(ctx.state.entry_table().len());
         let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).1).unwrap_or(usize::MAX);
-        checks::fair_share(ctx.state, "entries", used, free)?;
+        checks::fair_share("entries", used, free)?;
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, None)?;
-        ca::Selector::check_version(&body.selectors, ctx.state.version())?;
         check_expiry(ctx.now, body.expires)?;
         // Use the leader's clock as the creation time. Agents order a workload's identities by creation time, and
         // cluster time advances in steps that are too coarse for that.
@@ -261,7 +260,6 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, Some(old.spec()))?;
-        ca::Selector::check_version(&body.selectors, ctx.state.version())?;
         if body.expires != old.spec().expires {
             check_expiry(ctx.now, body.expires)?;
         }
@@ -272,7 +270,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     }
     check_names_owned(ctx.state, namespace, entry.spec())?;
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
-    let withdraws_nothing = ctx.state.version() >= 4 && entry.spec().includes(old.spec());
+    let withdraws_nothing = entry.spec().includes(old.spec());
     if old.spec() != entry.spec() && !withdraws_nothing {
         ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     }
@@ -287,7 +285,7 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
     // A backup has the entry with the same expiry, or the journal has the change that brought the expiry forward.
     let has_expired = old.spec().expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= ctx.now);
-    if !has_expired || ctx.state.version() < 4 {
+    if !has_expired {
         ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     }
     ctx.state.remove_entry(namespace, name);
@@ -347,9 +345,6 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
 
 /// Refuses DNS names that are under a longer suffix of another namespace.
 fn check_names_owned(state: &State, namespace: &NamespaceName, spec: &EntrySpec) -> Result<(), Refusal> {
-    if state.version() < 4 {
-        return Ok(());
-    }
     state.check_names_owned(namespace, &spec.sample_dns_names().map(CertificateName::Dns).collect::<Vec<_>>())
 }
 

@@ -178,7 +178,7 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
     // Limit the size of a tenant's template, because every mesh agent stores it. The limit on SPIFFE IDs does not count
     // variable names. Admins are exempt, so that they can quarantine any entry.
     let is_too_long = matches!(target, RevocationTarget::Workloads(ids) if ids.as_str().len() > SPIFFE_ID_BYTES_MAX);
-    if is_too_long && existing.is_none() && !is_admin && ctx.state.version() >= 4 {
+    if is_too_long && existing.is_none() && !is_admin {
         let message = format!("the template can have at most {SPIFFE_ID_BYTES_MAX} bytes: use shorter variable names");
         return refuse(Reason::LimitExceeded, message);
     }

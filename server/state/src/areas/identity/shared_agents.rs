@@ -1,8 +1,8 @@
 //! Keeps apart the namespaces that share an agent (`docs/spec/identities.md` §6).
 //!
-//! A namespace cannot prove that a process is its own, so an admin decides that with the namespaces' selectors. From
-//! cluster version 4, no command may create a [`Conflict`]. The conflicts of an upgraded cluster remain, so that its
-//! workloads keep their identities. Until an admin resolves them, they block the entry changes that could exploit them.
+//! A namespace cannot prove that a process is its own, so an admin decides that with the namespaces' selectors. No
+//! command may create a [`Conflict`], but a restore can, because it replays only some changes. Workloads then keep their
+//! identities. Until an admin resolves the conflict, it blocks the entry changes that could exploit it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,7 @@ pub(crate) fn guard(
             | Command::Namespace(_)
             | Command::Role(_)
     );
-    if !is_relevant || ctx.state.version() < 4 {
+    if !is_relevant {
         return handler(ctx);
     }
     let before = ctx.state.clone();
@@ -143,7 +143,7 @@ fn affected_hosts(before: &State, after: &State, command: &Command) -> Hosts {
     }
 }
 
-/// A conflict that the cluster already has may spread to more hosts, so that an upgraded fleet can replace its agents.
+/// A conflict that the cluster already has may spread to more hosts, so that a restored fleet can replace its agents.
 fn check_no_new_conflict(before: &State, after: &State, hosts: &Hosts) -> Result<(), Refusal> {
     let mut added = conflicts(after, hosts, None);
     if !added.is_empty() {

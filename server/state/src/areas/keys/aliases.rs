@@ -78,7 +78,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasNam
     checks::capacity("aliases", ctx.state.alias_table().len(), ALIASES_MAX)?;
     let count = ctx.state.indexes().alias_counts.get(namespace).copied().unwrap_or(0);
     let free = ALIASES_MAX.saturating_sub(ctx.state.alias_table().len());
-    checks::fair_share(ctx.state, "aliases", usize::try_from(count).unwrap_or(usize::MAX), free)?;
+    checks::fair_share("aliases", usize::try_from(count).unwrap_or(usize::MAX), free)?;
     if count >= ALIASES_PER_NAMESPACE_MAX {
         let message = format!(
             "namespace `{namespace}` has reached the limit of {ALIASES_PER_NAMESPACE_MAX} aliases: delete some first"

@@ -137,7 +137,7 @@ fn new_key(
     checks::key_capacity(ctx.state, KEYS_MAX, KEY_RECORDS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Keys)?;
     let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).0).unwrap_or(usize::MAX);
-    checks::fair_share(ctx.state, "keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
+    checks::fair_share("keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
     checks::material(algorithm, material)?;
     if let Some(vault_name) = settings.vault.as_ref().and_then(|vault| vault.name.as_ref()) {
         ctx.state.check_new_vault_name((namespace, name), vault_name)?;

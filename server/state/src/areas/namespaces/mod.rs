@@ -75,7 +75,6 @@ pub(crate) fn create(
     }
     checks::capacity("namespaces", ctx.state.namespace_table().len(), NAMESPACES_MAX)?;
     check_settings(settings)?;
-    ca::Selector::check_version(&settings.selectors, ctx.state.version())?;
     checks::wrapped(kek_wrapped)?;
     // Ciphertexts are bound to the ID. It is 16 random bytes, so a collision indicates a bug.
     if ctx.state.namespaces().any(|(_, other)| other.id == id) {
@@ -94,7 +93,6 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings:
     };
     ctx.state.check_not_destroyed(name)?;
     check_settings(settings)?;
-    ca::Selector::check_version(&settings.selectors, ctx.state.version())?;
     let removed_suffixes = row.settings.dns_suffixes.iter().filter(|suffix| !settings.dns_suffixes.contains(suffix));
     let removed_suffixes: Vec<String> = removed_suffixes.cloned().collect();
     let added_selectors = settings.selectors.iter().filter(|selector| !row.settings.selectors.contains(selector));

@@ -9,7 +9,7 @@ use ca::RevocationTarget;
 use kms::key::ChangeStamp;
 use types::limits::{AWS_CREDENTIALS_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::{check_prefix, is_under, overlap};
-use types::{Member, Millis, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
+use types::{Member, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, refuse};
 use crate::model::{Namespace, RevokedItem};
@@ -45,7 +45,6 @@ impl State {
         if self.namespace_table().sum() == before.sum() {
             return None;
         }
-        self.raise_version_for_replay(at);
         Some(RevokedItem::PathPrefixChanged(name.clone(), prefix.to_owned()))
     }
 
@@ -155,8 +154,7 @@ fn release_obstacle(
         return Some(format!("it changed after the restored backup, so assign it there again and then run {remove}"));
     }
     // AWS credentials can outlast their SVID.
-    let expired =
-        ended.after(SVID_TTL_MAX).after(if state.version() >= 6 { AWS_CREDENTIALS_TTL } else { Millis::ZERO });
+    let expired = ended.after(SVID_TTL_MAX).after(AWS_CREDENTIALS_TTL);
     if now < expired {
         return Some(format!("its SVIDs may be valid until {}, so try again then", expired.to_rfc3339()));
     }

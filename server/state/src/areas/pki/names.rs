@@ -1,8 +1,7 @@
 //! Decides which names a namespace may have in its certificates. Every route that puts a name in a certificate calls
 //! [`State::check_names_owned`].
 //!
-//! The DNS suffixes and IP ranges of namespaces may overlap, and [`NameScope`] decides between them. `apply` runs these
-//! checks, so changing their results needs a new cluster version.
+//! The DNS suffixes and IP ranges of namespaces may overlap, and [`NameScope`] decides between them.
 
 use std::collections::BTreeSet;
 
@@ -46,10 +45,8 @@ impl State {
 
     /// Removes from an SVID's DNS names those that another namespace owns, and returns them. Its entry may be older
     /// than that namespace's suffix, or be a template. The workload keeps its identity and its other names.
-    ///
-    /// Before cluster version 4 this removes nothing, so that an admin can first act on [`Self::certificate_warnings`].
     pub fn take_foreign_names(&self, namespace: &NamespaceName, names: &mut Vec<DnsName>) -> Vec<DnsName> {
-        if self.version() < 4 || names.is_empty() {
+        if names.is_empty() {
             return Vec::new();
         }
         let all: Vec<CertificateName> = names.iter().cloned().map(CertificateName::Dns).collect();
@@ -71,13 +68,13 @@ impl State {
         if self.imported_crl_table().contains(issuer_key) && users.iter().eq([&namespace]) {
             return Ok(());
         }
-        if self.version() >= 4 && !users.is_empty() && !users.contains(namespace) {
+        if !users.is_empty() && !users.contains(namespace) {
             let message =
                 format!("`{namespace}` has no profile of the certificate's issuer: revoke it where one exists");
             return Err(Refusal::new(Reason::OutsideNamespace, message));
         }
         // Many namespaces can have a `/0` range, so it is no evidence about a certificate from another's issuer.
-        let counts = |range: &&IpRange| !range.is_any() || self.version() < 4 || users.contains(namespace);
+        let counts = |range: &&IpRange| !range.is_any() || users.contains(namespace);
         let profiles = self.certificate_profiles(namespace, None, usize::MAX).items;
         let is_granted = |name: &CertificateName| match name {
             CertificateName::Ip(address) => profiles
@@ -102,7 +99,7 @@ impl State {
             foreign: names.iter().flat_map(|name| self.indexes().dns_suffixes.foreign(namespace, name)).collect(),
             ..NameScope::default()
         };
-        if self.version() >= 4 && names.iter().any(|name| name.dns_name().is_none()) {
+        if names.iter().any(|name| name.dns_name().is_none()) {
             for ((owner, _), row) in self.certificate_profile_table().iter() {
                 let ranges = if owner == namespace { &mut scope.granted_ranges } else { &mut scope.foreign_ranges };
                 ranges.extend(&row.spec.ip_ranges);

@@ -57,7 +57,6 @@ impl State {
                 let reason = reason.parse::<RevocationReason>().unwrap_or_default();
                 let revocation = CertificateRevocation { at: Time(*time_ms), reason };
                 self.revoke_certificates(vec![(serial, row)], revocation, at.revision);
-                self.raise_version_for_replay(at);
                 true
             }
             PkiEvent::ProfileWithdrawn { namespace, profile } => {

@@ -1,6 +1,5 @@
 //! Divides the limits on certificates and ACME rows between namespaces, and between the requesters of a namespace.
-//!
-//! The shares apply from cluster version 4 (`docs/spec/state.md`).
+//! `docs/spec/state.md` has the rules.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +25,7 @@ impl State {
         requester: &Principal,
         size: usize,
     ) -> Result<(), Refusal> {
-        if self.version() < 4 || self.fits_requester_share(namespace, requester, (1, size)) {
+        if self.fits_requester_share(namespace, requester, (1, size)) {
             return Ok(());
         }
         let message = format!(
@@ -65,7 +64,7 @@ impl State {
         max: usize,
         used: impl Fn(&NamespaceName) -> usize,
     ) -> usize {
-        if self.version() < 4 || total.saturating_add(added) <= max / 2 {
+        if total.saturating_add(added) <= max / 2 {
             return max;
         }
         let tenants: BTreeSet<&NamespaceName> =
@@ -104,7 +103,7 @@ mod tests {
     use types::{Revision, SpkiHash, Time};
 
     use super::*;
-    use crate::model::{Certificate, CertificateProfile, Version};
+    use crate::model::{Certificate, CertificateProfile};
 
     fn namespace(number: usize) -> NamespaceName {
         format!("n{number}").parse().expect("valid name")
@@ -113,7 +112,6 @@ mod tests {
     /// Returns a state in which 20 namespaces have a profile.
     fn state() -> State {
         let mut state = State::new();
-        state.put_version_number(Version { number: 4, since: Time(0), revision: Revision(1) });
         for number in 0..20 {
             let (issuer, spec) = ("corp".parse().expect("valid name"), Profile::default());
             let row = CertificateProfile { issuer, spec, created: Time(0), revision: Revision(1) };

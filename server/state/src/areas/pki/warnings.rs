@@ -1,9 +1,7 @@
 //! Tells an admin about names that a namespace uses although another one owns them, and about requesters that are
 //! about to be refused.
 
-use std::collections::BTreeSet;
-
-use ca::pki::{CertificateName, IpRange};
+use ca::pki::CertificateName;
 use types::NamespaceName;
 
 use crate::store::State;
@@ -22,10 +20,6 @@ impl State {
         let mut warnings: Vec<String> = entries.take(WARNINGS_MAX).collect();
         warnings.extend(certificates.take(WARNINGS_MAX));
         warnings.extend(self.requester_warnings().take(WARNINGS_MAX));
-        if self.version() < 4 {
-            warnings.extend(self.range_warnings().take(WARNINGS_MAX));
-            warnings.extend(self.acme_warnings().take(WARNINGS_MAX));
-        }
         warnings
     }
 
@@ -35,10 +29,9 @@ impl State {
             let mut names = row.spec().sample_dns_names().map(CertificateName::Dns);
             Some((entry, names.find(|name| self.is_foreign_dns_name(namespace, name))?))
         })?;
-        let effect = if self.version() < 4 { "will omit after `chancery cluster upgrade`" } else { "omit" };
         Some(format!(
             "entry namespaces/{namespace}/entries/{entry} has another namespace's DNS name `{name}`, which its SVIDs \
-             {effect}: remove the name from the entry, or grant it to `{namespace}` as a DNS suffix"
+             omit: remove the name from the entry, or grant it to `{namespace}` as a DNS suffix"
         ))
     }
 
@@ -63,42 +56,6 @@ impl State {
             format!(
                 "`{requester}` has {count} certificates in `{namespace}`, and is near or over its share of that \
                      inventory: have it renew less often, or divide its names between several namespaces"
-            )
-        })
-    }
-
-    /// Describes the IP ranges that will lose addresses to a narrower range of another namespace.
-    fn range_warnings(&self) -> impl Iterator<Item = String> {
-        let profiles = self.certificate_profile_table().iter();
-        let granted: BTreeSet<(IpRange, &NamespaceName)> = profiles
-            .flat_map(|((namespace, _), row)| row.spec.ip_ranges.iter().map(move |range| (*range, namespace)))
-            .collect();
-        // A range sorts before those that it contains, so `outer` is the chain of ranges around the current one.
-        let mut outer: Vec<(IpRange, &NamespaceName)> = Vec::new();
-        granted.clone().into_iter().filter_map(move |(range, owner)| {
-            outer.retain(|(wider, _)| wider.encloses(range));
-            let has_lost = |other: &NamespaceName| other != owner && !granted.contains(&(range, other));
-            let loser = outer.iter().rev().find(|(_, other)| has_lost(other)).copied();
-            outer.push((range, owner));
-            let (wider, other) = loser?;
-            Some(format!(
-                "after `chancery cluster upgrade`, `{other}` will get no certificates for {range}, which is inside its \
-                 range {wider} but granted to `{owner}`: to share it, add it to a profile of `{other}` too"
-            ))
-        })
-    }
-
-    /// Describes the namespaces whose ACME orders a stored policy may start to deny.
-    fn acme_warnings(&self) -> impl Iterator<Item = String> {
-        let namespaces: BTreeSet<&NamespaceName> = self.acme_account_table().iter().map(|(key, _)| &key.0).collect();
-        let has_forbid = move |owner: Option<&NamespaceName>| {
-            self.policy_set(owner).is_some_and(|set| set.documents.values().any(|row| row.text.contains("forbid")))
-        };
-        let in_cluster = has_forbid(None);
-        namespaces.into_iter().filter(move |namespace| in_cluster || has_forbid(Some(namespace))).map(|namespace| {
-            format!(
-                "after `chancery cluster upgrade`, policies will govern the ACME orders of `{namespace}`: check \
-                 CreateCertificate for its accounts with `chancery policy explain`"
             )
         })
     }

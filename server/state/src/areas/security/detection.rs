@@ -281,7 +281,7 @@ fn create_window(ctx: &mut ApplyContext<'_>, name: &WindowName, window: &Window)
     // `audit_changes` leaves out the fields that the replaced window shares.
     ctx.audit_text("new_kind", window.kind.as_str());
     ctx.audit_text("new_subject", &window.subject);
-    if ctx.state.version() >= 8 && window.applies_to_subject(&ctx.actor.to_string()) {
+    if window.applies_to_subject(&ctx.actor.to_string()) {
         ctx.audit_text("weakened", "own_alerts");
     }
     let row = authored(ctx, window.clone());

@@ -46,13 +46,13 @@ pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
                 return None;
             }
             current = Some((id, row));
-        } else if is_latest && !is_about_change(state, alert) && repeats_false_positive(state, row, alert) {
+        } else if is_latest && !is_about_change(alert) && repeats_false_positive(row, alert) {
             return None;
         }
         is_latest = false;
     }
     match current {
-        Some((id, row)) => merge(state, row, alert, now).map(|merged| Change::Update(id, merged)),
+        Some((id, row)) => merge(row, alert, now).map(|merged| Change::Update(id, merged)),
         None => Some(Change::Create(create(state, alert, drill, now))),
     }
 }
@@ -130,18 +130,14 @@ fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
 
 /// Returns whether the alert's rule reports single administrative actions. Such an alert is never muted, because an
 /// admin could resolve the finding about one harmless change, and then make any others unnoticed.
-fn is_about_change(state: &State, alert: &Alert) -> bool {
-    match alert.rule.as_str() {
-        "tampering" => true,
-        "key-exfiltration" | "persistence" => state.version() >= 8,
-        _ => false,
-    }
+fn is_about_change(alert: &Alert) -> bool {
+    matches!(alert.rule.as_str(), "tampering" | "key-exfiltration" | "persistence")
 }
 
 /// Returns whether a person has just resolved the same alert as benign. The subject's own verdict mutes nothing.
-fn repeats_false_positive(state: &State, row: &Finding, alert: &Alert) -> bool {
+fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
     let is_recent = row.resolution.as_ref().is_some_and(|resolution| {
-        let is_own = state.version() >= 8 && resolution.actor.to_string().eq_ignore_ascii_case(&row.subject);
+        let is_own = resolution.actor.to_string().eq_ignore_ascii_case(&row.subject);
         !is_own && resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
     });
     let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
@@ -185,9 +181,7 @@ fn plausible(event: Time, now: Time) -> Time {
 
 fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
     if let Some((namespace, _key)) = subject.strip_prefix("namespaces/").and_then(|rest| rest.split_once("/keys/")) {
-        return NamespaceName::parse(namespace)
-            .ok()
-            .filter(|name| state.version() >= 8 && state.namespace(name).is_some());
+        return NamespaceName::parse(namespace).ok().filter(|name| state.namespace(name).is_some());
     }
     let Principal::Workload(id) = Principal::parse(subject)? else { return None };
     let owner = state.path_prefixes().owner(&id);
@@ -195,7 +189,7 @@ fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
 }
 
 /// Returns the finding with the alert merged into it, or `None` if the alert is a repeat.
-fn merge(state: &State, old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
+fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     let previous = old.sources.get(&alert.source);
     let is_node = alert.source == EvidenceSource::Node;
     let steps = match previous {
@@ -207,7 +201,7 @@ fn merge(state: &State, old: &Finding, alert: &Alert, now: Time) -> Option<Findi
             let is_current = report.last_event.since(alert.last_event) < ALERT_MERGE_INTERVAL;
             let adds_steps = is_current && !alert.steps.is_subset(&report.steps);
             // Each change to a control is news, or a harmless change could hide the next one.
-            let is_new_change = is_about_change(state, alert) && alert.last_event > report.last_event;
+            let is_new_change = is_about_change(alert) && alert.last_event > report.last_event;
             if !adds_steps && !is_new_change && alert.severity <= old.severity {
                 return None;
             }

@@ -11,7 +11,7 @@ use types::{AgentName, NodeId, OperatorName, PathPrefixes, Principal, Revision, 
 
 use super::merging::{self, Change};
 use super::response_plan::{Identities, Planner};
-use crate::model::{Authored, Finding, FindingId, Response, ResponseState, SecuritySettings, VERSION_NEWEST, Version};
+use crate::model::{Authored, Finding, FindingId, Response, ResponseState, SecuritySettings};
 use crate::store::State;
 
 /// The findings and responses of a cluster in `enforce` mode, at the newest version, in which no person acts.
@@ -45,7 +45,6 @@ impl ResponseSimulator {
     #[must_use]
     pub fn new(cluster: SimulatedCluster) -> Self {
         let mut state = State::default();
-        state.put_version_number(Version { number: VERSION_NEWEST, since: Time::EPOCH, revision: Revision::NONE });
         let settings = SecuritySettings { mode: ResponseMode::Enforce, ..cluster.settings.clone() };
         state.put_security_settings(authored(settings));
         Self { state, cluster, now: Time::EPOCH, recent: BTreeSet::new() }

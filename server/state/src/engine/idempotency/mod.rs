@@ -72,9 +72,8 @@ const fn is_needed_for_time_reset(command: &Command) -> bool {
 }
 
 /// Stores the result of a request. Records older than a day are pruned. If the table is full, the oldest record of the
-/// principal with the most records is evicted, so that one busy principal cannot break another's retries. From cluster
-/// version 4, it is a principal of the tenant with the most records. A pruned or evicted ID is refused from then on,
-/// never executed twice.
+/// busiest principal of the tenant with the most records is evicted, so that one busy principal cannot break another's
+/// retries. A pruned or evicted ID is refused from then on, never executed twice.
 pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Reply, Refusal>, index: u64) {
     let Some(IdempotencyKey { id, body_hash }) = proposal.request else { return };
     // A failed join changed nothing, so repeating it is harmless. Storing it would let unauthenticated clients fill the
@@ -90,10 +89,7 @@ pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Rep
         IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced },
     );
     while state.idempotency_table().len() > REQUEST_IDS_MAX {
-        let shares = &state.indexes().request_shares;
-        let lowest =
-            if state.version() >= 4 { shares.eviction_candidate_by_tenant() } else { shares.eviction_candidate() };
-        let Some(lowest) = lowest else { break };
+        let Some(lowest) = state.indexes().request_shares.eviction_candidate() else { break };
         state.remove_idempotency_record(&lowest);
         let (id, principal) = lowest;
         let horizon = state.request_horizon(&principal).map_or(id, |horizon| horizon.max(id));

@@ -85,13 +85,9 @@ fn namespace_with_many_workloads_evicts_only_its_own_records() {
     for number in 2..capacity() {
         store_success(&mut full, &workload(format!("evil/{number}")), id(8, number), 2);
     }
-    for (number, is_evicted) in [(3, true), (4, false)] {
-        let mut state = full.clone();
-        state.put_version_number(crate::model::Version { number, since: Time(0), revision: types::Revision::NONE });
-        store_success(&mut state, &workload("evil/last".to_owned()), id(9, 0), 3);
-        assert_eq!(state.idempotency_table().len(), REQUEST_IDS_MAX);
-        assert_eq!(is_expired(&state, &quiet, id(7, 1)), is_evicted, "version {number}");
-    }
+    store_success(&mut full, &workload("evil/last".to_owned()), id(9, 0), 3);
+    assert_eq!(full.idempotency_table().len(), REQUEST_IDS_MAX);
+    assert!(!is_expired(&full, &quiet, id(7, 1)));
 }
 
 #[test]

@@ -14,9 +14,7 @@ pub(crate) struct RequestShares<Id: Copy + Ord> {
     ids: OrdSet<(Principal, Option<Id>)>,
     /// Number of records per principal.
     counts: OrdMap<Principal, u64>,
-    /// Principals ordered by number of records, largest last.
-    ranking: OrdSet<(u64, Principal)>,
-    /// Like `ranking`, within each tenant.
+    /// Each tenant's principals ordered by number of records, largest first.
     ranking_in_tenant: OrdSet<(Tenant, Reverse<u64>, Principal)>,
     /// Number of records per tenant.
     tenant_counts: OrdMap<Tenant, u64>,
@@ -33,7 +31,6 @@ impl<Id: Copy + Ord> Default for RequestShares<Id> {
         Self {
             ids: OrdSet::new(),
             counts: OrdMap::new(),
-            ranking: OrdSet::new(),
             ranking_in_tenant: OrdSet::new(),
             tenant_counts: OrdMap::new(),
             tenant_ranking: OrdSet::new(),
@@ -61,14 +58,9 @@ impl<Id: Copy + Ord> RequestShares<Id> {
         }
     }
 
-    /// Returns the lowest request ID of the principal with the most records. Ties go to the principal that sorts last.
+    /// Returns the lowest ID of the principal with the most records, within the tenant that has the most records. Ties
+    /// go to the tenant that sorts last, and to its principal that sorts first.
     pub(crate) fn eviction_candidate(&self) -> Option<(Id, Principal)> {
-        self.lowest_id(&self.ranking.get_max()?.1)
-    }
-
-    /// Like [`Self::eviction_candidate`], within the tenant that has the most records. Ties go to the tenant that sorts
-    /// last, and to its principal that sorts first.
-    pub(crate) fn eviction_candidate_by_tenant(&self) -> Option<(Id, Principal)> {
         self.eviction_candidate_in(&self.tenant_ranking.get_max()?.1)
     }
 
@@ -99,11 +91,9 @@ impl<Id: Copy + Ord> RequestShares<Id> {
     fn set_count(&mut self, principal: &Principal, count: u64) {
         let tenant = tenant_of(principal);
         let old = self.counts.remove(principal).unwrap_or_default();
-        self.ranking.remove(&(old, principal.clone()));
         self.ranking_in_tenant.remove(&(Arc::clone(&tenant), Reverse(old), principal.clone()));
         if count > 0 {
             self.counts.insert(principal.clone(), count);
-            self.ranking.insert((count, principal.clone()));
             self.ranking_in_tenant.insert((Arc::clone(&tenant), Reverse(count), principal.clone()));
         }
         let old_total = self.tenant_counts.remove(&tenant).unwrap_or_default();

@@ -26,14 +26,8 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn initialized() -> Self {
-        Self::at_version(state::VERSION_NEWEST)
-    }
-
-    pub(crate) fn at_version(version: u32) -> Self {
         let mut cluster = Self { state: State::new(), index: 0 };
-        let Command::Cluster(ClusterCommand::Init(new)) = init() else { unreachable!() };
-        let command = Command::Cluster(ClusterCommand::Init(NewCluster { version, ..new }));
-        let reply = cluster.propose(proposal(Principal::LocalAdmin, command)).reply;
+        let reply = cluster.propose(proposal(Principal::LocalAdmin, init())).reply;
         assert_eq!(reply, Ok(Reply::Node(NodeId(1))));
         cluster
     }
@@ -188,7 +182,7 @@ pub(crate) fn node_report(node: NodeId, clock: Time) -> NodeReport {
         audit_size: 0,
         audit_root: [0; 32],
         api_address: "127.0.0.1:7443".to_owned(),
-        max_version: 1,
+        max_version: state::VERSION_NEWEST,
         serves_bundle: false,
         state_hash: None,
     }

@@ -178,7 +178,7 @@ acceptance:
 		CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
 		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
-# Adds HEAD as an upgrade baseline in tests/baseline/vN, where N is its cluster version (docs/spec/compatibility.md).
+# Records HEAD in tests/baseline/release-X.Y.Z, for the version in Cargo.toml (docs/spec/compatibility.md).
 # Fails if that directory exists.
 baseline: PROFILE = dev
 baseline:

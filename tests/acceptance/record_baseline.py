@@ -123,7 +123,6 @@ def record_audit_files(cluster, node, out):
 
 
 def record(cluster, out):
-    """Returns the cluster version."""
     archive = cluster.directory / "archive"
     cluster.config = '[audit]\nmax_size = "4MiB"\n' + audit.archive_config(archive, interval="20s")
     (out / "message.txt").write_text(MESSAGE)
@@ -149,7 +148,6 @@ def record(cluster, out):
     add_access_rows(cluster, node, "b")
     record_audit_files(cluster, node, out)
     cluster.cli("backup", "create", "--out", out / "backup.chybackup")
-    version = cluster.json("cluster", "status")["state_version"]
     # Killed, as in a crash, so that it cannot compact its log on the way out.
     node.process.child.kill()
     node.process.child.wait()
@@ -159,23 +157,16 @@ def record(cluster, out):
     for segment in out.glob("data/audit/*/*.log"):
         # Drop the preallocated space, but not the zeros that the last record may end with.
         segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(64))
-    return version
-
-
-def record_actions(out):
-    """Lists the actions that this build knows. A test requires `since` on any other."""
-    actions = re.findall(r'= "(\w+)"\."(\w+)",', (tools.REPOSITORY / "common/types/src/action/generated.rs").read_text())
-    (out / "actions.txt").write_text("".join(f"{service}.{method}\n" for service, method in sorted(actions)))
 
 
 def main():
     with Cluster(clock_offset=-AGE) as cluster:
         out = Path(cluster.directory, "baseline")
         out.mkdir()
-        version = record(cluster, out)
-        record_actions(out)
+        record(cluster, out)
         (out / "COMMIT").write_text(run("git", "rev-parse", "HEAD", cwd=tools.REPOSITORY))
-        baseline = tools.BASELINES / f"v{version}"
+        version = re.search(r'^version = "(.+)"', (tools.REPOSITORY / "Cargo.toml").read_text(), re.MULTILINE)[1]
+        baseline = tools.BASELINES / f"release-{version}"
         # `make baseline` has just created the directory, with the simulation's log.
         assert [path.name for path in baseline.iterdir()] == ["entries.msgpack"], f"{baseline} is already recorded"
         shutil.copytree(out, baseline, dirs_exist_ok=True)

@@ -69,15 +69,27 @@ def bench():
 
 
 def baseline_programs():
-    """The program of each baseline in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
+    """The program of each release in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
     if "CHANCERY_BASELINE_BIN" in os.environ:
         return [require(os.environ["CHANCERY_BASELINE_BIN"])]
-    return [_build_commit((baseline / "COMMIT").read_text().strip()) for baseline in sorted(BASELINES.iterdir())]
+    return [_build_commit(path.read_text().strip()) for path in sorted(BASELINES.glob("release-*/COMMIT"))]
 
 
-def _build_commit(commit):
+def next_version_program():
+    """HEAD with one more cluster version, which adds the action UpdateAlias. Set CHANCERY_NEXT_BIN to reuse a build."""
+    if "CHANCERY_NEXT_BIN" in os.environ:
+        return require(os.environ["CHANCERY_NEXT_BIN"])
+    edits = [
+        ("server/state/src/model/cluster.rs", "VERSION_NEWEST: u32 = ", "1 + "),
+        ("server/state/src/engine/versions.rs", "new_actions: &[", "(Action::UpdateAlias, VERSION_NEWEST), "),
+    ]
+    return _build_commit(run("git", "rev-parse", "HEAD", cwd=REPOSITORY).strip(), "next", edits)
+
+
+def _build_commit(commit, name="baseline", edits=()):
+    """Builds a commit. Each of `edits` is a file, a text that occurs once in it, and what to insert after that text."""
     profile = os.environ.get("CHANCERY_PROFILE", "release")
-    directory = TARGET / f"baseline-{commit}-{profile}"
+    directory = TARGET / f"{name}-{commit}-{profile}"
     if not (directory / "chancery").exists():
         source, built = directory / "source", "debug" if profile == "dev" else profile
         shutil.rmtree(directory, ignore_errors=True)
@@ -85,12 +97,15 @@ def _build_commit(commit):
         run("git", "archive", "--output", directory / "source.tar", commit, cwd=REPOSITORY)
         # With -m the sources are newer than the copied build, so Cargo rebuilds our crates and reuses the dependencies.
         # A shared target directory would instead leave the baseline's crates in place of the current ones.
-        for name in (".fingerprint", "build", "deps"):
-            if (compiled := REPOSITORY / "target" / built / name).exists():
+        for part in (".fingerprint", "build", "deps"):
+            if (compiled := REPOSITORY / "target" / built / part).exists():
                 # Most of `deps` is test programs, which the build does not need.
-                ignore = (lambda _, files: [f for f in files if not f.startswith("lib")]) if name == "deps" else None
-                shutil.copytree(compiled, source / "target" / built / name, ignore=ignore)
+                ignore = (lambda _, files: [f for f in files if not f.startswith("lib")]) if part == "deps" else None
+                shutil.copytree(compiled, source / "target" / built / part, ignore=ignore)
         run("tar", "-xmf", directory / "source.tar", "-C", source)
+        for file, text, insertion in edits:
+            before, after = (source / file).read_text().split(text)
+            (source / file).write_text(before + text + insertion + after)
         # The same profiles and selection as in the current build, or Cargo would compile every dependency again.
         old, new = ((root / "Cargo.toml").read_text().partition("\n[profile.") for root in (source, REPOSITORY))
         (source / "Cargo.toml").write_text(old[0] + new[1] + new[2])

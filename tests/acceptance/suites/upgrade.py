@@ -1,10 +1,10 @@
-"""A rolling upgrade from each baseline commit to the program under test, with a rollback, under load.
+"""Rolling upgrades with a rollback, under load: from each release to the program under test, and from that program to
+a next cluster version that exists only in a build made for this suite.
 
 docs/spec/compatibility.md describes the rules that make this work.
 """
 
 import itertools
-import os
 import threading
 import unittest
 
@@ -13,9 +13,8 @@ from harness.cluster import Cluster
 from harness.process import CommandFailed, step, wait_for
 
 PLAINTEXT = "order 42"
-# A change that needs the next cluster version. It exists only in a build made for the demonstration.
-DEMO = os.environ.get("CHANCERY_UPGRADE_DEMO") == "1"
-DEMO_CHANGE = ("key", "alias", "update", "demo", "--key", "orders")
+# Needs the cluster version of `tools.next_version_program`.
+NEW_CHANGE = ("key", "alias", "update", "demo", "--key", "orders")
 
 
 class Load:
@@ -55,7 +54,7 @@ class Load:
     def _use_key(self, number):
         ciphertext = self._cluster.directory / f"ciphertext-{number}"
         self._cluster.cli("encrypt", "orders", "--out", ciphertext, input=PLAINTEXT)
-        # The first ciphertext is from the baseline build.
+        # The first ciphertext is from the old build.
         for path in (ciphertext, ciphertext.with_name("ciphertext-0")):
             assert self._cluster.cli("decrypt", "--in", path) == PLAINTEXT
 
@@ -66,15 +65,22 @@ class Load:
 
 
 class RollingUpgrade(unittest.TestCase):
-    def test_upgrade_rollback_and_cluster_upgrade(self):
-        step("build the baselines")
-        for old in tools.baseline_programs():
+    def test_upgrade_from_each_release(self):
+        programs = tools.baseline_programs()
+        if not programs:
+            self.skipTest("tests/baseline has no release, and CHANCERY_BASELINE_BIN is not set")
+        for old in programs:
             step(f"start from {old}")
-            self.upgrade(old, tools.chancery())
+            self.upgrade(old, tools.chancery(), gated_changes=[])
 
-    def upgrade(self, old, new):
+    def test_upgrade_to_the_next_version(self):
+        step("build the next version")
+        self.upgrade(tools.chancery(), tools.next_version_program(), gated_changes=[NEW_CHANGE])
+
+    def upgrade(self, old, new, gated_changes):
+        """Each of `gated_changes` is a command line that `new` must refuse until `cluster upgrade`."""
         with Cluster() as cluster:
-            # The harness uses the current command line syntax, so only the nodes run the baseline.
+            # The harness uses the current command line syntax, so only the nodes run another program.
             cluster.server_program = old
             cluster.form()
             cluster.add_history()
@@ -84,17 +90,16 @@ class RollingUpgrade(unittest.TestCase):
                 load.wait_for_progress()
                 step("upgrade every node")
                 self.roll(cluster, load, new)
-                self.assert_demo_refused(cluster)
+                self.assert_refused(cluster, gated_changes)
                 step("roll every node back")
                 self.roll(cluster, load, old)
                 step("upgrade every node again")
                 self.roll(cluster, load, new)
-                self.assert_demo_refused(cluster)
+                self.assert_refused(cluster, gated_changes)
                 step("cluster upgrade")
                 self.raise_version(cluster)
-                if DEMO:
-                    cluster.cli(*DEMO_CHANGE)
-                    step("the new command is accepted")
+                for change in gated_changes:
+                    cluster.cli(*change)
                 self.assert_consistent(cluster, load)
             self.assertEqual(load.failures, [])
             step(f"{sum(load.rounds.values()) * 3} calls, none failed")
@@ -118,7 +123,6 @@ class RollingUpgrade(unittest.TestCase):
     def raise_version(self, cluster):
         before = cluster.json("cluster", "status")
         if before["state_version_supported"] == before["state_version"]:
-            self.assertFalse(DEMO, "the program under test has no new cluster version")
             with self.assertRaisesRegex(CommandFailed, "already at version"):
                 cluster.cli("cluster", "upgrade")
             return
@@ -126,8 +130,7 @@ class RollingUpgrade(unittest.TestCase):
         version = before["state_version_supported"]
         wait_for(f"version {version}", lambda: cluster.json("cluster", "status")["state_version"] == version)
 
-    def assert_demo_refused(self, cluster):
-        if DEMO:
+    def assert_refused(self, cluster, changes):
+        for change in changes:
             with self.assertRaisesRegex(CommandFailed, "chancery cluster upgrade"):
-                cluster.cli(*DEMO_CHANGE)
-            step("the new command is refused")
+                cluster.cli(*change)

@@ -1,10 +1,12 @@
 //! Replays the log entries that each release applied. During a rolling upgrade two builds apply the same entries, so any
 //! difference in the result would fork the cluster audit log or the state. See `docs/spec/compatibility.md`.
-#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Entry, State, codec};
+use std::path::Path;
 
-/// Has one directory for each baseline, named after the newest cluster version that its build supports.
+use state::{Entry, State, SupportedVersions, codec};
+use types::Action;
+
+/// Has a directory `release-X.Y.Z` for each release.
 const BASELINES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline");
 
 /// Commands that are rare in the simulation. The recording must not miss them.
@@ -16,6 +18,9 @@ const RARE_COMMANDS: &str = "Policy.Apply Group.Create Group.Update Group.Delete
 /// An entry, the fingerprint of its audit record, and the fingerprint of the state after it.
 type Step = (Entry, u32, u32);
 
+/// The newest cluster version that a build supports, the actions that it knows, and the entries that it applied.
+type Recording = (u32, Vec<Action>, Vec<Step>);
+
 fn fingerprint(bytes: &[u8]) -> u32 {
     let [a, b, c, d, ..] = crypto::hash::sha256(bytes);
     u32::from_be_bytes([a, b, c, d])
@@ -26,29 +31,32 @@ fn apply(state: &mut State, entry: &Entry) -> Vec<u8> {
     state.apply(entry).record.map(|leaf| leaf.bytes).unwrap_or_default()
 }
 
-#[test]
-fn baseline_entries_have_the_same_results() {
-    for entry in std::fs::read_dir(BASELINES).expect("lists") {
-        let dir = entry.expect("lists").path();
-        let version = dir.file_name().and_then(|name| name.to_str()?.strip_prefix('v')?.parse().ok());
-        let bytes = std::fs::read(dir.join("entries.msgpack")).expect("reads");
-        let steps = codec::decode(&bytes).expect("the baseline's entries should decode");
-        replay(steps, version.expect("a baseline should be named after its cluster version"));
-    }
+/// Records this build on a simulated log, and returns the encoded [`Recording`].
+fn record(log: Vec<Entry>) -> Vec<u8> {
+    let mut state = State::new();
+    let step = |entry: Entry| {
+        let record = fingerprint(&apply(&mut state, &entry));
+        (entry, record, fingerprint(&state.replica_hash().hash))
+    };
+    let steps = log.into_iter().map(step).collect();
+    let recording: Recording = (state::VERSION_NEWEST, Action::ALL.to_vec(), steps);
+    codec::encode(&recording)
 }
 
-fn replay(steps: Vec<Step>, version: u32) {
+fn replay(name: &str, recording: &[u8]) {
+    let (version, actions, steps): Recording = codec::decode(recording).expect("the recording should decode");
+    // The recorded build cannot decode an audit record with an action that it does not know.
+    for action in Action::ALL.iter().filter(|action| !actions.contains(action)) {
+        let added_in = SupportedVersions::CURRENT.action_version(*action);
+        assert!(added_in > Some(version), "{name} lacks {action:?}: add it to `SupportedVersions::CURRENT`");
+    }
     let mut state = State::new();
     for (entry, record, hash) in steps {
         let leaf = apply(&mut state, &entry);
-        assert_eq!(
-            fingerprint(&leaf),
-            record,
-            "v{version}: the audit record changed: {}\n{entry:?}",
-            String::from_utf8_lossy(&leaf)
-        );
-        assert_eq!(fingerprint(&state.replica_hash().hash), hash, "v{version}: the state changed: {entry:?}");
-        // A baseline node stops at a version that it does not support. The recording continued, with the old rules.
+        let text = String::from_utf8_lossy(&leaf);
+        assert_eq!(fingerprint(&leaf), record, "{name}: the audit record changed: {text}\n{entry:?}");
+        assert_eq!(fingerprint(&state.replica_hash().hash), hash, "{name}: the state changed: {entry:?}");
+        // A node stops at a version that it does not support. The recording continued, with the old rules.
         if state.version() > version {
             break;
         }
@@ -56,21 +64,27 @@ fn replay(steps: Vec<Step>, version: u32) {
 }
 
 #[test]
+fn recorded_entries_have_the_same_results() {
+    replay("this build", &record(sim::world::World::new(1).varied_log(2_000)));
+    for entry in std::fs::read_dir(BASELINES).expect("lists").map(|entry| entry.expect("lists")) {
+        let name = entry.file_name().into_string().expect("is text");
+        if name.starts_with("release-") {
+            replay(&name, &std::fs::read(entry.path().join("entries.msgpack")).expect("reads"));
+        }
+    }
+}
+
+#[test]
 #[ignore = "adds a baseline; run by `make baseline`"]
 fn regenerate_recorded_log() {
-    let mut state = State::new();
-    let step = |entry: Entry| {
-        let record = fingerprint(&apply(&mut state, &entry));
-        (entry, record, fingerprint(&state.replica_hash().hash))
-    };
-    let steps: Vec<Step> = sim::world::World::new(1).varied_log(20_000).into_iter().map(step).collect();
-    let names: Vec<String> = steps.iter().map(|step| sim::world::command_name(&step.0.proposal.command)).collect();
+    let log = sim::world::World::new(1).varied_log(20_000);
+    let names: Vec<String> = log.iter().map(|entry| sim::world::command_name(&entry.proposal.command)).collect();
     for name in RARE_COMMANDS.split_whitespace() {
         assert!(names.iter().any(|other| other == name), "no `{name}` was generated: use another seed or more steps");
     }
-    let dir = format!("{BASELINES}/v{}", state::VERSION_NEWEST);
-    std::fs::create_dir(&dir).expect("this cluster version should not have a baseline yet");
-    std::fs::write(format!("{dir}/entries.msgpack"), codec::encode(&steps)).expect("writes");
+    let dir = Path::new(BASELINES).join(concat!("release-", env!("CARGO_PKG_VERSION")));
+    std::fs::create_dir(&dir).expect("this release should not have a baseline yet");
+    std::fs::write(dir.join("entries.msgpack"), record(log)).expect("writes");
 }
 
 /// Finds a new command that changes a setting but does not record it (docs/spec/audit.md §2.3).

@@ -27,9 +27,11 @@ impl State {
     #[must_use]
     pub fn budgets_of_call(
         &self,
-        (caller, external_groups): (&Principal, &BTreeSet<String>),
+        caller: &Principal,
+        external_groups: &BTreeSet<String>,
         disclosure: Disclosure,
-        (namespace, key): (&NamespaceName, Option<&KeyName>),
+        namespace: &NamespaceName,
+        key: Option<&KeyName>,
     ) -> Vec<(BudgetAccount, Budget)> {
         let row = key.and_then(|key| self.key(namespace, key));
         let account = |source| BudgetAccount { source, caller: caller.clone() };

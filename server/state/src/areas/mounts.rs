@@ -130,7 +130,8 @@ impl State {
     /// Checks that a key can be given a Vault name.
     pub(crate) fn check_new_vault_name(
         &self,
-        (namespace, key): (&NamespaceName, &KeyName),
+        namespace: &NamespaceName,
+        key: &KeyName,
         name: &VaultName,
     ) -> Result<(), Refusal> {
         if self.parse_vault_name(namespace, &name.path)? != *name {

@@ -140,7 +140,7 @@ fn call_must_fit_in_every_budget_that_covers_it() {
     }
     let items = |caller: &str, disclosure, namespace: &str, name: Option<&str>| {
         let (caller, groups, name) = (principal(caller), BTreeSet::new(), name.map(key));
-        let budgets = cluster.state.budgets_of_call((&caller, &groups), disclosure, (&ns(namespace), name.as_ref()));
+        let budgets = cluster.state.budgets_of_call(&caller, &groups, disclosure, &ns(namespace), name.as_ref());
         assert!(budgets.iter().all(|(account, _)| account.caller == caller), "a group shares no count");
         assert!(cluster.state.has_budgets(&ns(namespace)));
         budgets.iter().map(|(_, budget)| budget.items).collect::<Vec<_>>()

@@ -48,8 +48,8 @@ pub(super) async fn try_reserve<'a>(
     items: u64,
 ) -> Result<Option<Reservation<'a>>, Refusal> {
     let (namespace, key) = (target.namespace()?, target.key().ok().map(|(_, key)| key));
-    let who = (&caller.principal, &caller.authentication.external_groups);
-    let budgets = state.budgets_of_call(who, disclosure, (namespace, key.as_ref()));
+    let groups = &caller.authentication.external_groups;
+    let budgets = state.budgets_of_call(&caller.principal, groups, disclosure, namespace, key.as_ref());
     if budgets.len() > BUDGETS_PER_CALL_MAX {
         let text = format!(
             "more than {BUDGETS_PER_CALL_MAX} budgets cover this call: ask an admin to merge the role bindings that have one"

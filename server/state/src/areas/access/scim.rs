@@ -187,7 +187,7 @@ fn put_user(
         updated: ctx.leader_time,
         ..base.clone()
     };
-    check_name(ctx.state, issuer, id, ("userName", ScimAttribute::UserName), &new.user_name)?;
+    check_name(ctx.state, issuer, id, "userName", ScimAttribute::UserName, &new.user_name)?;
     let is_renamed = old.is_some_and(|old| !old.user_name.eq_ignore_ascii_case(&new.user_name));
     if old.is_none() || is_renamed {
         check_new_user_name(ctx.state, issuer, &new.user_name)?;
@@ -264,7 +264,7 @@ fn put_group(
         created: old.created,
         updated: ctx.leader_time,
     };
-    check_name(ctx.state, issuer, id, ("displayName", ScimAttribute::GroupDisplayName), &new.display_name)?;
+    check_name(ctx.state, issuer, id, "displayName", ScimAttribute::GroupDisplayName, &new.display_name)?;
     let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
     if is_renamed && ctx.state.indexes().memberships.contains_key(&mapping(issuer, &new)) {
         let message = format!(
@@ -391,7 +391,8 @@ fn check_name(
     state: &State,
     issuer: &IssuerName,
     id: &str,
-    (field, attribute): (&str, ScimAttribute),
+    field: &str,
+    attribute: ScimAttribute,
     name: &str,
 ) -> Result<(), Refusal> {
     if name.is_empty() {

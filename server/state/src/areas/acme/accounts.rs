@@ -6,12 +6,10 @@ use types::limits::{ACME_ACCOUNT_KEY_CHANGES_MAX, ACME_ACCOUNTS_MAX, ACME_ACCOUN
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::pki::shares::ClusterUse;
 use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeKey, Reply};
 use crate::queries::page::{Page, page};
 use crate::store::State;
-
-/// An account's namespace and ID.
-pub(super) type AccountRef<'a> = (&'a NamespaceName, AcmeAccountId);
 
 impl State {
     /// Returns an ACME account, which may be deactivated.
@@ -92,7 +90,7 @@ impl State {
             );
             return refuse(Reason::LimitExceeded, message);
         }
-        let rows = (self.acme_account_table().len(), ACME_ACCOUNTS_MAX);
+        let rows = ClusterUse { total: self.acme_account_table().len(), max: ACME_ACCOUNTS_MAX };
         self.check_cluster_share("ACME accounts", namespace, rows, |name| accounts_in(self, name).count())
     }
 
@@ -126,7 +124,8 @@ pub(crate) fn replay_key_change(
 
 pub(super) fn create(
     ctx: &mut ApplyContext<'_>,
-    (namespace, id): AccountRef<'_>,
+    namespace: &NamespaceName,
+    id: AcmeAccountId,
     profile: &CertificateProfileName,
     key: &AccountKey,
     binding: Option<AcmeKeyId>,
@@ -167,7 +166,8 @@ pub(super) fn create(
 /// The audit record has only the number of contacts, because they are personal data.
 pub(super) fn set_contacts(
     ctx: &mut ApplyContext<'_>,
-    (namespace, id): AccountRef<'_>,
+    namespace: &NamespaceName,
+    id: AcmeAccountId,
     row: AcmeAccount,
     contacts: &[String],
 ) {
@@ -178,7 +178,8 @@ pub(super) fn set_contacts(
 
 pub(super) fn change_key(
     ctx: &mut ApplyContext<'_>,
-    (namespace, id): AccountRef<'_>,
+    namespace: &NamespaceName,
+    id: AcmeAccountId,
     row: AcmeAccount,
     key: &AccountKey,
 ) -> HandlerResult {

@@ -9,6 +9,7 @@ use types::{AcmeKeyId, NamespaceName, Reason, Refusal};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::pki::shares::ClusterUse;
 use crate::areas::values::Values;
 use crate::model::{AcmeKey, AcmeKeySettings, Reply};
 use crate::queries::page::{Page, page};
@@ -66,7 +67,7 @@ pub(super) fn create(
         let message = format!("namespace `{namespace}` has {ACME_KEYS_PER_NAMESPACE_MAX} ACME keys: delete some first");
         return refuse(Reason::LimitExceeded, message);
     }
-    let rows = (ctx.state.acme_key_table().len(), ACME_KEYS_MAX);
+    let rows = ClusterUse { total: ctx.state.acme_key_table().len(), max: ACME_KEYS_MAX };
     ctx.state.check_cluster_share("ACME keys", namespace, rows, |name| keys_in(ctx.state, name).count())?;
     ctx.audit_changes(&Values::new(), &values(settings));
     let row =

@@ -53,7 +53,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AcmeCommand) -> Handle
         AcmeCommand::CreateKey { namespace, id, settings } => keys::create(ctx, namespace, *id, settings),
         AcmeCommand::DeleteKey { namespace, id } => keys::delete(ctx, namespace, *id),
         AcmeCommand::CreateAccount { namespace, profile, id, key, binding, contacts } => {
-            accounts::create(ctx, (namespace, *id), profile, key, *binding, contacts)
+            accounts::create(ctx, namespace, *id, profile, key, *binding, contacts)
         }
         AcmeCommand::RevokeAccount { namespace, id } => {
             accounts::deactivate(ctx, namespace, *id, AcmeAccountStatus::Revoked)
@@ -118,26 +118,26 @@ fn apply_signed(
     }
     match change {
         AcmeChange::SetContacts(contacts) => {
-            accounts::set_contacts(ctx, (namespace, id), account, contacts);
+            accounts::set_contacts(ctx, namespace, id, account, contacts);
             Ok(Reply::Done)
         }
-        AcmeChange::ChangeKey(key) => accounts::change_key(ctx, (namespace, id), account, key),
+        AcmeChange::ChangeKey(key) => accounts::change_key(ctx, namespace, id, account, key),
         AcmeChange::Deactivate => accounts::deactivate(ctx, namespace, id, AcmeAccountStatus::Deactivated),
         AcmeChange::CreateOrder { order, names, seed } => {
-            orders::create(ctx, (namespace, id), account, *order, names, *seed)
+            orders::create(ctx, namespace, id, account, *order, names, *seed)
         }
-        AcmeChange::Respond { order, index, kind } => orders::respond(ctx, (namespace, id), *order, *index, *kind),
+        AcmeChange::Respond { order, index, kind } => orders::respond(ctx, namespace, id, *order, *index, *kind),
         AcmeChange::DeactivateAuthorization { order, index } => {
-            orders::deactivate_authorization(ctx, (namespace, id), *order, *index)
+            orders::deactivate_authorization(ctx, namespace, id, *order, *index)
         }
         AcmeChange::Finalize { order, certificate } => {
-            orders::finalize(ctx, (namespace, id), &account.profile, *order, certificate.as_deref())
+            orders::finalize(ctx, namespace, id, &account.profile, *order, certificate.as_deref())
         }
         AcmeChange::Revoke { serial, reason } => {
             let requester = Principal::AcmeAccount(namespace.clone(), id);
             let is_entitled = ctx.state.certificate(namespace, serial).is_some_and(|row| {
                 row.requester.as_ref() == Some(&requester)
-                    || orders::is_authorized_for(ctx.state, (namespace, id), &row.names, ctx.leader_time)
+                    || orders::is_authorized_for(ctx.state, namespace, id, &row.names, ctx.leader_time)
             });
             if !is_entitled {
                 return Err(ProblemType::Unauthorized.refusal(

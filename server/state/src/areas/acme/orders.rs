@@ -9,7 +9,6 @@ use types::limits::{
 };
 use types::{AcmeAccountId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
 
-use super::accounts::AccountRef;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::{certificates, shares};
 use crate::areas::values::Values;
@@ -95,7 +94,8 @@ impl AcmeOrder {
 
 pub(super) fn create(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     owner: AcmeAccount,
     id: AcmeOrderId,
     names: &[CertificateName],
@@ -118,7 +118,7 @@ pub(super) fn create(
     if ctx.state.acme_order_table().contains(&(namespace.clone(), id)) {
         return Err(ProblemType::BadNonce.refusal("the nonce was already used: retry with a new one"));
     }
-    for evicted in orders_to_evict(ctx.state, (namespace, account), names.len(), ctx.leader_time)? {
+    for evicted in orders_to_evict(ctx.state, namespace, account, names.len(), ctx.leader_time)? {
         ctx.state.remove_acme_order(&(namespace.clone(), evicted));
     }
     ctx.detail = std::mem::take(&mut ctx.detail).merge(&Values::new().list("names", names).0);
@@ -133,7 +133,8 @@ pub(super) fn create(
 
 pub(super) fn respond(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     id: AcmeOrderId,
     index: usize,
     kind: ChallengeKind,
@@ -147,14 +148,15 @@ pub(super) fn respond(
         check_active(&order, &authorization, ctx.leader_time)?;
         let state = AcmeChallengeState::Processing;
         authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
-        put_authorization(ctx, (namespace, id), order, index, authorization);
+        put_authorization(ctx, namespace, id, order, index, authorization);
     }
     Ok(Reply::Done)
 }
 
 pub(super) fn deactivate_authorization(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     id: AcmeOrderId,
     index: usize,
 ) -> HandlerResult {
@@ -164,7 +166,8 @@ pub(super) fn deactivate_authorization(
         check_active(&order, &authorization, ctx.leader_time)?;
         put_authorization(
             ctx,
-            (namespace, id),
+            namespace,
+            id,
             order,
             index,
             AcmeAuthorization { is_deactivated: true, ..authorization },
@@ -195,13 +198,14 @@ pub(super) fn record_validation(
     };
     ctx.audit_text("acme_account", &order.account.to_hex());
     authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
-    put_authorization(ctx, (namespace, id), order, index, authorization);
+    put_authorization(ctx, namespace, id, order, index, authorization);
     Ok(Reply::Done)
 }
 
 pub(super) fn finalize(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     profile: &CertificateProfileName,
     id: AcmeOrderId,
     certificate: Option<&SignedCertificate>,
@@ -239,7 +243,8 @@ pub(super) fn revoke(
 /// Returns whether an account has a valid authorization for each of `names`, of which there must be at least one.
 pub(super) fn is_authorized_for(
     state: &State,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     names: &[CertificateName],
     now: Time,
 ) -> bool {
@@ -255,7 +260,8 @@ pub(super) fn is_authorized_for(
 /// Returns the orders to remove so that `needed` more authorizations fit: the account's oldest valid and invalid ones.
 fn orders_to_evict(
     state: &State,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     needed: usize,
     now: Time,
 ) -> Result<Vec<AcmeOrderId>, Refusal> {
@@ -276,7 +282,9 @@ fn orders_to_evict(
     let index = &state.indexes().acme;
     let total = index.authorization_count;
     let cluster_max =
-        state.cluster_share(namespace, (total, needed), ACME_AUTHORIZATIONS_MAX, |name| index.count_of(name));
+        state.cluster_share(namespace, shares::ClusterUse { total, max: ACME_AUTHORIZATIONS_MAX }, needed, |name| {
+            index.count_of(name)
+        });
     let limits: [(&str, usize, usize); 3] = [
         ("account", in_account, account_max),
         ("namespace", in_namespace, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX),
@@ -312,7 +320,8 @@ fn check_active(order: &AcmeOrder, authorization: &AcmeAuthorization, now: Time)
 /// Replaces one authorization of an order, and audits its new status.
 fn put_authorization(
     ctx: &mut ApplyContext<'_>,
-    (namespace, id): (&NamespaceName, AcmeOrderId),
+    namespace: &NamespaceName,
+    id: AcmeOrderId,
     mut order: AcmeOrder,
     index: usize,
     authorization: AcmeAuthorization,

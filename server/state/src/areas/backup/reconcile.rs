@@ -177,7 +177,7 @@ impl Reconciler {
             }
             JournalEvent::Access(event) => state.replay_access_event(event, at),
             JournalEvent::HoldPlaced { namespace, namespace_id, hold, subject } => {
-                state.replay_hold((namespace, *namespace_id), hold, *subject, at)
+                state.replay_hold(namespace, *namespace_id, hold, *subject, at)
             }
         };
         if let Some(event) = change {

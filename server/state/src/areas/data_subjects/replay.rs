@@ -51,7 +51,8 @@ impl State {
     /// Places a hold again. Its actor and reason are only in the lost generation's audit log.
     pub(crate) fn replay_hold(
         &mut self,
-        (namespace, namespace_id): (&NamespaceName, KeyId),
+        namespace: &NamespaceName,
+        namespace_id: KeyId,
         name: &HoldName,
         subject: Option<SubjectHash>,
         at: ChangeStamp,

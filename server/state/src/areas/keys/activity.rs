@@ -81,7 +81,7 @@ impl State {
             }
             if let Some(at) = activity.last_use_time().filter(|at| !is_idle(*at) && is_undestroyed(number)) {
                 return Some(
-                    in_use_message((name, key.algorithm.purpose()), *number, activity, at)
+                    in_use_message(name, key.algorithm.purpose(), *number, activity, at)
                         + &self.lagging_node_suffix(through, lagging_node),
                 );
             }
@@ -163,7 +163,8 @@ pub(crate) fn count_uses(
 /// Returns `VersionInUse`, with a description of what would break.
 pub(crate) fn check_not_in_use(
     ctx: &mut ApplyContext<'_>,
-    (name, key): (&KeyName, &Key),
+    name: &KeyName,
+    key: &Key,
     versions: RangeInclusive<u32>,
     force: bool,
 ) -> Result<(), Refusal> {
@@ -178,7 +179,7 @@ pub(crate) fn check_not_in_use(
 }
 
 /// Describes a version's recent use, and what would break without it.
-fn in_use_message((name, purpose): (&KeyName, Purpose), number: u32, activity: &VersionActivity, at: Time) -> String {
+fn in_use_message(name: &KeyName, purpose: Purpose, number: u32, activity: &VersionActivity, at: Time) -> String {
     let VersionActivity { protect_count, process_count, rewrap_count: rewrapped, refusal_count: refused, .. } =
         activity;
     let impact = match purpose {

@@ -193,7 +193,9 @@ fn check_versions(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key) -> Result<(
 /// minimum.
 pub(crate) fn destroy(
     ctx: &mut ApplyContext<'_>,
-    (namespace, name, version): (&NamespaceName, &KeyName, Option<u32>),
+    namespace: &NamespaceName,
+    name: &KeyName,
+    version: Option<u32>,
     urgent: bool,
     force: bool,
 ) -> HandlerResult {
@@ -203,7 +205,7 @@ pub(crate) fn destroy(
         // find out.
         Err(refusal) if refusal.reason == Reason::PreconditionFailed => {
             let key = find_key(ctx, namespace, name)?;
-            check_not_in_use(ctx, (name, &key), versions, force)
+            check_not_in_use(ctx, name, &key, versions, force)
                 .map_err(|in_use| Refusal::new(in_use.reason, format!("{}, after disabling it", in_use.message)))?;
             return Err(refusal);
         }
@@ -222,7 +224,7 @@ pub(crate) fn destroy(
         }
         return Ok(Reply::Done);
     }
-    check_not_in_use(ctx, (name, &target.key), versions, force)?;
+    check_not_in_use(ctx, name, &target.key, versions, force)?;
     // Cluster time may lag, so the waiting period starts from the leader's clock.
     let scheduled =
         target.key.destruction_schedule(min_periods(ctx, namespace)?.waiting_period, urgent, ctx.leader_time);
@@ -248,7 +250,7 @@ pub(crate) fn disable_and_destroy(
     if key.destroyed.is_none() {
         set_enabled(ctx, namespace, name, None, false)?;
     }
-    destroy(ctx, (namespace, name, None), false, true)
+    destroy(ctx, namespace, name, None, false, true)
 }
 
 /// Executes a scheduled destruction that the leader found due, or removes an old tombstone. A clock jump, deletion

@@ -70,7 +70,7 @@ pub(crate) fn import_versions(
 ) -> HandlerResult {
     let key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
-    check_origin(ctx, (namespace, name), &key, first_material(versions)?)?;
+    check_origin(ctx, namespace, name, &key, first_material(versions)?)?;
     add_imported(ctx, namespace, name, key, versions)
 }
 
@@ -140,7 +140,7 @@ fn new_key(
     checks::fair_share("keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
     checks::material(algorithm, material)?;
     if let Some(vault_name) = settings.vault.as_ref().and_then(|vault| vault.name.as_ref()) {
-        ctx.state.check_new_vault_name((namespace, name), vault_name)?;
+        ctx.state.check_new_vault_name(namespace, name, vault_name)?;
     }
     Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))
 }
@@ -162,14 +162,14 @@ pub(crate) fn update(
     if let Some(Some(vault_name)) = &change.vault_name
         && key.vault_name() != Some(vault_name)
     {
-        ctx.state.check_new_vault_name((namespace, name), vault_name)?;
+        ctx.state.check_new_vault_name(namespace, name, vault_name)?;
     }
     key.update(change.clone(), min_periods, &primary, ctx.revision)?;
     if key_bytes(&key) > old_bytes {
         ctx.state.check_memory(namespace)?;
     }
     if key.min_version > old_min_version {
-        check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
+        check_not_in_use(ctx, name, &key, old_min_version..=key.min_version.saturating_sub(1), change.force)?;
     }
     if key.usage_level(usage.as_ref()) != level {
         ctx.audit_text("level", key.usage_level(usage.as_ref()).as_str());
@@ -206,14 +206,14 @@ pub(crate) fn add_version(
     }
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(ctx, (namespace, name), &key, material)?;
+    check_origin(ctx, namespace, name, &key, material)?;
     checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
     if !cause.is_automatic() {
         checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     }
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let (number, version) = key.add_version(expected_last_version, cause, usage.as_ref(), material.clone(), at(ctx))?;
-    write_new_version(ctx, namespace, name, key, (number, version));
+    write_new_version(ctx, namespace, name, key, number, version);
     ctx.audit_text("cause", cause.as_str());
     audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
@@ -230,11 +230,11 @@ pub(crate) fn add_pre_active(
     let mut key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(ctx, (namespace, name), &key, material)?;
+    check_origin(ctx, namespace, name, &key, material)?;
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
-    write_new_version(ctx, namespace, name, key, (number, version));
+    write_new_version(ctx, namespace, name, key, number, version);
     ctx.audit_text("state", kms::VersionState::PreActive.as_str());
     audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
@@ -247,7 +247,8 @@ pub(crate) fn add_pre_active(
 /// therefore weakens them.
 fn check_origin(
     ctx: &mut ApplyContext<'_>,
-    (namespace, name): (&NamespaceName, &KeyName),
+    namespace: &NamespaceName,
+    name: &KeyName,
     key: &Key,
     material: &WrappedMaterial,
 ) -> Result<(), Refusal> {
@@ -287,7 +288,8 @@ fn write_new_version(
     namespace: &NamespaceName,
     name: &KeyName,
     key: Key,
-    (number, version): (u32, KeyVersion),
+    number: u32,
+    version: KeyVersion,
 ) {
     if number.is_multiple_of(VERSION_JOURNAL_INTERVAL) {
         ctx.add_to_journal(RevokedItem::VersionReached { key: key.id, last: number });

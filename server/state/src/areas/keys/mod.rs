@@ -124,7 +124,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &KeyCommand) -> Handler
             lifecycle::set_enabled(ctx, namespace, name, *version, *enabled)
         }
         KeyCommand::Destroy { namespace, name, version, urgent, force } => {
-            destruction::destroy(ctx, (namespace, name, *version), *urgent, *force)
+            destruction::destroy(ctx, namespace, name, *version, *urgent, *force)
         }
         KeyCommand::Restore { namespace, name, version } => destruction::restore(ctx, namespace, name, *version),
         KeyCommand::ExecuteDestruction { namespace, name, version } => {

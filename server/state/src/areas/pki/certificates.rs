@@ -12,6 +12,7 @@ use types::limits::{
 use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Revision};
 
 use super::cleanup;
+use super::shares::ClusterUse;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::values::Values;
@@ -136,9 +137,13 @@ impl State {
         let index = &self.indexes().certificates;
         let (count, bytes) = (index.all.len(), index.total_bytes);
         let count_share =
-            self.cluster_share(namespace, (count, 1), CERTIFICATES_MAX, |name| self.certificate_count(name));
+            self.cluster_share(namespace, ClusterUse { total: count, max: CERTIFICATES_MAX }, 1, |name| {
+                self.certificate_count(name)
+            });
         let bytes_share =
-            self.cluster_share(namespace, (bytes, size), INVENTORY_BYTES_MAX, |name| index.bytes_of(name));
+            self.cluster_share(namespace, ClusterUse { total: bytes, max: INVENTORY_BYTES_MAX }, size, |name| {
+                index.bytes_of(name)
+            });
         let (owner, count_max, bytes_max) = if self.certificate_count(namespace) >= CERTIFICATES_PER_NAMESPACE_MAX
             || index.bytes_of(namespace).saturating_add(size) > INVENTORY_BYTES_PER_NAMESPACE_MAX
         {

@@ -9,6 +9,21 @@ use types::{NamespaceName, Principal, Reason, Refusal};
 use crate::areas::context::refuse;
 use crate::store::State;
 
+/// How much of a cluster-wide limit is used.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterUse {
+    /// What all namespaces hold together.
+    pub(crate) total: usize,
+    pub(crate) max: usize,
+}
+
+/// An amount of the certificate inventory.
+#[derive(Clone, Copy)]
+pub(super) struct InventorySize {
+    pub(super) count: usize,
+    pub(super) bytes: usize,
+}
+
 /// Returns how much of a namespace's limit `max` one requester may hold: half of what the others leave.
 pub(crate) const fn requester_share(max: usize, held_by_others: usize) -> usize {
     max.saturating_sub(held_by_others) / 2
@@ -25,7 +40,7 @@ impl State {
         requester: &Principal,
         size: usize,
     ) -> Result<(), Refusal> {
-        if self.fits_requester_share(namespace, requester, (1, size)) {
+        if self.fits_requester_share(namespace, requester, InventorySize { count: 1, bytes: size }) {
             return Ok(());
         }
         let message = format!(
@@ -40,7 +55,7 @@ impl State {
         &self,
         namespace: &NamespaceName,
         requester: &Principal,
-        (count, size): (usize, usize),
+        added: InventorySize,
     ) -> bool {
         let index = &self.indexes().certificates;
         let (own_count, own_bytes) =
@@ -48,11 +63,11 @@ impl State {
         let fits = |own: usize, added: usize, all: usize, max: usize| {
             own.saturating_add(added) <= requester_share(max, all.saturating_sub(own))
         };
-        fits(own_count, count, self.certificate_count(namespace), CERTIFICATES_PER_NAMESPACE_MAX)
-            && fits(own_bytes, size, index.bytes_of(namespace), INVENTORY_BYTES_PER_NAMESPACE_MAX)
+        fits(own_count, added.count, self.certificate_count(namespace), CERTIFICATES_PER_NAMESPACE_MAX)
+            && fits(own_bytes, added.bytes, index.bytes_of(namespace), INVENTORY_BYTES_PER_NAMESPACE_MAX)
     }
 
-    /// Returns the total that the cluster may reach when `namespace` adds `added` to its current `total`. `used` returns
+    /// Returns the total that the cluster may reach when `namespace` adds `added` to the current one. `used` returns
     /// what a namespace holds.
     ///
     /// Half of the limit `max` is reserved in equal parts for the namespaces that have a certificate profile. A
@@ -60,8 +75,8 @@ impl State {
     pub(crate) fn cluster_share(
         &self,
         namespace: &NamespaceName,
-        (total, added): (usize, usize),
-        max: usize,
+        ClusterUse { total, max }: ClusterUse,
+        added: usize,
         used: impl Fn(&NamespaceName) -> usize,
     ) -> usize {
         if total.saturating_add(added) <= max / 2 {
@@ -77,15 +92,16 @@ impl State {
         max.saturating_sub(others.map(|other| part.saturating_sub(used(other))).sum())
     }
 
-    /// Checks that a namespace can add one row to a table that has `total` rows and the limit `max`.
+    /// Checks that a namespace can add one row to a table.
     pub(crate) fn check_cluster_share(
         &self,
         what: &str,
         namespace: &NamespaceName,
-        (total, max): (usize, usize),
+        rows: ClusterUse,
         used: impl Fn(&NamespaceName) -> usize,
     ) -> Result<(), Refusal> {
-        if total < self.cluster_share(namespace, (total, 1), max, used) {
+        let ClusterUse { total, max } = rows;
+        if total < self.cluster_share(namespace, rows, 1, used) {
             return Ok(());
         }
         let message =
@@ -159,7 +175,9 @@ mod tests {
         for name in (0..20).map(namespace) {
             let has_room = |counts: &BTreeMap<NamespaceName, usize>| {
                 let used = |name: &NamespaceName| counts.get(name).copied().unwrap_or(0);
-                state.check_cluster_share("rows", &name, (counts.values().sum(), 400), used).is_ok()
+                state
+                    .check_cluster_share("rows", &name, ClusterUse { total: counts.values().sum(), max: 400 }, used)
+                    .is_ok()
             };
             while has_room(&counts) {
                 *counts.entry(name.clone()).or_default() += 1;

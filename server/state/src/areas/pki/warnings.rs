@@ -4,6 +4,7 @@
 use ca::pki::CertificateName;
 use types::NamespaceName;
 
+use super::shares::InventorySize;
 use crate::store::State;
 
 /// Maximum number of warnings of one kind.
@@ -50,7 +51,7 @@ impl State {
     fn requester_warnings(&self) -> impl Iterator<Item = String> {
         let full =
             self.indexes().certificates.by_requester.iter().filter(|((namespace, requester), (count, bytes))| {
-                !self.fits_requester_share(namespace, requester, (count / 4, bytes / 4))
+                !self.fits_requester_share(namespace, requester, InventorySize { count: count / 4, bytes: bytes / 4 })
             });
         full.map(|((namespace, requester), (count, _))| {
             format!(

@@ -1,4 +1,4 @@
-//! Tests of authentication and denials on the AWS listener. The `aws_kms_api` acceptance suite tests the operations.
+//! Tests of authentication and denials on the AWS listener. `aws_operations` tests each operation.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests panic if setup fails")]
 
 use crypto::hash::sha256;
@@ -16,7 +16,7 @@ use crate::support::{Cluster, now};
 
 /// A client with AWS credentials. Its connection has the admin's certificate, which must grant nothing.
 #[derive(Clone)]
-struct Aws {
+pub(crate) struct Aws {
     endpoint: (Channel, String),
     access_key_id: String,
     secret: String,
@@ -24,46 +24,66 @@ struct Aws {
 }
 
 impl Aws {
-    async fn of(cluster: &Cluster, client: &JsonClient) -> Self {
+    pub(crate) async fn of(cluster: &Cluster, client: &JsonClient) -> Self {
         let created = client.must("TokenService.CreateAwsCredentials", &json!({})).await;
         let [access_key_id, secret, token] =
             ["accessKeyId", "secretAccessKey", "sessionToken"].map(|name| text(&created[name]).to_owned());
         Self { endpoint: cluster.aws_endpoint(0), access_key_id, secret, token }
     }
 
-    /// Sends a signed request over HTTP/2, which has no `Host` header.
-    async fn call(&self, operation: &str, body: &Value) -> Value {
-        let (Self { endpoint: (channel, host), access_key_id, secret, token }, body) = (self, body.to_string());
-        let (date, target) = (now().to_rfc3339().replace(['-', ':'], ""), format!("TrentService.{operation}"));
-        let (scope, names) = (format!("{date:.8}/any/kms/aws4_request"), "host;x-amz-date;x-amz-target");
+    /// Returns a client for the same endpoint with the credentials in a response of STS.
+    pub(crate) fn with_credentials(&self, xml: &str) -> Self {
+        let [access_key_id, secret, token] =
+            ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| element(xml, name).to_owned());
+        Self { endpoint: self.endpoint.clone(), access_key_id, secret, token }
+    }
+
+    /// Calls an operation of KMS.
+    pub(crate) async fn call(&self, operation: &str, body: &Value) -> Value {
+        let response = self.send(Some(&format!("TrentService.{operation}")), body.to_string()).await;
+        serde_json::from_str(&response).expect("the body is JSON")
+    }
+
+    /// Sends a signed request over HTTP/2, which has no `Host` header. Without a `target`, it is for STS.
+    pub(crate) async fn send(&self, target: Option<&str>, body: String) -> String {
+        let Self { endpoint: (channel, host), access_key_id, secret, token } = self;
+        let date = now().to_rfc3339().replace(['-', ':'], "");
+        let (service, names, target_line) = match target {
+            Some(target) => ("kms", "host;x-amz-date;x-amz-target", format!("x-amz-target:{target}\n")),
+            None => ("sts", "host;x-amz-date", String::new()),
+        };
+        let scope = format!("{date:.8}/any/{service}/aws4_request");
         let hash = |text: &str| hex::encode(sha256(text.as_bytes()));
-        let request = format!("POST\n/\n\nhost:{host}\nx-amz-date:{date}\nx-amz-target:{target}\n\n{names}\n");
+        let request = format!("POST\n/\n\nhost:{host}\nx-amz-date:{date}\n{target_line}\n{names}\n");
         let signed = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hash(&(request + &hash(&body))));
         let sign = |key: Vec<u8>, part: &str| hmac_sha256(&key, &[part.as_bytes()]).to_vec();
         let tag = hex::encode(scope.split('/').chain([signed.as_str()]).fold(format!("AWS4{secret}").into(), sign));
         let authorization =
             format!("AWS4-HMAC-SHA256 Credential={access_key_id}/{scope}, SignedHeaders={names}, Signature={tag}");
-        let headers: [(_, &str); 4] = [
-            ("authorization", &authorization),
-            ("x-amz-date", &date),
-            ("x-amz-target", &target),
-            ("x-amz-security-token", token),
-        ];
-        serde_json::from_str(&post(channel, "/", &headers, body).await.1).expect("the body is JSON")
+        let mut headers: Vec<(_, &str)> =
+            vec![("authorization", &authorization), ("x-amz-date", &date), ("x-amz-security-token", token)];
+        headers.extend(target.map(|target| ("x-amz-target", target)));
+        post(channel, "/", &headers, body).await.1
     }
 
-    async fn must(&self, operation: &str, body: Value) -> Value {
+    pub(crate) async fn must(&self, operation: &str, body: Value) -> Value {
         let response = self.call(operation, &body).await;
         assert!(response.get("__type").is_none(), "{operation}: {response}");
         response
     }
 
-    async fn create_key(&self, request: Value) -> String {
+    pub(crate) async fn create_key(&self, request: Value) -> String {
         text(&self.must("CreateKey", request).await["KeyMetadata"]["Arn"]).to_owned()
     }
 }
 
-async fn post(channel: &Channel, path: &str, headers: &[(&str, &str)], body: String) -> (u16, String) {
+/// Returns the text of the first XML element `name`.
+pub(crate) fn element<'a>(xml: &'a str, name: &str) -> &'a str {
+    let rest = xml.split_once(&format!("<{name}>")).ok_or(xml).expect("has the element").1;
+    rest.split_once('<').expect("the element ends").0
+}
+
+pub(crate) async fn post(channel: &Channel, path: &str, headers: &[(&str, &str)], body: String) -> (u16, String) {
     let request = headers.iter().fold(http::Request::post(path), |request, header| request.header(header.0, header.1));
     let request = request.body(tonic::body::Body::new(Full::new(bytes::Bytes::from(body)))).expect("valid");
     let (head, body) = channel.clone().oneshot(request).await.expect("responds").into_parts();
@@ -71,7 +91,7 @@ async fn post(channel: &Channel, path: &str, headers: &[(&str, &str)], body: Str
     (head.status.as_u16(), String::from_utf8_lossy(&body).into_owned())
 }
 
-async fn start(nodes: usize) -> (Cluster, JsonClient, Aws) {
+pub(crate) async fn start(nodes: usize) -> (Cluster, JsonClient, Aws) {
     let cluster = Cluster::form(nodes).await;
     let admin = JsonClient::admin(&cluster);
     let aws = Aws::of(&cluster, &admin).await;

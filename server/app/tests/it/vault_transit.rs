@@ -13,21 +13,22 @@ use crate::support::Cluster;
 use crate::support::json_client::{JsonClient, text};
 
 /// A client with a token. Its connection has the admin's certificate, which must grant nothing.
-struct Vault(Channel, String);
+pub(crate) struct Vault(pub(crate) Channel, pub(crate) String);
 
 impl Vault {
-    async fn of(cluster: &Cluster, client: &JsonClient) -> Self {
+    pub(crate) async fn of(cluster: &Cluster, client: &JsonClient) -> Self {
         let created = client.must("TokenService.CreateAccessToken", &json!({})).await;
         Self(cluster.vault_channel(0), text(&created["token"]).to_owned())
     }
 
-    async fn send(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
+    /// Returns the status and the JSON of the response. Any other body is returned as a base64 string.
+    pub(crate) async fn send(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
         let request =
             http::Request::builder().method(method).uri(format!("/v1/{path}")).header("x-vault-token", &self.1);
         let request = request.body(tonic::body::Body::new(Full::new(bytes::Bytes::from(body.to_string()))));
         let (head, body) = self.0.clone().oneshot(request.expect("valid")).await.expect("responds").into_parts();
         let body = body.collect().await.expect("complete body").to_bytes();
-        (head.status.as_u16(), serde_json::from_slice(&body).unwrap_or_default())
+        (head.status.as_u16(), serde_json::from_slice(&body).unwrap_or_else(|_| STANDARD.encode(&body).into()))
     }
 
     async fn write(&self, path: &str, body: Value) -> Value {

@@ -207,7 +207,25 @@ pub(crate) fn text(value: &Value) -> &str {
     value.as_str().expect("the value should be a string")
 }
 
-fn decode_bytes(value: &Value) -> Vec<u8> {
+/// Asserts that `actual` has the members of `expected`, at any depth. An expected `null` also matches an absent member.
+#[track_caller]
+pub(crate) fn assert_contains(actual: &Value, expected: &Value, description: &str) {
+    fn contains(actual: &Value, expected: &Value) -> bool {
+        match (actual, expected) {
+            (Value::Object(_), Value::Object(members)) => {
+                members.iter().all(|(name, member)| contains(&actual[name], member))
+            }
+            (Value::Array(actual), Value::Array(items)) => {
+                actual.len() == items.len() && actual.iter().zip(items).all(|(actual, item)| contains(actual, item))
+            }
+            _ => actual == expected,
+        }
+    }
+    assert!(contains(actual, expected), "{description}: expected {expected}\nin {actual}");
+}
+
+/// Decodes a base64 string.
+pub(crate) fn decode_bytes(value: &Value) -> Vec<u8> {
     STANDARD.decode(text(value)).expect("valid base64")
 }
 

@@ -1,0 +1,390 @@
+//! Calls every route of the Vault-compatible API, with and without permission. The `vault` acceptance suite compares the
+//! responses with Vault's.
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests panic if setup fails")]
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ca::pki::{Chain, inspect, read_crl};
+use crypto::pki_file;
+use crypto::sign::P256Signer;
+use serde_json::{Value, json};
+
+use crate::support::json_client::{JsonClient, assert_contains, decode_bytes, text};
+use crate::support::{Cluster, now};
+use crate::vault_transit::Vault;
+
+const NONE: Value = Value::Null;
+
+/// The clients of the test, and the requests that they have checked. A request is written as `METHOD PATH`.
+struct Api {
+    native: JsonClient,
+    admin: Vault,
+    no_role: Vault,
+    anonymous: Vault,
+    tested: Vec<String>,
+}
+
+impl Api {
+    /// Checks that only an admin is served, and that the response's `data` contains `expected`. Returns `data`.
+    async fn check(&mut self, request: &str, body: Value, expected: Value) -> Value {
+        let data = self.respond(request, body).await.get_mut("data").map(Value::take).unwrap_or_default();
+        assert_contains(&data, &expected, request);
+        data
+    }
+
+    /// Checks that only an admin is served, and returns the whole response.
+    async fn respond(&mut self, request: &str, body: Value) -> Value {
+        self.assert_denied(request, &body).await;
+        self.tested.push(request.to_owned());
+        succeed(&self.admin, request, body).await
+    }
+
+    /// Checks that an admin gets an error with `status` and `message`, and that other callers are denied instead.
+    async fn check_error(&self, request: &str, body: Value, status: u16, message: &str) {
+        self.assert_denied(request, &body).await;
+        let (actual, response) = send(&self.admin, request, body).await;
+        assert!(actual == status && response.to_string().contains(message), "{request}: {actual} {response}");
+    }
+
+    /// Returns the response of a route that needs no token.
+    async fn public(&mut self, request: &str, body: Value) -> Value {
+        self.tested.push(request.to_owned());
+        succeed(&self.anonymous, request, body).await
+    }
+
+    /// Returns the response of a route that needs a token, but no role.
+    async fn with_token(&mut self, token: &Value, request: &str, body: Value) -> Value {
+        assert_eq!(send(&self.anonymous, request, body.clone()).await.0, 403, "{request}");
+        self.tested.push(request.to_owned());
+        succeed(&self.client(token), request, body).await
+    }
+
+    fn client(&self, token: &Value) -> Vault {
+        Vault(self.anonymous.0.clone(), text(token).to_owned())
+    }
+
+    async fn assert_denied(&self, request: &str, body: &Value) {
+        for client in [&self.no_role, &self.anonymous] {
+            let (status, response) = send(client, request, body.clone()).await;
+            assert!(status == 403 && response.get("data").is_none(), "{request}: {status} {response}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_works_and_needs_permission() {
+    let cluster = Cluster::form(1).await;
+    let native = JsonClient::admin(&cluster);
+    // This waits until the node has a lease.
+    native.must("CryptoService.GenerateRandom", &json!({"parent": "namespaces/default", "lengthBytes": 1})).await;
+    let mut api = Api {
+        admin: Vault::of(&cluster, &native).await,
+        no_role: Vault::of(&cluster, &native.enroll_operator("no-role").await).await,
+        anonymous: Vault(cluster.vault_channel(0), String::new()),
+        native,
+        tested: Vec::new(),
+    };
+    Box::pin(status(&mut api)).await;
+    Box::pin(mounts(&mut api)).await;
+    Box::pin(keys(&mut api)).await;
+    Box::pin(encryption(&mut api)).await;
+    Box::pin(signatures_and_macs(&mut api)).await;
+    let chain = Box::pin(ca_certificates(&mut api)).await;
+    Box::pin(roles(&mut api)).await;
+    Box::pin(certificates(&mut api, &chain)).await;
+    Box::pin(tokens(&mut api)).await;
+    //COVERAGE
+    cluster.stop_all().await;
+}
+
+async fn status(api: &mut Api) {
+    let health = api.public("GET sys/health?activecode=299&sealedcode=299", NONE).await;
+    assert_eq!(text(&health["cluster_id"]).len(), 32, "{health}");
+    for (request, expected) in [
+        ("GET sys/health?sealedcode=200", json!({"initialized": true, "sealed": false, "version": "2.0.1+chancery"})),
+        ("GET sys/init", json!({"initialized": true})),
+        ("GET sys/seal-status", json!({"initialized": true, "sealed": false, "cluster_id": health["cluster_id"]})),
+        ("GET sys/leader", json!({"ha_enabled": false, "leader_address": ""})),
+    ] {
+        assert_contains(&api.public(request, NONE).await, &expected, request);
+    }
+}
+
+/// Leaves the mounts `transit` and `pki`.
+async fn mounts(api: &mut Api) {
+    for (path, engine) in [("transit", "transit"), ("pki", "pki"), ("old/keys", "transit")] {
+        api.check(&format!("PUT sys/mounts/{path}"), json!({"type": engine, "description": path}), NONE).await;
+    }
+    api.check("PUT sys/mounts/pki/tune", json!({"max_lease_ttl": "48h", "description": "web"}), NONE).await;
+    api.check("GET sys/mounts/pki/tune", NONE, json!({"max_lease_ttl": 172_800, "description": "web"})).await;
+    api.check("GET sys/mounts/old/keys", NONE, json!({"type": "transit", "description": "old/keys"})).await;
+    api.check("DELETE sys/mounts/old/keys", NONE, NONE).await;
+    let listed = json!({"transit/": {"type": "transit"}, "pki/": {"type": "pki"}, "old/keys/": null});
+    api.check("GET sys/mounts", NONE, listed).await;
+
+    // This route always fails, and tells any caller with a token whether a mount exists.
+    for (path, status) in [("secret/a", 400), ("transit/a", 404)] {
+        let request = format!("GET sys/internal/ui/mounts/{path}");
+        assert_eq!(send(&api.no_role, &request, NONE).await.0, status);
+        assert_eq!(send(&api.anonymous, &request, NONE).await.0, 403);
+        api.tested.push(request);
+    }
+}
+
+async fn keys(api: &mut Api) {
+    api.check_error("LIST transit/keys", NONE, 404, r#""errors":[]"#).await;
+    let described = json!({
+        "name": "Orders", "type": "aes256-gcm96", "latest_version": 1, "deletion_allowed": false, "derived": false,
+        "auto_rotate_period": 86_400, "supports_encryption": true, "supports_signing": false,
+    });
+    let created = api.check("PUT transit/keys/Orders", json!({"auto_rotate_period": "24h"}), described).await;
+    assert!(created["keys"]["1"].as_u64().is_some_and(|time| time.abs_diff(now().as_unix_seconds()) < 600));
+    api.check("GET transit/keys/Orders", NONE, created.clone()).await;
+    let existing = api.respond("PUT transit/keys/Orders", json!({"type": "ed25519"})).await;
+    assert!(existing["data"] == created && text(&existing["warnings"][0]).contains("another type"), "{existing}");
+    // This name has the same native name as the first.
+    api.check("PUT transit/keys/ORDERS", json!({"type": "hmac"}), json!({"type": "hmac", "key_size": 32})).await;
+    api.check("LIST transit/keys", NONE, json!({"keys": ["ORDERS", "Orders"]})).await;
+
+    api.check("PUT transit/keys/Orders/rotate", NONE, json!({"latest_version": 2})).await;
+    api.check_error("DELETE transit/keys/Orders", NONE, 400, "set `deletion_allowed`").await;
+    let config = json!({"min_decryption_version": 2, "deletion_allowed": true});
+    let configured = api.check("PUT transit/keys/Orders/config", config.clone(), config).await;
+    assert!(configured["keys"]["1"].is_null() && configured["keys"]["2"].is_u64(), "{configured}");
+    api.check("DELETE transit/keys/Orders", NONE, NONE).await;
+    api.check_error("GET transit/keys/Orders", NONE, 404, r#""errors":[]"#).await;
+
+    for is_disabled in [true, false] {
+        let config = json!({"disable_upsert": is_disabled});
+        api.check("PUT transit/config/keys", config.clone(), config.clone()).await;
+        api.check("GET transit/config/keys", NONE, config).await;
+        if is_disabled {
+            api.check_error("PUT transit/encrypt/new", json!({"plaintext": ""}), 400, "encryption key not found").await;
+        }
+    }
+}
+
+async fn encryption(api: &mut Api) {
+    let unknown_type = json!({"plaintext": "", "type": "rot13"});
+    api.check_error("PUT transit/encrypt/rows", unknown_type.clone(), 400, "unknown key type").await;
+    // The key is created as a derived one, because the request has a context.
+    let request = json!({"plaintext": "aGk=", "context": "YQ=="});
+    let first = api.check("PUT transit/encrypt/rows", request, json!({"key_version": 1})).await;
+    api.check("PUT transit/keys/rows/rotate", NONE, json!({"derived": true, "kdf": "hkdf_sha256"})).await;
+    let bound = |data: &Value, context: &str| json!({"ciphertext": data["ciphertext"], "context": context});
+    let second = api.check("PUT transit/rewrap/rows", bound(&first, "YQ=="), json!({"key_version": 2})).await;
+    assert!(
+        text(&first["ciphertext"]).starts_with("vault:v1:") && text(&second["ciphertext"]).starts_with("vault:v2:")
+    );
+    api.check("PUT transit/decrypt/rows", bound(&second, "YQ=="), json!({"plaintext": "aGk="})).await;
+    api.check_error("PUT transit/decrypt/rows", bound(&second, "Yg=="), 400, "errors").await;
+    let batch =
+        json!({"batch_input": [bound(&first, "Yg=="), bound(&first, "YQ==")], "partial_failure_response_code": 207});
+    api.check("PUT transit/decrypt/rows", batch, json!({"batch_results": [{"plaintext": ""}, {"plaintext": "aGk="}]}))
+        .await;
+
+    // A key that is not derived ignores the context.
+    api.check("PUT transit/keys/plain", NONE, json!({"derived": false})).await;
+    api.check("PUT transit/encrypt/plain", unknown_type, json!({"key_version": 1})).await;
+    for (kind, bits) in [("plaintext", 128), ("wrapped", 512)] {
+        let request = format!("PUT transit/datakey/{kind}/plain");
+        let data_key = api.respond(&request, json!({"bits": bits, "context": "YQ=="})).await;
+        let decrypted = api.respond("PUT transit/decrypt/plain", bound(&data_key["data"], "Yg==")).await;
+        let plaintext = &decrypted["data"]["plaintext"];
+        assert_eq!(decode_bytes(plaintext).len() * 8, bits);
+        assert_eq!(data_key["data"].get("plaintext"), (kind == "plaintext").then_some(plaintext));
+        for response in [&data_key, &decrypted] {
+            assert!(text(&response["warnings"][0]).contains("`context` has no effect"), "{response}");
+        }
+    }
+    let batch = json!({"batch_input": [{"plaintext": "", "key_version": 7}, {"plaintext": ""}]});
+    api.check_error("PUT transit/encrypt/plain", batch, 400, r#""key_version":1"#).await;
+
+    let random = api.check("PUT transit/random", NONE, json!({})).await;
+    assert_eq!(decode_bytes(&random["random_bytes"]).len(), 32);
+    let random = api.check("PUT transit/random/platform/5", json!({"format": "hex"}), json!({})).await;
+    assert_eq!(hex::decode(text(&random["random_bytes"])).expect("hexadecimal").len(), 5);
+}
+
+async fn signatures_and_macs(api: &mut Api) {
+    let described = api.check("PUT transit/keys/p256", json!({"type": "ecdsa-p256"}), json!({})).await;
+    let public = api.native.must("KeyService.GetPublicKey", &json!({"name": "namespaces/default/keys/p256"})).await;
+    assert_contains(&described["keys"]["1"], &json!({"name": "P-256", "public_key": public["pem"]}), "public key");
+    api.check("PUT transit/keys/ed", json!({"type": "ed25519", "derived": true}), json!({})).await;
+    let derived = api.check("GET transit/keys/ed?context=YQ%3D%3D", NONE, json!({})).await;
+    let derived = &derived["keys"]["1"]["public_key"];
+    assert_eq!(decode_bytes(derived).len(), 32);
+
+    for (route, key, member, expected) in [
+        ("sign", "p256", "signature", json!({"key_version": 1, "public_key": null})),
+        ("sign", "p256/sha2-512", "signature", json!({"key_version": 1})),
+        ("sign", "ed", "signature", json!({"key_version": 1, "public_key": derived})),
+        ("hmac", "plain/sha2-384", "hmac", json!({})),
+    ] {
+        let input = json!({"input": "aGk=", "context": "YQ=="});
+        let signed = api.check(&format!("PUT transit/{route}/{key}"), input, expected).await;
+        let item = |input: &str| json!({"input": input, "context": "YQ==", member: signed[member]});
+        let verify = format!("PUT transit/verify/{key}");
+        api.check(&verify, item("aGk="), json!({"valid": true})).await;
+        api.check(&verify, item("aG8="), json!({"valid": false})).await;
+        let results = json!({"batch_results": [{"valid": false}, {"valid": true}]});
+        api.check(&verify, json!({"batch_input": [item("aG8="), item("aGk=")]}), results).await;
+    }
+    api.check_error("PUT transit/sign/plain", json!({"input": "aGk="}), 400, "errors").await;
+}
+
+/// Gives the mount `pki` a CA, and returns its chain.
+async fn ca_certificates(api: &mut Api) -> Chain {
+    let (status, response) = send(&api.no_role, "GET pki/ca", NONE).await;
+    assert!(status == 400 && text(&response["errors"][0]).contains("no CA yet"), "{response}");
+    let root = json!({"issuer": {"name": "certificateIssuers/pki", "subject": "CN=Web CA"}, "selfSigned": true});
+    api.native.must("PkiService.CreateCertificateIssuer", &root).await;
+
+    let der = decode_bytes(&api.public("GET pki/ca", NONE).await);
+    assert_eq!(inspect(&der).expect("a certificate").subject, "CN=Web CA");
+    for (path, member) in [
+        ("issuer/default/der", None),
+        ("cert/ca/raw", None),
+        ("ca/pem", None),
+        ("issuer/pki/pem", None),
+        ("cert/ca/raw/pem", None),
+        ("ca_chain", None),
+        ("cert/ca", Some("certificate")),
+        ("cert/ca_chain", Some("ca_chain")),
+        ("issuer/default", Some("certificate")),
+        ("issuer/default/json", Some("certificate")),
+    ] {
+        let file = file(&api.public(&format!("GET pki/{path}"), NONE).await, member, path);
+        assert_eq!(pki_file::certificates(&file).expect("certificates"), [der.as_slice()], "{path}");
+    }
+    assert_eq!(api.public("LIST pki/issuers", NONE).await["data"]["keys"], json!(["pki"]));
+    assert_eq!(send(&api.admin, "GET pki/issuer/other", NONE).await.0, 404);
+    let spki = inspect(&der).expect("a certificate").spki;
+    Chain::validate(&[der], &spki, now()).expect("a valid root")
+}
+
+/// Leaves the role `Web_server`.
+async fn roles(api: &mut Api) {
+    let role = json!({"allowed_domains": ["example.org"], "allow_subdomains": true, "key_type": "ec", "ttl": 3_600});
+    api.check_error("PUT pki/roles/Web_server", role.clone(), 400, "example.org").await;
+    let namespace = json!({"name": "namespaces/default", "dnsSuffixes": ["example.org"]});
+    let update = json!({"namespace": namespace, "updateMask": "dnsSuffixes"});
+    api.native.must("NamespaceService.UpdateNamespace", &update).await;
+    for name in ["Web_server", "old"] {
+        api.check(&format!("PUT pki/roles/{name}"), role.clone(), role.clone()).await;
+        api.check(&format!("GET pki/roles/{name}"), NONE, role.clone()).await;
+    }
+    api.check("LIST pki/roles", NONE, json!({"keys": ["Web_server", "old"]})).await;
+    for _ in 0..2 {
+        api.check("DELETE pki/roles/old", NONE, NONE).await;
+    }
+    api.check_error("GET pki/roles/old", NONE, 404, r#""errors":[]"#).await;
+    api.check_error("PUT pki/issue/old", json!({"common_name": "a.example.org"}), 400, "old").await;
+}
+
+async fn certificates(api: &mut Api, chain: &Chain) {
+    let key = P256Signer::generate();
+    let csr = STANDARD.encode(ca::certificate_request(&key).expect("builds"));
+    let csr = format!("-----BEGIN CERTIFICATE REQUEST-----\n{csr}\n-----END CERTIFICATE REQUEST-----");
+    let mut issued = Vec::new();
+    for route in ["issue", "issuer/default/issue", "sign", "issuer/pki/sign"] {
+        let is_signed = route.ends_with("sign");
+        let request = json!({"common_name": "a.example.org", "csr": is_signed.then_some(&csr), "ttl": "100h"});
+        let key_type = json!({"private_key_type": (!is_signed).then_some("ec")});
+        let data = api.check(&format!("PUT pki/{route}/Web_server"), request, key_type).await;
+        let der = pki_file::certificates(text(&data["certificate"]).as_bytes()).expect("a certificate").remove(0);
+        let info = inspect(&der).expect("parses");
+        assert!(chain.has_issued(&der) && (info.spki == key.spki_der()) == is_signed, "{route}");
+        assert_eq!(info.names.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a.example.org"]);
+        // The mount's maximum applies.
+        assert_eq!(info.not_after.since(now()).0.div_ceil(3_600_000), 48, "{route}");
+        issued.push((text(&data["serial_number"]).to_owned(), der));
+    }
+    api.check_error("PUT pki/issue/Web_server", json!({"common_name": "example.com"}), 400, "example.com").await;
+    api.check_error("PUT pki/issue/Web_server", json!({}), 400, "common_name field is required").await;
+    issued.sort();
+    let serials: Vec<_> = issued.iter().map(|(serial, _)| serial).collect();
+    api.check("LIST pki/certs", NONE, json!({"keys": serials})).await;
+
+    let (serial, der) = &issued[0];
+    let revoked = api.check("PUT pki/revoke", json!({"serial_number": serial}), json!({"state": "revoked"})).await;
+    api.check("LIST pki/certs/revoked", NONE, json!({"keys": [serial]})).await;
+    api.check(&format!("GET pki/cert/{serial}"), NONE, json!({"revocation_time": revoked["revocation_time"]})).await;
+    for (form, member) in [("", Some("certificate")), ("/raw", None), ("/raw/pem", None)] {
+        let file = file(&api.respond(&format!("GET pki/cert/{serial}{form}"), NONE).await, member, form);
+        assert_eq!(pki_file::certificates(&file).expect("a certificate"), [der.as_slice()], "{form}");
+    }
+    for (path, member) in [
+        ("crl", None),
+        ("issuer/default/crl/der", None),
+        ("crl/pem", None),
+        ("issuer/default/crl/pem", None),
+        ("cert/crl", Some("certificate")),
+        ("issuer/default/crl", Some("crl")),
+    ] {
+        let file = file(&api.public(&format!("GET pki/{path}"), NONE).await, member, path);
+        let listed: Vec<_> = read_crl(&file, chain, now()).expect("a CRL").iter().map(|row| Some(row.serial)).collect();
+        assert_eq!(listed, [inspect(der).expect("parses").serial], "{path}");
+    }
+}
+
+async fn tokens(api: &mut Api) {
+    let role = json!({"name": "loginRoles/app", "namespace": "namespaces/default", "roleId": "id"});
+    let role = api.native.must("LoginRoleService.SetLoginRole", &json!({"loginRole": role})).await;
+    let secret_id = "0b6e1c52-5a54-4d0c-9c57-3d1a4a6f2f10";
+    let secret = json!({"name": "loginRoles/app", "secretId": secret_id});
+    api.native.must("LoginRoleService.CreateLoginSecret", &secret).await;
+    let (status, _) = send(&api.admin, "PUT auth/approle/login", json!({"role_id": "id", "secret_id": "wrong"})).await;
+    assert_eq!(status, 400);
+    let login = api.public("PUT auth/approle/login", json!({"role_id": "id", "secret_id": secret_id})).await;
+    let expected = json!({"metadata": {"principal": role["spiffeId"]}, "renewable": true, "orphan": true});
+    assert_contains(&login["auth"], &expected, "AppRole");
+    // The connection has the admin's certificate.
+    let by_certificate = api.public("PUT auth/cert/login", NONE).await;
+    let admin = api.native.must("ClusterService.WhoAmI", &json!({})).await;
+    assert_eq!(by_certificate["auth"]["metadata"]["principal"], admin["principal"]);
+
+    let parent = &login["auth"]["client_token"];
+    let own = json!({"id": parent, "accessor": login["auth"]["accessor"], "display_name": role["spiffeId"]});
+    for request in ["GET auth/token/lookup-self", "PUT auth/token/lookup-self", "GET auth/token/lookup"] {
+        assert_contains(&api.with_token(parent, request, NONE).await["data"], &own, request);
+    }
+    let child = api.with_token(parent, "PUT auth/token/create", json!({"ttl": "10m"})).await;
+    let child = &child["auth"]["client_token"];
+    let looked_up = api.with_token(parent, "PUT auth/token/lookup", json!({"token": child})).await;
+    let expected = json!({"id": child, "creation_ttl": 600, "orphan": false, "renewable": true});
+    assert_contains(&looked_up["data"], &expected, "child");
+
+    for (request, token, seconds) in [("renew-self", None, 7_200), ("renew", Some(child), 1_200)] {
+        let body = json!({"token": token, "increment": seconds});
+        let renewed = &api.with_token(parent, &format!("PUT auth/token/{request}"), body).await["auth"];
+        assert_eq!(renewed["client_token"], *token.unwrap_or(parent));
+        assert!(renewed["lease_duration"].as_u64().is_some_and(|ttl| ttl.abs_diff(seconds) < 120), "{renewed}");
+    }
+    for (request, token) in [("revoke", Some(child)), ("revoke-self", None)] {
+        api.with_token(parent, &format!("PUT auth/token/{request}"), json!({"token": token})).await;
+        let (status, _) = send(&api.client(token.unwrap_or(parent)), "GET auth/token/lookup-self", NONE).await;
+        assert_eq!(status, 403, "{request}");
+    }
+    let (status, response) = send(&api.admin, "PUT auth/token/lookup", json!({"token": child})).await;
+    assert!(status == 403 && text(&response["errors"][0]).starts_with("bad token"), "{response}");
+}
+
+/// Returns the file in a member of `data`, or else in the body. It must be PEM unless `path` is that of a DER file.
+fn file(response: &Value, member: Option<&str>, path: &str) -> Vec<u8> {
+    let file = member.map_or_else(|| decode_bytes(response), |member| text(&response["data"][member]).into());
+    let is_der = member.is_none() && !path.ends_with("pem") && path != "ca_chain";
+    assert_eq!(file.starts_with(b"-----BEGIN "), !is_der, "{path}");
+    file
+}
+
+async fn send(client: &Vault, request: &str, body: Value) -> (u16, Value) {
+    let (method, path) = request.split_once(' ').expect("a method and a path");
+    client.send(method, path, body).await
+}
+
+async fn succeed(client: &Vault, request: &str, body: Value) -> Value {
+    let (status, response) = send(client, request, body).await;
+    assert!(status < 300, "{request}: {status} {response}");
+    response
+}

@@ -1,22 +1,13 @@
 //! Parses the names by which requests refer to keys, aliases, roles and accounts.
 
-use state::State;
-use types::{AliasName, KeyId, KeyName, NamespaceName};
+use gateway::aws::{Account, AwsKey, KeyResource};
+use types::{AliasName, NamespaceName};
 
 use crate::error::Error;
 
 /// Says how to write an alias.
 pub(crate) const ALIAS_SYNTAX: &str =
     "use `alias/` and up to 250 letters, digits, `/`, `_` and `-`, with `/` for each `.` of a native alias";
-
-/// The account in an ARN.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Account {
-    /// Twelve digits.
-    Number(u128),
-    /// A namespace's name, which is easier to write where a client allows it.
-    Name(NamespaceName),
-}
 
 /// The value of `KeyId`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,33 +17,6 @@ pub(crate) struct KeyReference {
     /// `None` unless the text is an ARN.
     pub(crate) account: Option<Account>,
     pub(crate) resource: KeyResource,
-}
-
-/// How a request names a key within an account.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum KeyResource {
-    /// The ID in a UUID, which lacks six bits of the key's own.
-    Id(KeyId),
-    Alias(AliasName),
-    /// The key's native name.
-    Name(KeyName),
-}
-
-impl Account {
-    /// Returns the account's namespace. If there is none, returns a name that is very unlikely to exist, so that the
-    /// pipeline decides whether the caller may learn that.
-    pub(crate) fn namespace(&self, state: &State, likely: &NamespaceName) -> NamespaceName {
-        let number = match self {
-            Self::Name(name) => return name.clone(),
-            Self::Number(number) => *number,
-        };
-        let matches = |row: &state::rows::Namespace| kms::aws::account_number(row.id) == number;
-        if state.namespace(likely).is_some_and(matches) {
-            return likely.clone();
-        }
-        let found = state.namespaces().find(|(_, row)| matches(row)).map(|(name, _)| name.clone());
-        found.or_else(|| format!("unknown-account-{number:012}").parse().ok()).unwrap_or_else(|| likely.clone())
-    }
 }
 
 impl KeyReference {
@@ -76,6 +40,20 @@ impl KeyReference {
             Error::new("NotFoundException", format!("invalid key ID `{text:.300}`: {advice}"))
         })?;
         Ok(Self { text: text.to_owned(), account, resource })
+    }
+
+    /// Returns the lookup of the key for a caller in the account `caller`.
+    pub(crate) const fn lookup<'a>(&'a self, caller: &'a NamespaceName) -> AwsKey<'a> {
+        AwsKey::Named { caller, account: self.account.as_ref(), resource: &self.resource }
+    }
+
+    /// Checks the reference for an operation that manages a key. As in AWS, those accept no alias.
+    pub(crate) fn without_alias(self) -> Result<Self, Error> {
+        if matches!(self.resource, KeyResource::Alias(_)) {
+            let message = "this operation accepts no alias: use the key ID that DescribeKey returns";
+            return Err(Error::new("InvalidArnException", message));
+        }
+        Ok(self)
     }
 }
 

@@ -102,6 +102,11 @@ impl Fields {
         self.optional_key(name)?.ok_or_else(|| missing(name))
     }
 
+    /// Reads `KeyId` for an operation that manages the key.
+    pub(crate) fn managed_key(&mut self) -> Result<KeyReference, Error> {
+        self.key("KeyId")?.without_alias()
+    }
+
     /// Reads `Limit` and `Marker`.
     pub(crate) fn page(&mut self, default_size: u32) -> Result<(i32, String), Error> {
         let size = self.number("Limit", 1..=1_000)?.unwrap_or(default_size);

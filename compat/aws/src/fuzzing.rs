@@ -1,15 +1,15 @@
 //! Entry points for `tests/fuzz/`. Each returns what it parsed, and the fuzz target checks the invariants.
 
+use gateway::aws::{Account, KeyResource};
 use http::request::Parts;
 pub use kernel::pipeline::bearer::{decode_aws_session as decode_session, encode_aws_session as encode_session};
 use serde_json::{Value, json};
 use types::{Millis, Time};
 
-use crate::arn::{Account, KeyReference, KeyResource, aws_alias_name};
+use crate::arn::{KeyReference, aws_alias_name};
 use crate::error::Error;
 use crate::fields::{Fields, blob};
-use crate::sigv4::Signature;
-use crate::sts;
+use crate::{sigv4, sts};
 
 /// Returns whether a request to KMS was signed with `secret`, and everything in it that selects what the server does.
 /// `request` is `METHOD URI`, one header per line, an empty line and the body.
@@ -18,7 +18,7 @@ use crate::sts;
 /// Returns the name of the error, or `BadRequest` if the request is not HTTP.
 pub fn signed_request(request: &str, secret: &str, now: Time) -> Result<(bool, String), &'static str> {
     let (head, body) = split_request(request).ok_or("BadRequest")?;
-    let signature = Signature::parse(&head, body.as_bytes(), "kms", now).map_err(|error| error.name)?;
+    let signature = sigv4::parse(&head, body.as_bytes(), "kms", now).map_err(|error| error.name)?;
     let target = head.headers.get("x-amz-target");
     let mut query: Vec<_> = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).collect();
     query.sort();

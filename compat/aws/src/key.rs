@@ -1,28 +1,25 @@
-//! Resolves `KeyId` to a native key, and calls operations on it.
+//! Calls native operations on the key that `KeyId` names, and describes it as AWS does.
 
 use crypto::asymmetric::{KeyType, SignatureScheme};
 use crypto::hash::HashFunction;
+use gateway::aws::KeyResource;
+use gateway::{Failure, KeyRequest, KeyView};
+use kernel::pipeline::denial;
 use kms::{Algorithm, Primitive, Purpose};
-use prost::Message;
 use proto::kms::v1 as wire;
 use serde_json::{Map, Value};
-use state::State;
-use types::{Action, AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal};
+use types::Reason;
 
-use crate::arn::{KeyReference, KeyResource};
+use crate::arn::KeyReference;
 use crate::call::Call;
 use crate::error::Error;
 
 /// The most versions that are tried for a signature, a MAC or an RSA ciphertext, none of which names its version.
 const VERSIONS_TRIED_MAX: usize = 10;
 
-/// What never changes about a key. The client may learn it only after a native call has succeeded.
+/// A key for which the caller is authorized.
 pub(crate) struct Key {
-    pub(crate) id: KeyId,
-    pub(crate) namespace: NamespaceName,
-    /// The resource name of the key, or of the alias that the request used.
-    pub(crate) name: String,
-    alias: Option<AliasName>,
+    pub(crate) native: gateway::Key,
     /// The key ARN. If the request had one with another region, that one: the Encryption SDK compares them.
     pub(crate) arn: String,
     pub(crate) algorithm: Algorithm,
@@ -31,76 +28,102 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Returns the key if `check` accepts it. Otherwise only a caller that may perform `action` on it learns why not.
-    pub(crate) async fn find(
+    /// Checks the result of a lookup. Without a `reference`, a ciphertext named the key, and as in AWS, an unknown one
+    /// gets the error of one that is denied.
+    pub(crate) fn new(found: Option<gateway::Key>, reference: Option<&KeyReference>) -> Result<Self, Error> {
+        let unusable = |problem: &str| {
+            reference.map_or_else(|| denial::without_target().into(), |reference| not_found(&reference.text, problem))
+        };
+        let native = found.ok_or_else(|| unusable("does not exist"))?;
+        let algorithm = native.kind.algorithm;
+        let unsupported = || unusable(&format!("has the algorithm {algorithm}, which this API does not support"));
+        let spec = native.aws_spec.ok_or_else(unsupported)?;
+        let arn = match reference {
+            Some(KeyReference { text, account: Some(_), resource: KeyResource::Id(_) }) => text.clone(),
+            _ => kms::aws::arn(native.namespace_id, &format!("key/{}", kms::aws::key_uuid(native.id()))),
+        };
+        Ok(Self { native, arn, algorithm, spec })
+    }
+
+    /// Sends `request` to the key that `reference` names, if `check` accepts that key.
+    pub(crate) async fn send<Q: KeyRequest>(
         call: &Call<'_>,
         reference: &KeyReference,
-        action: Action,
-        check: impl Fn(&Self) -> Result<(), Error>,
-    ) -> Result<Self, Error> {
-        let find = || Self::look_up(call, reference).and_then(|key| check(&key).map(|()| key));
-        if let Ok(key) = find() {
-            return Ok(key);
-        }
-        Box::pin(call.probe(action, Self::native_name(call, reference)?, String::new())).await?;
-        find()
+        request: Q,
+        check: impl Fn(&Self) -> Result<(), Error> + Sync,
+    ) -> Result<(Self, Q::Response), Error> {
+        let prepare = |found, _: &mut Q| Self::new(found, Some(reference)).and_then(|key| check(&key).map(|()| key));
+        Self::finish(call, call.client.invoke_on(&reference.lookup(&call.namespace), request, prepare).await)
     }
 
-    /// Returns the key for an operation that manages it. As in AWS, those accept no alias.
-    pub(crate) async fn find_without_alias(call: &Call<'_>, reference: &KeyReference) -> Result<Self, Error> {
-        if matches!(reference.resource, KeyResource::Alias(_)) {
-            let message = "this operation accepts no alias: use the key ID that DescribeKey returns";
-            return Err(Error::new("InvalidArnException", message));
-        }
-        Self::find(call, reference, Action::GetKey, |_| Ok(())).await
-    }
-
-    /// Returns the key from this node's state. The error reveals whether it exists, so [`Call::probe`] must precede it.
-    pub(crate) fn look_up(call: &Call<'_>, reference: &KeyReference) -> Result<Self, Error> {
-        let state = call.state()?;
-        let (namespace, name) = resolve(&state, call, reference);
-        let row = name.as_ref().and_then(|name| state.key(&namespace, name));
-        let (name, row) = name.zip(row).ok_or_else(|| not_found(&reference.text, "does not exist"))?;
-        let arn = state.namespace(&namespace).and_then(|parent| kms::aws::key_arn(parent.id, row));
-        let (arn, spec) = arn.zip(kms::aws::key_spec(row)).ok_or_else(|| {
-            not_found(&reference.text, &format!("has the algorithm {}, which this API does not support", row.algorithm))
-        })?;
-        let (alias, arn) = match &reference.resource {
-            KeyResource::Alias(alias) => (Some(alias.clone()), arn),
-            KeyResource::Id(_) if reference.text.starts_with("arn:") => (None, reference.text.clone()),
-            KeyResource::Id(_) | KeyResource::Name(_) => (None, arn),
-        };
-        let name = resource_name(&namespace, Some(&name), &reference.resource);
-        Ok(Self { id: row.id, namespace, name, alias, arn, algorithm: row.algorithm, spec })
-    }
-
-    /// Returns the resource name that the pipeline authorizes, whether or not the key exists.
-    pub(crate) fn native_name(call: &Call<'_>, reference: &KeyReference) -> Result<String, Error> {
-        let (namespace, name) = resolve(&*call.state()?, call, reference);
-        Ok(resource_name(&namespace, name.as_ref(), &reference.resource))
-    }
-
-    /// Calls a native operation on the key.
-    pub(crate) async fn invoke<O: Message + Default>(
-        &self,
+    /// Like [`Self::send`], with each usable version, newest first, until one does not fail with `mismatch`.
+    pub(crate) async fn try_versions<Q: KeyRequest>(
         call: &Call<'_>,
-        action: Action,
-        request: impl Message,
-    ) -> Result<O, Error> {
-        let response = call.invoke(action, request).await.map_err(|error| self.explain(call, error))?;
-        self.check_unchanged(call)?;
-        Ok(response)
+        reference: &KeyReference,
+        request: impl Fn(u32) -> Q + Sync,
+        mismatch: Reason,
+        check: impl Fn(&Self) -> Result<(), Error> + Sync,
+    ) -> Result<(Self, Q::Response), Error> {
+        let prepare = |found, first: &mut Q| {
+            let key = Self::new(found, Some(reference))?;
+            check(&key)?;
+            let newest = usable_versions(&call.client.view(&key.native)?).first().copied().unwrap_or_default();
+            *first = request(newest);
+            Ok((key, newest))
+        };
+        let result = call.client.invoke_on(&reference.lookup(&call.namespace), request(0), prepare).await;
+        let (key, mut tried, error) = match result {
+            Ok(((key, _), response)) => return Self::finish(call, Ok((key, response))),
+            Err(Failure::Refused(refusal, Some((key, newest)))) if refusal.reason == mismatch => {
+                (key, vec![newest], refusal)
+            }
+            Err(Failure::Refused(refusal, Some((key, _)))) => return Err(key.explain(call, refusal.into())),
+            Err(failure) => return Err(failure.into_error()),
+        };
+        for is_fresh in [false, true] {
+            // A lagging node may lack the version.
+            let view = if is_fresh { call.client.fresh_view(&key.native).await } else { call.client.view(&key.native) };
+            let mut versions = usable_versions(&view?);
+            versions.retain(|version| !tried.contains(version));
+            for version in versions {
+                match key.invoke(call, request(version)).await {
+                    Err(error) if error.reason == Some(mismatch) => tried.push(version),
+                    result => return Ok((key, result?)),
+                }
+            }
+        }
+        Err(error.into())
     }
 
-    /// Reads the key's current settings.
-    pub(crate) async fn get(&self, call: &Call<'_>) -> Result<wire::Key, Error> {
-        Box::pin(self.invoke(call, Action::GetKey, wire::GetKeyRequest { name: self.name.clone() })).await
+    /// Converts the result of the first native call on a key.
+    pub(crate) fn finish<R>(
+        call: &Call<'_>,
+        result: Result<(Self, R), Failure<Self, Error>>,
+    ) -> Result<(Self, R), Error> {
+        match result {
+            Ok((key, response)) => key.check_unchanged(call).map(|()| (key, response)),
+            Err(Failure::Refused(refusal, Some(key))) => Err(key.explain(call, refusal.into())),
+            Err(failure) => Err(failure.into_error()),
+        }
+    }
+
+    /// Returns a key with its current settings.
+    pub(crate) async fn get(call: &Call<'_>, reference: &KeyReference) -> Result<(Self, wire::Key), Error> {
+        Box::pin(Self::send(call, reference, wire::GetKeyRequest::default(), |_| Ok(()))).await
     }
 
     /// Like [`Self::get`], for a change that AWS refuses while the key is pending deletion.
-    pub(crate) async fn get_for_change(&self, call: &Call<'_>) -> Result<wire::Key, Error> {
-        let current = self.get(call).await?;
-        if current.scheduled_destroy_time.is_some() { Err(self.pending_deletion()) } else { Ok(current) }
+    pub(crate) async fn get_for_change(call: &Call<'_>, reference: &KeyReference) -> Result<(Self, wire::Key), Error> {
+        let (key, current) = Self::get(call, reference).await?;
+        if current.scheduled_destroy_time.is_some() { Err(key.pending_deletion()) } else { Ok((key, current)) }
+    }
+
+    /// Sends another request to the key.
+    pub(crate) async fn invoke<Q: KeyRequest>(&self, call: &Call<'_>, request: Q) -> Result<Q::Response, Error> {
+        let result = call.client.invoke(self.native.address(request)).await;
+        let response = result.map_err(|refusal| self.explain(call, refusal.into()))?;
+        self.check_unchanged(call)?;
+        Ok(response)
     }
 
     /// Checks that the key has the purpose and supports the algorithm of a request.
@@ -117,68 +140,26 @@ impl Key {
         Err(Error::new("InvalidKeyUsageException", message))
     }
 
-    /// Checks that an alias still points to the key, and that the key has not been destroyed. Call it after a native
-    /// call has succeeded.
+    /// Checks that an alias still points to the key, and that the key has not been destroyed.
     pub(crate) fn check_unchanged(&self, call: &Call<'_>) -> Result<(), Error> {
-        let state = call.state()?;
-        let found = state.key_by_id(&self.id).filter(|(.., row)| row.destroyed.is_none());
-        let (_, name, _) = found.ok_or_else(|| not_found(&self.arn, "was deleted"))?;
-        match &self.alias {
-            Some(alias) if state.alias(&self.namespace, alias).is_none_or(|row| row.key != *name) => {
-                Err(Refusal::new(Reason::Conflict, "the alias changed during the request: try again").into())
-            }
-            _ => Ok(()),
+        let view = call.client.view(&self.native)?;
+        if view.settings().is_none_or(|row| row.destroyed.is_some()) {
+            return Err(not_found(&self.arn, "was deleted"));
         }
+        Ok(view.check_alias()?)
     }
 
     /// Replaces a native error with AWS's if the key is pending deletion or deleted.
     pub(crate) fn explain(&self, call: &Call<'_>, error: Error) -> Error {
-        let Ok(state) = call.state() else { return error };
-        match (error.reason, state.key_by_id(&self.id)) {
-            (Some(Reason::KeyDisabled), Some((.., row))) if row.scheduled_destruction.is_some() => {
-                self.pending_deletion()
-            }
-            (Some(Reason::KeyDisabled), Some((.., row))) if !row.enabled => {
+        let Ok(view) = call.client.view(&self.native) else { return error };
+        match (error.reason, view.settings()) {
+            (Some(Reason::KeyDisabled), Some(row)) if row.scheduled_destruction.is_some() => self.pending_deletion(),
+            (Some(Reason::KeyDisabled), Some(row)) if !row.enabled => {
                 Error { message: format!("{} is disabled: enable it to use it", self.arn), ..error }
             }
-            (Some(Reason::KeyDestroyed), Some((.., row))) if row.destroyed.is_some() => {
-                not_found(&self.arn, "was deleted")
-            }
+            (Some(Reason::KeyDestroyed), Some(row)) if row.destroyed.is_some() => not_found(&self.arn, "was deleted"),
             _ => error,
         }
-    }
-
-    /// Calls an operation with each usable version, newest first, until one does not fail with `mismatch`.
-    pub(crate) async fn try_versions<O: Message + Default, R: Message>(
-        &self,
-        call: &Call<'_>,
-        (action, mismatch): (Action, Reason),
-        request: impl Fn(u32) -> R,
-    ) -> Result<O, Error> {
-        let (mut tried, mut result) = (Vec::new(), None);
-        let mut state = call.state()?;
-        for is_fresh in [false, true] {
-            // A lagging node may lack the version. The mismatch has shown that the caller is authorized.
-            if is_fresh {
-                state = call.node.unsealed()?.fresh_state().await?;
-            }
-            for version in self.usable_versions(&state) {
-                if tried.contains(&version) {
-                    continue;
-                }
-                match self.invoke(call, action, request(version)).await {
-                    Err(error) if error.reason == Some(mismatch) => result = Some(error),
-                    other => return other,
-                }
-                tried.push(version);
-            }
-        }
-        Err(result.unwrap_or_else(|| not_found(&self.arn, "was deleted")))
-    }
-
-    /// Returns the resource name of the key's namespace.
-    pub(crate) fn parent(&self) -> String {
-        format!("namespaces/{}", self.namespace)
     }
 
     /// Returns the `KeyUsage`.
@@ -238,15 +219,6 @@ impl Key {
         }
     }
 
-    /// Returns the newest usable versions, or else the primary one, whose error says why it is not usable.
-    fn usable_versions(&self, state: &State) -> Vec<u32> {
-        let Some((.., key)) = state.key_by_id(&self.id) else { return Vec::new() };
-        let newest = state.key_versions(&self.id, key.primary.checked_add(1), VERSIONS_TRIED_MAX).items.into_iter();
-        let usable = newest.filter(|(number, row)| key.check_version_usable(*number, row).is_ok());
-        let numbers: Vec<_> = usable.map(|(number, _)| number).collect();
-        if numbers.is_empty() { vec![key.primary] } else { numbers }
-    }
-
     fn pending_deletion(&self) -> Error {
         Error::new(
             "KMSInvalidStateException",
@@ -255,29 +227,12 @@ impl Key {
     }
 }
 
-/// Returns the namespace of a reference, and the name of its key if that is known.
-fn resolve(state: &State, call: &Call<'_>, reference: &KeyReference) -> (NamespaceName, Option<KeyName>) {
-    let by_id = match reference.resource {
-        KeyResource::Id(id) => kms::aws::uuid_candidates(id).find_map(|id| state.key_by_id(&id)),
-        KeyResource::Name(_) | KeyResource::Alias(_) => None,
-    };
-    let likely = by_id.map_or(&call.namespace, |(namespace, ..)| namespace);
-    let namespace =
-        reference.account.as_ref().map_or(call.namespace.clone(), |account| account.namespace(state, likely));
-    let name = match &reference.resource {
-        KeyResource::Id(_) => by_id.filter(|(actual, ..)| **actual == namespace).map(|(_, name, _)| name.clone()),
-        KeyResource::Name(name) => Some(name.clone()),
-        KeyResource::Alias(alias) => state.alias(&namespace, alias).map(|row| row.key.clone()),
-    };
-    (namespace, name)
-}
-
-fn resource_name(namespace: &NamespaceName, key: Option<&KeyName>, resource: &KeyResource) -> String {
-    match (resource, key) {
-        (KeyResource::Alias(alias), _) => format!("namespaces/{namespace}/aliases/{alias}"),
-        (_, Some(name)) | (KeyResource::Name(name), None) => format!("namespaces/{namespace}/keys/{name}"),
-        (KeyResource::Id(id), None) => format!("namespaces/{namespace}/keys/id-{}", id.to_hex()),
-    }
+/// Returns the newest usable versions, or else the primary one, whose error says why it is not usable.
+fn usable_versions(view: &KeyView<'_>) -> Vec<u32> {
+    let Some(primary) = view.settings().map(|key| key.primary) else { return Vec::new() };
+    let newest = view.versions().rev().map(|version| version.number).filter(|number| *number <= primary);
+    let numbers: Vec<_> = newest.take(VERSIONS_TRIED_MAX).filter(|number| view.check_usable(*number).is_ok()).collect();
+    if numbers.is_empty() { vec![primary] } else { numbers }
 }
 
 fn not_found(reference: &str, problem: &str) -> Error {

@@ -1,56 +1,49 @@
 //! Reads and authenticates requests, and passes them to KMS or STS.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use gateway::Gateway;
+use gateway::aws::{AwsRequest, SignatureError};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, StatusCode};
+use http::{HeaderName, StatusCode};
 use kernel::common::clock;
-use kernel::http::{ApiConnection, HttpApi};
-use kernel::pipeline::audit_scope::count_authn_failure;
-use kernel::pipeline::authn::Credentials;
-use kernel::pipeline::aws_credentials::AwsCredentials;
-use kernel::pipeline::bearer::{Bearer, aws_access_key_id};
-use kernel::pipeline::context::RequestContext;
-use kernel::pipeline::operation::FindOperation;
 use serde_json::json;
-use types::limits::{REQUEST_TIMEOUT, UNAUTHENTICATED_JSON_BYTES_MAX};
-use types::{Action, FrontEnd, Reason, Refusal};
+use types::limits::REQUEST_TIMEOUT;
+use types::{Reason, Refusal};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::sigv4::{self, Signature};
-use crate::{operations, sts};
+use crate::{operations, sigv4, sts};
 
 /// The header that names a KMS operation. STS has none.
 const TARGET: &str = "x-amz-target";
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// Returns the routes of the AWS listener.
-pub fn router(http: HttpApi, find_operation: FindOperation) -> Router {
-    Router::new().fallback(serve).with_state(Arc::new(AwsApi { http, find_operation }))
+pub fn router(gateway: Gateway) -> Router {
+    Router::new().fallback(serve).with_state(Arc::new(gateway))
 }
 
-struct AwsApi {
-    http: HttpApi,
-    find_operation: FindOperation,
+/// Returns the name of every operation of KMS and STS that is served, for tests.
+pub fn operation_names() -> impl Iterator<Item = &'static str> {
+    operations::names().chain(sts::ACTIONS)
 }
 
-async fn serve(State(api): State<Arc<AwsApi>>, request: Request) -> Response {
+async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let ((head, body), request_id) = (request.into_parts(), uuid::Uuid::new_v4().to_string());
     let (media_type, (status, body)) = if head.headers.contains_key(TARGET) {
-        let encoded = match with_timeout(api.serve_kms(&head, body)).await {
+        let encoded = match with_timeout(serve_kms(&gateway, &head, body)).await {
             Ok(body) => (StatusCode::OK, body),
             Err(error) => (error.status, json!({ "__type": error.name, "message": error.message }).to_string()),
         };
         ("application/x-amz-json-1.1", encoded)
     } else {
-        ("text/xml", sts::encode(with_timeout(Box::pin(api.serve_sts(&head, body))).await, &request_id))
+        ("text/xml", sts::encode(with_timeout(Box::pin(serve_sts(&gateway, &head, body))).await, &request_id))
     };
     let headers = [
         (CONTENT_TYPE, media_type),
@@ -61,106 +54,55 @@ async fn serve(State(api): State<Arc<AwsApi>>, request: Request) -> Response {
     (status, headers, body).into_response()
 }
 
-impl AwsApi {
-    async fn serve_kms(&self, head: &Parts, body: Body) -> Result<String, Error> {
-        let (body, credentials) = self.read(head, body).await?;
-        let mut call = self.authenticate((head, &body), credentials, "kms")?;
-        let name = header(head, TARGET).strip_prefix("TrentService.").unwrap_or_default();
-        let result = operations::handle(&call, name, &body).await;
-        // This limits and audits a malformed request, and tells its caller first if its credentials no longer work.
-        if result.is_err() && !*call.has_invoked.get_mut() {
-            Box::pin(call.check_credentials()).await?;
-        }
-        result
-    }
-
-    async fn serve_sts(&self, head: &Parts, body: Body) -> Result<(&'static str, String), Error> {
-        let (body, credentials) = self.read(head, body).await?;
-        let form = sts::Form::parse(head.uri.query().unwrap_or_default(), &body)?;
-        let action = form.action()?;
-        let result = if action == "GetCallerIdentity" {
-            sts::caller_identity(&self.authenticate((head, &body), credentials, "sts")?).await
-        } else {
-            sts::assume_role((&self.http.node, self.find_operation), context(head, None), form.into_web_identity()?)
-                .await
-        };
-        Ok((action, result?))
-    }
-
-    /// Returns a request's body, and the credentials of its session token if the cluster issued that.
-    async fn read(&self, head: &Parts, body: Body) -> Result<(Vec<u8>, Option<AwsCredentials>), Error> {
-        let node = &self.http.node;
-        let unsealed = node.accept_request(Action::CreateAwsCredentials)?;
-        let credentials = AwsCredentials::find(&unsealed, header(head, "x-amz-security-token"))?;
-        let recognize = || credentials.as_ref()?.recognize(node, &context(head, None).credentials);
-        match self.http.read_body(body, ApiConnection::source(&head.extensions), recognize).await {
-            Ok(body) if body.len() <= UNAUTHENTICATED_JSON_BYTES_MAX => Ok((body, credentials)),
-            Err(error) if error.status.is_server_error() || error.status == StatusCode::BAD_REQUEST => {
-                Err(error.into())
-            }
-            _ => Err(Error::invalid(format!(
-                "the request exceeds {UNAUTHENTICATED_JSON_BYTES_MAX} bytes: use a data key"
-            ))),
-        }
-    }
-
-    /// Verifies the request's signature, and counts a failure.
-    fn authenticate(
-        &self,
-        (head, body): (&Parts, &[u8]),
-        credentials: Option<AwsCredentials>,
-        service: &str,
-    ) -> Result<Call<'_>, Error> {
-        let node = &self.http.node;
-        let (access_key_id, bearer) = verify((head, body), credentials, service).inspect_err(|_| {
-            let refusal = Refusal::new(Reason::CredentialRejected, "invalid signature");
-            count_authn_failure(node, Action::WhoAmI, &context(head, None).credentials, None, &refusal);
-        })?;
-        let session = bearer.aws_session().ok_or_else(unrecognized)?;
-        let (principal, namespace, expires) = (session.principal.clone(), session.namespace.clone(), session.expires);
-        let context = context(head, Some(bearer));
-        ApiConnection::protect_if(&head.extensions, || context.credentials.recognize(node).is_some());
-        let invocation_id = match header(head, "amz-sdk-invocation-id") {
-            "" => crypto::entropy::array(),
-            id => crypto::mac::hmac_sha256(id.as_bytes(), &[access_key_id.as_bytes(), body]),
-        };
-        Ok(Call {
-            node,
-            find_operation: self.find_operation,
-            context,
-            access_key_id,
-            principal,
-            namespace,
-            expires,
-            invocation_id,
-            has_invoked: AtomicBool::new(false),
-        })
+async fn serve_kms(gateway: &Gateway, head: &Parts, body: Body) -> Result<String, Error> {
+    let mut request = gateway.read_aws_request(head, body).await?;
+    let (call, body) = authenticate(&mut request, head, "kms")?;
+    let name = header(head, TARGET).strip_prefix("TrentService.").unwrap_or_default();
+    match operations::handle(&call, name, body).await {
+        Ok(reply) => Ok(reply),
+        Err(error) => Err(call.report(error).await),
     }
 }
 
-/// Returns the access key ID and the credential of a correctly signed request.
-fn verify(
-    (head, body): (&Parts, &[u8]),
-    credentials: Option<AwsCredentials>,
+async fn serve_sts(gateway: &Gateway, head: &Parts, body: Body) -> Result<(&'static str, String), Error> {
+    let mut request = gateway.read_aws_request(head, body).await?;
+    let form = sts::Form::parse(head.uri.query().unwrap_or_default(), &request.body)?;
+    let action = form.action()?;
+    if action != "GetCallerIdentity" {
+        return Ok((action, sts::assume_role(request.client, form.into_web_identity()?).await?));
+    }
+    let (call, _) = authenticate(&mut request, head, "sts")?;
+    match sts::caller_identity(&call).await {
+        Ok(result) => Ok((action, result)),
+        Err(error) => Err(call.report(error).await),
+    }
+}
+
+/// Verifies the request's signature, and counts a failure. Returns the caller and the body.
+fn authenticate<'a>(
+    request: &'a mut AwsRequest<'_>,
+    head: &Parts,
     service: &str,
-) -> Result<(String, Bearer), Error> {
-    let signature = Signature::parse(head, body, service, clock::now())?;
-    let credentials = credentials.filter(|found| aws_access_key_id(&found.session_token) == signature.access_key_id);
-    let bearer = credentials.ok_or_else(unrecognized)?.into_bearer(|secret| signature.is_signed_with(secret));
-    Ok((signature.access_key_id.to_owned(), bearer.ok_or_else(sigv4::mismatch)?))
+) -> Result<(Call<'a>, &'a [u8]), Error> {
+    let verified = sigv4::parse(head, &request.body, service, clock::now()).and_then(|signature| {
+        match request.verify(head, &signature) {
+            Ok(session) => Ok((signature.access_key_id.to_owned(), session)),
+            Err(SignatureError::Unrecognized) => Err(unrecognized()),
+            Err(SignatureError::Mismatch) => Err(sigv4::mismatch()),
+        }
+    });
+    let (access_key_id, session) = verified.inspect_err(|_| request.count_invalid_signature())?;
+    let invocation_id = match header(head, "amz-sdk-invocation-id") {
+        "" => crypto::entropy::array(),
+        id => crypto::mac::hmac_sha256(id.as_bytes(), &[access_key_id.as_bytes(), &request.body]),
+    };
+    let (principal, namespace, expires) = (session.principal, session.namespace, session.expires);
+    Ok((Call { client: &request.client, access_key_id, principal, namespace, expires, invocation_id }, &request.body))
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let timed_out = |_| Refusal::new(Reason::NodeNotReady, "the request timed out and may have taken effect");
     tokio::time::timeout(REQUEST_TIMEOUT.to_std(), call).await.map_err(timed_out)?
-}
-
-/// Returns the context of a request. It has neither the connection's client certificate nor a token from a header.
-fn context(head: &Parts, bearer: Option<Bearer>) -> RequestContext {
-    let (source, bearer) = (ApiConnection::source(&head.extensions), bearer.map(Arc::new));
-    let trace = head.headers.get("traceparent").map(|value| (HeaderName::from_static("traceparent"), value.clone()));
-    let credentials = Credentials { source, bearer, ..Credentials::anonymous(FrontEnd::Aws) };
-    RequestContext::new(credentials, &HeaderMap::from_iter(trace))
 }
 
 fn header<'a>(head: &'a Parts, name: &str) -> &'a str {

@@ -1,8 +1,8 @@
-//! Verifies AWS Signature Version 4 in the `Authorization` header
+//! Parses AWS Signature Version 4 in the `Authorization` header
 //! (<https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>).
 
 use crypto::hash::sha256;
-use crypto::mac::{self, hmac_sha256};
+use gateway::aws::Signature;
 use http::header::{AUTHORIZATION, DATE};
 use http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -23,72 +23,47 @@ const DATE_FORMAT: &[BorrowedFormatItem<'_>] = format_description!("[year][month
 /// Everything but the unreserved characters of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// A well-formed and current signature that has not been verified.
-pub(crate) struct Signature<'a> {
-    pub(crate) access_key_id: &'a str,
-    /// `DATE/REGION/SERVICE/aws4_request`.
-    scope: &'a str,
-    string_to_sign: String,
-    tag: [u8; 32],
-}
+/// Reads the signature of a request to `service`, for any region.
+pub(crate) fn parse<'a>(head: &'a Parts, body: &[u8], service: &str, now: Time) -> Result<Signature<'a>, Error> {
+    let header = head.headers.get(AUTHORIZATION).ok_or_else(|| {
+        let message = "the request is not signed: sign it with the credentials from `chancery auth aws credentials`";
+        Error::new("MissingAuthenticationTokenException", message)
+    })?;
+    let malformed = || {
+        incomplete(format!("`Authorization` must be `{ALGORITHM} Credential=..., SignedHeaders=..., Signature=...`"))
+    };
+    let parameters = header.to_str().ok().and_then(|text| text.strip_prefix(ALGORITHM)).ok_or_else(malformed)?;
+    let parameter = |name: &str| {
+        parameters.split(',').find_map(|part| part.trim().strip_prefix(name)?.strip_prefix('=')).ok_or_else(malformed)
+    };
+    let (access_key_id, scope) = parameter("Credential")?.split_once('/').ok_or_else(malformed)?;
+    let mut tag = [0; 32];
+    hex::decode_to_slice(parameter("Signature")?, &mut tag).map_err(|_| mismatch())?;
 
-impl<'a> Signature<'a> {
-    /// Reads the signature of a request to `service`, for any region.
-    pub(crate) fn parse(head: &'a Parts, body: &[u8], service: &str, now: Time) -> Result<Self, Error> {
-        let header = head.headers.get(AUTHORIZATION).ok_or_else(|| {
-            let message =
-                "the request is not signed: sign it with the credentials from `chancery auth aws credentials`";
-            Error::new("MissingAuthenticationTokenException", message)
-        })?;
-        let malformed = || {
-            incomplete(format!(
-                "`Authorization` must be `{ALGORITHM} Credential=..., SignedHeaders=..., Signature=...`"
-            ))
-        };
-        let parameters = header.to_str().ok().and_then(|text| text.strip_prefix(ALGORITHM)).ok_or_else(malformed)?;
-        let parameter = |name: &str| {
-            parameters
-                .split(',')
-                .find_map(|part| part.trim().strip_prefix(name)?.strip_prefix('='))
-                .ok_or_else(malformed)
-        };
-        let (access_key_id, scope) = parameter("Credential")?.split_once('/').ok_or_else(malformed)?;
-        let mut tag = [0; 32];
-        hex::decode_to_slice(parameter("Signature")?, &mut tag).map_err(|_| mismatch())?;
-
-        let (date_header, date) = checked_date(head, now)?;
-        if !matches!(*scope.split('/').collect::<Vec<_>>(), [day, _, name, "aws4_request"]
-            if name == service && Some(day) == date.get(..8))
-        {
-            return Err(invalid(format!("the credential's scope must be `{date:.8}/REGION/{service}/aws4_request`")));
-        }
-        // The target selects the operation, and the body does not name it.
-        let signed_headers = parameter("SignedHeaders")?;
-        let target = Some("x-amz-target").filter(|name| head.headers.contains_key(*name));
-        let mut required = ["host", date_header].into_iter().chain(target);
-        if let Some(name) = required.find(|name| !signed_headers.split(';').any(|signed| signed == *name)) {
-            return Err(incomplete(format!("`SignedHeaders` must include `{name}`")));
-        }
-        // Repeated names would let a small request have a large canonical form.
-        if !signed_headers.split(';').is_sorted_by(|first, second| first < second)
-            || signed_headers.bytes().any(|byte| byte.is_ascii_uppercase())
-        {
-            return Err(incomplete("`SignedHeaders` must list each header once, in lowercase and in order"));
-        }
-        if head.uri.path_and_query().is_some_and(|target| target.as_str().len() > TARGET_BYTES_MAX) {
-            return Err(Error::invalid("the URL is too long: send the parameters in the body"));
-        }
-        let request_hash = hex::encode(sha256(&canonical_request(head, signed_headers, body)));
-        Ok(Self { access_key_id, scope, string_to_sign: format!("{ALGORITHM}\n{date}\n{scope}\n{request_hash}"), tag })
+    let (date_header, date) = checked_date(head, now)?;
+    if !matches!(*scope.split('/').collect::<Vec<_>>(), [day, _, name, "aws4_request"]
+        if name == service && Some(day) == date.get(..8))
+    {
+        return Err(invalid(format!("the credential's scope must be `{date:.8}/REGION/{service}/aws4_request`")));
     }
-
-    /// Returns whether the request was signed with this secret access key.
-    pub(crate) fn is_signed_with(&self, secret: &str) -> bool {
-        let mut parts = self.scope.split('/').map(str::as_bytes);
-        let date_key = hmac_sha256(&[b"AWS4", secret.as_bytes()].concat(), &[parts.next().unwrap_or_default()]);
-        let signing_key = parts.fold(date_key, |key, part| hmac_sha256(&key, &[part]));
-        mac::verify(&signing_key, &[self.string_to_sign.as_bytes()], &self.tag).is_ok()
+    // The target selects the operation, and the body does not name it.
+    let signed_headers = parameter("SignedHeaders")?;
+    let target = Some("x-amz-target").filter(|name| head.headers.contains_key(*name));
+    let mut required = ["host", date_header].into_iter().chain(target);
+    if let Some(name) = required.find(|name| !signed_headers.split(';').any(|signed| signed == *name)) {
+        return Err(incomplete(format!("`SignedHeaders` must include `{name}`")));
     }
+    // Repeated names would let a small request have a large canonical form.
+    if !signed_headers.split(';').is_sorted_by(|first, second| first < second)
+        || signed_headers.bytes().any(|byte| byte.is_ascii_uppercase())
+    {
+        return Err(incomplete("`SignedHeaders` must list each header once, in lowercase and in order"));
+    }
+    if head.uri.path_and_query().is_some_and(|target| target.as_str().len() > TARGET_BYTES_MAX) {
+        return Err(Error::invalid("the URL is too long: send the parameters in the body"));
+    }
+    let request_hash = hex::encode(sha256(&canonical_request(head, signed_headers, body)));
+    Ok(Signature { access_key_id, scope, string_to_sign: format!("{ALGORITHM}\n{date}\n{scope}\n{request_hash}"), tag })
 }
 
 /// Returns the error for a signature that does not verify.

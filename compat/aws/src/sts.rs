@@ -1,23 +1,21 @@
 //! The two actions of STS that clients need for KMS. Requests are forms, and responses are XML.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use gateway::Client;
+use gateway::aws::Account;
 use http::StatusCode;
-use kernel::node::Node;
-use kernel::pipeline::authn::Credentials;
-use kernel::pipeline::bearer::Bearer;
-use kernel::pipeline::context::RequestContext;
-use kernel::pipeline::operation::{FindOperation, invoke};
 use kernel::wire::time::{duration, time};
-use proto::access::v1::{AwsCredentials, CreateAwsCredentialsRequest, LoginResponse, LoginWithRoleRequest};
+use proto::access::v1::{CreateAwsCredentialsRequest, LoginWithRoleRequest};
 use types::limits::{ACCESS_TOKEN_TTL_MAX, BEARER_BYTES_MAX};
-use types::{Action, Millis, NamespaceName, Reason, Refusal};
+use types::{Millis, Reason, Refusal};
 
-use crate::arn::{Account, parse_arn};
+use crate::arn::parse_arn;
 use crate::call::Call;
 use crate::error::Error;
 
+/// The actions that are served.
+pub(crate) const ACTIONS: [&str; 2] = ["AssumeRoleWithWebIdentity", "GetCallerIdentity"];
 const XML_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// The role with which a token acts as its own identity.
 const OWN_ROLE: &str = "self";
@@ -49,7 +47,7 @@ impl Form {
     /// Returns the action, if it is served.
     pub(crate) fn action(&self) -> Result<&'static str, Error> {
         let action = self.0.get("Action").map_or("", String::as_str);
-        ["AssumeRoleWithWebIdentity", "GetCallerIdentity"].into_iter().find(|known| *known == action).ok_or_else(|| {
+        ACTIONS.into_iter().find(|known| *known == action).ok_or_else(|| {
             let message = "this port serves AWS KMS, and of STS only AssumeRoleWithWebIdentity and GetCallerIdentity";
             Error::new("InvalidAction", message)
         })
@@ -89,28 +87,19 @@ impl Form {
     }
 }
 
-/// Exchanges a token for credentials, and returns the elements of the result. `context` has no credential.
+/// Exchanges a token for credentials, and returns the elements of the result. `client` has no credential.
 pub(crate) async fn assume_role(
-    api: (&Arc<Node>, FindOperation),
-    context: RequestContext,
-    WebIdentity { account, role, mut token, ttl }: WebIdentity,
+    mut client: Client<'_>,
+    WebIdentity { account, role, token, ttl }: WebIdentity,
 ) -> Result<String, Error> {
-    if role != OWN_ROLE {
-        let state = api.0.unsealed()?.state();
-        // The login fails in the same way for an unknown role as for a wrong token.
-        let method = role.parse().ok().and_then(|name| state.login_role(&name)?.settings.method.clone());
-        let (auth_path, role) = method.map(|method| (method.auth_path, method.role)).unwrap_or_default();
-        let request = LoginWithRoleRequest { auth_path, role, jwt: token, ..Default::default() };
-        let login = invoke::<LoginResponse>(api, context.clone(), Action::LoginWithRole, request).await;
-        token = login.map_err(token_error)?.token;
+    if role == OWN_ROLE {
+        client.use_token(&token);
+    } else {
+        let request = LoginWithRoleRequest { jwt: token, ..Default::default() };
+        client.log_in_with_role(&role, request).await.map_err(token_error)?;
     }
-    let mut context = context;
-    context.credentials = Credentials { bearer: Some(Arc::new(Bearer::new(&token))), ..context.credentials };
-    let state = api.0.unsealed()?.state();
-    let namespace = format!("namespaces/{}", account.namespace(&state, &NamespaceName::default_namespace()));
-    let request = CreateAwsCredentialsRequest { ttl: ttl.map(duration), namespace };
-    let created: AwsCredentials =
-        invoke(api, context, Action::CreateAwsCredentials, request).await.map_err(token_error)?;
+    let request = CreateAwsCredentialsRequest { ttl: ttl.map(duration), ..Default::default() };
+    let created = client.create_aws_credentials(&account, request).await.map_err(token_error)?;
     let expires = time("expire_time", &created.expire_time.unwrap_or_default())?;
     let credentials = elements(&[
         ("AccessKeyId", &created.access_key_id),
@@ -125,8 +114,7 @@ pub(crate) async fn assume_role(
 
 /// Returns the elements of the result of GetCallerIdentity.
 pub(crate) async fn caller_identity(call: &Call<'_>) -> Result<String, Error> {
-    call.check_credentials().await?;
-    let account = call.state()?.namespace(&call.namespace).map(|row| kms::aws::account_id(row.id)).unwrap_or_default();
+    let account = call.client.aws_account_id().await?.unwrap_or_default();
     let (user_id, arn) = assumed_role(&account, &call.principal.to_string(), &call.access_key_id);
     Ok(elements(&[("UserId", &user_id), ("Account", &account), ("Arn", &arn)]))
 }

@@ -1,8 +1,8 @@
 //! The Vault-compatible API (`docs/reference/vault-api.md`).
 //!
 //! It decodes Vault's HTTP protocol, calls native operations, and encodes their responses. It has no authorization or
-//! audit of its own, so roles, policies, limits and detection apply unchanged. It reads the replicated state only to
-//! resolve names, and to complete a response that a native call has authorized.
+//! audit of its own, so roles, policies, limits and detection apply unchanged. Its routes reach the node only
+//! through the `gateway` crate.
 //!
 //! - `router` reads a request into a `Call`, and passes it to `sys`, `auth`, `transit` or `pki`.
 //! - `fields` reads the loosely typed parameters, and `reply` writes responses and errors.
@@ -28,8 +28,7 @@ use kernel::pipeline::operation::{Operation, mutation, query};
 use prometheus_client::registry::Registry;
 use proto::compat::v1 as wire;
 
-pub use self::call::ReadCrl;
-pub use self::router::router;
+pub use self::router::{router, routes};
 
 /// The mounts of the Vault-compatible API.
 #[derive(Debug)]

@@ -1,23 +1,19 @@
 //! Reads requests, and routes them by path.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use gateway::Gateway;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
-use kernel::http::{ApiConnection, HttpApi, has_media_type, is_from_web_page};
-use kernel::pipeline::authn::Credentials;
-use kernel::pipeline::operation::FindOperation;
+use kernel::http::has_media_type;
 use percent_encoding::percent_decode_str;
-use state::rows::MountKind;
 use types::limits::REQUEST_TIMEOUT;
-use types::{Action, FrontEnd};
 
-use crate::call::{Call, Method, ReadCrl, token_context};
+use crate::call::{Call, Method};
 use crate::fields::Fields;
 use crate::reply::{Encoded, Error, Reply};
 use crate::{auth, pki, sys, transit};
@@ -25,18 +21,22 @@ use crate::{auth, pki, sys, transit};
 const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Returns the routes of the Vault listener.
-pub fn router(http: HttpApi, find_operation: FindOperation, read_crl: ReadCrl) -> Router {
-    Router::new().fallback(serve).with_state(Arc::new(VaultApi { http, find_operation, read_crl }))
+pub fn router(gateway: Gateway) -> Router {
+    Router::new().fallback(serve).with_state(Arc::new(gateway))
 }
 
-struct VaultApi {
-    http: HttpApi,
-    find_operation: FindOperation,
-    read_crl: ReadCrl,
+/// Describes every route for tests, as in `Write transit ["encrypt", name]`. The first that matches a request serves
+/// it.
+pub fn routes() -> impl Iterator<Item = String> {
+    let tables = [("sys", sys::ROUTES), ("auth", auth::ROUTES), ("transit", transit::ROUTES), ("pki", pki::ROUTES)];
+    let describe = |(prefix, table): (&'static str, &'static [(Method, &str)])| {
+        table.iter().map(move |(method, pattern)| format!("{method:?} {prefix} {pattern}"))
+    };
+    tables.into_iter().flat_map(describe)
 }
 
-async fn serve(State(api): State<Arc<VaultApi>>, request: Request) -> Response {
-    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), api.handle(request)).await.unwrap_or_else(|_| {
+async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), handle(&gateway, request)).await.unwrap_or_else(|_| {
         Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "the request timed out and may have taken effect"))
     });
     let ((status, media_type, body), retry_after) = match result {
@@ -50,45 +50,22 @@ async fn serve(State(api): State<Arc<VaultApi>>, request: Request) -> Response {
     response
 }
 
-impl VaultApi {
-    async fn handle(&self, request: Request) -> Result<Encoded, Error> {
-        let (head, body) = request.into_parts();
-        let HttpApi { node, budget } = &self.http;
-        let mut connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault);
-        if is_from_web_page(&head.headers) {
-            // A browser presents its client certificate for any page.
-            connection = Credentials { source: connection.source, ..Credentials::anonymous(FrontEnd::Vault) };
-        }
-        let context = token_context(&connection, &head.headers);
-        let credentials = context.credentials.clone();
-        let (source, recognize) = (credentials.source, || credentials.recognize(node));
-        ApiConnection::protect_if(&head.extensions, || recognize().is_some());
-
-        let body = self.http.read_body(body, source, recognize).await?;
-        let _reservation = budget.reserve_message(Fields::parsed_size(&body)?, source, recognize)?;
-        let path = full_path(&head)?;
-        let (method, fields) = method_and_fields(&head, &body)?;
-        drop(body);
-        let (find_operation, read_crl) = (self.find_operation, self.read_crl);
-        let mut call = Call {
-            node,
-            method,
-            fields,
-            context,
-            connection,
-            warnings: Vec::new(),
-            has_invoked: AtomicBool::new(false),
-            find_operation,
-            read_crl,
-        };
-        let reply = route(&mut call, &path).await?;
-        call.warnings.extend(call.fields.unused_warning());
-        let (status, media_type, mut body) = reply.encode(call.warnings);
-        if let Some(reservation) = budget.reserve_message(body.len(), source, recognize)? {
-            body = reservation.attach(body);
-        }
-        Ok((status, media_type, body))
+async fn handle(gateway: &Gateway, request: Request) -> Result<Encoded, Error> {
+    let (head, body) = request.into_parts();
+    let client = gateway.vault_client(&head);
+    let body = client.read_body(body).await?;
+    let _reservation = client.reserve(Fields::parsed_size(&body)?)?;
+    let path = full_path(&head)?;
+    let (method, fields) = method_and_fields(&head, &body)?;
+    drop(body);
+    let mut call = Call { client, method, fields, warnings: Vec::new() };
+    let reply = route(&mut call, &path).await?;
+    call.warnings.extend(call.fields.unused_warning());
+    let (status, media_type, mut body) = reply.encode(call.warnings);
+    if let Some(reservation) = call.client.reserve(body.len())? {
+        body = reservation.attach(body);
     }
+    Ok((status, media_type, body))
 }
 
 /// Returns the path below `/v1/`, without slashes at its ends. As in Vault, a namespace header is a prefix of the path.
@@ -139,44 +116,38 @@ async fn route(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
     let system = system.map(|position| segments.split_at(position));
     // The routes that need no token must not depend on which mounts exist.
     if let Some((_, ["sys", name])) = system
-        && let Some(reply) = sys::status(call, name)
+        && call.method == Method::Read
+        && sys::STATUS_ROUTES.contains(name)
     {
-        return reply;
+        return Box::pin(sys::handle(call, &[*name], "")).await;
     }
-    call.node.accept_request(Action::ListMounts)?;
+    call.client.check_accepting()?;
     if let Some((namespace, ["auth", rest @ ..])) = system
         && rest.contains(&"login")
     {
-        return Box::pin(auth::handle(call, &namespace.join("/"), rest)).await;
+        return Box::pin(auth::handle(call, rest, &namespace.join("/"))).await;
     }
-    let has_mount = |call: &Call<'_>| call.state().is_ok_and(|state| state.mount_of(path).is_some());
-    let result = match system.filter(|_| !has_mount(call)) {
-        Some((namespace, ["sys", rest @ ..])) => Box::pin(sys::handle(call, &namespace.join("/"), rest)).await,
-        Some((namespace, [_, rest @ ..])) => Box::pin(auth::handle(call, &namespace.join("/"), rest)).await,
+    let result = match system.filter(|_| !call.client.has_mount(path)) {
+        Some((namespace, ["sys", rest @ ..])) => Box::pin(sys::handle(call, rest, &namespace.join("/"))).await,
+        Some((namespace, [_, rest @ ..])) => Box::pin(auth::handle(call, rest, &namespace.join("/"))).await,
         _ => route_to_mount(call, path).await,
     };
-    // Only a known caller may learn what is wrong, or that the mount exists. This also limits and audits the attempt.
-    if result.is_err() && !*call.has_invoked.get_mut() {
-        Box::pin(call.check_token()).await?;
+    if result.is_err() {
+        // Only a known caller may learn what is wrong, or that the mount exists.
+        call.client.authenticate().await?;
     }
     result.map_err(|error| if matches!(call.method, Method::Read | Method::List) { error.for_read() } else { error })
 }
 
 async fn route_to_mount(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
-    let mut state = call.state()?;
-    if state.mount_of(path).is_none() {
-        // The mount may just have been created through another node. Only known callers can make this node ask the
-        // leader, and only at a limited rate.
-        Box::pin(call.check_token()).await?;
-        state = call.node.unsealed()?.fresh_state().await.unwrap_or(state);
-    }
-    let Some((mount_path, mount, rest)) = state.mount_of(path) else {
-        return Err(Error::unsupported_path(sys::NO_MOUNT));
-    };
-    let (mount, rest): (_, Vec<&str>) = (mount.clone(), rest.split('/').collect());
-    drop(state);
-    match &mount.kind {
-        MountKind::Transit => transit::handle(call, mount_path, &mount, &rest).await,
-        MountKind::Pki(issuer) => Box::pin(pki::handle(call, &mount, issuer, &rest)).await,
+    let (mount, rest) = call.client.find_mount(path).await?.ok_or_else(|| Error::unsupported_path(sys::NO_MOUNT))?;
+    let rest: Vec<&str> = rest.split('/').collect();
+    match mount.issuer() {
+        Some(issuer) => Box::pin(pki::handle(call, &rest, pki::Engine { mount: &mount, issuer })).await,
+        None => {
+            // Some clients repeat the path's parameters in the body.
+            call.fields.value("name");
+            transit::handle(call, &rest, &mount).await
+        }
     }
 }

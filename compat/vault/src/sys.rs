@@ -1,14 +1,15 @@
 //! The routes below `sys` that clients need: the node's status, and mounts.
 
+use gateway::vault::NodeStatus;
 use http::StatusCode;
 use kernel::common::clock;
 use kernel::wire::time::duration;
 use prost_types::FieldMask;
 use proto::compat::v1 as wire;
 use serde_json::{Map, Value, json};
-use types::{Action, Millis, NamespaceName, Reason};
+use types::{Millis, NamespaceName, Reason};
 
-use crate::call::{Call, Method};
+use crate::call::{Call, Method, routes};
 use crate::fields::Fields;
 use crate::reply::{Error, Reply};
 
@@ -18,67 +19,37 @@ const VERSION: &str = "2.0.1+chancery";
 pub(crate) const NO_MOUNT: &str = "no mount has this path. Chancery serves transit and PKI mounts (`chancery cluster \
                                    mount list`); keep Vault for stored secrets and other engines";
 
-/// Serves `sys/NAME` if it is one of the status routes, which need no token and work on a sealed node.
-pub(crate) fn status(call: &mut Call<'_>, name: &str) -> Option<Result<Reply, Error>> {
-    if call.method != Method::Read {
-        return None;
-    }
-    let unsealed = call.node.unsealed();
-    let initialized = !unsealed.as_ref().is_err_and(|refusal| refusal.reason == Reason::NotInitialized);
-    let sealed = unsealed.is_err();
-    let cluster_id = unsealed.as_ref().map(|unsealed| unsealed.cluster.to_hex()).unwrap_or_default();
-    let body = match name {
-        "health" => return Some(health(call, initialized, sealed, &cluster_id)),
-        "init" => json!({ "initialized": initialized }),
-        "seal-status" => json!({
-            "type": "chancery", "initialized": initialized, "sealed": sealed, "t": 0, "n": 0, "progress": 0,
-            "nonce": "", "version": VERSION, "build_date": "", "migration": false, "recovery_seal": false,
-            "storage_type": "raft", "cluster_name": "chancery", "cluster_id": cluster_id,
-        }),
+/// The routes that need no token, and work on a sealed node.
+pub(crate) const STATUS_ROUTES: [&str; 4] = ["health", "init", "seal-status", "leader"];
+
+routes! {
+    /// Serves the routes below `sys` in a Vault namespace, which may be empty.
+    pub(crate) fn handle(call, rest, namespace: &str) {
+        Read ["health"] => health(call),
+        Read ["init"] => Ok(bare(json!({ "initialized": call.client.node_status().is_initialized }))),
+        Read ["seal-status"] => Ok(seal_status(&call.client.node_status())),
         // Every node serves every request, so clients have no leader to look for.
-        "leader" => json!({
+        Read ["leader"] => Ok(bare(json!({
             "ha_enabled": false, "is_self": false, "active_time": "0001-01-01T00:00:00Z", "leader_address": "",
             "leader_cluster_address": "", "performance_standby": false, "performance_standby_last_remote_wal": 0,
-        }),
-        _ => return None,
-    };
-    Some(Ok(Reply::Bare(StatusCode::OK, body)))
+        }))),
+        Read ["mounts"] => list_in(call, &full(namespace, &[])).await,
+        Read ["mounts", path @ .., "tune"] if !path.is_empty() => read_tuning(call, &full(namespace, path)).await,
+        Write ["mounts", path @ .., "tune"] if !path.is_empty() => tune(call, full(namespace, path)).await,
+        Read ["mounts", path @ ..] => Ok(Reply::Data(describe(&find(call, &full(namespace, path)).await?))),
+        Write ["mounts", path @ ..] => enable(call, namespace, full(namespace, path)).await,
+        Delete ["mounts", path @ ..] => disable(call, full(namespace, path)).await,
+        // `vault kv` asks this first. After status 404, it would report that the secret does not exist.
+        Read ["internal", "ui", "mounts", path @ ..]
+            if !path.is_empty() && !call.client.has_mount(&full(namespace, path)) => Err(Error::invalid(NO_MOUNT)),
+    } else {
+        Err(Error::unsupported_path(advice(rest)))
+    }
 }
 
-/// Serves the other routes below `sys` in a Vault namespace, which may be empty.
-pub(crate) async fn handle(call: &mut Call<'_>, namespace: &str, rest: &[&str]) -> Result<Reply, Error> {
-    let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
-    let full = |path: &[&str]| format!("{prefix}{}", path.join("/"));
-    match (call.method, rest) {
-        (Method::Read, ["mounts"]) => {
-            let in_namespace =
-                |mount: &wire::Mount| Some((format!("{}/", mount.path.strip_prefix(&prefix)?), describe(mount)));
-            Ok(legacy_reply(list(call).await?.iter().filter_map(in_namespace).collect()))
-        }
-        (Method::Read, ["mounts", path @ .., "tune"]) if !path.is_empty() => {
-            let mount = find(call, &full(path)).await?;
-            let mut data = lease_config(&mount);
-            data.insert("description".to_owned(), mount.description.into());
-            Ok(legacy_reply(data))
-        }
-        (Method::Write, ["mounts", path @ .., "tune"]) if !path.is_empty() => tune(call, full(path)).await,
-        (Method::Read, ["mounts", path @ ..]) => Ok(Reply::Data(describe(&find(call, &full(path)).await?))),
-        (Method::Write, ["mounts", path @ ..]) => enable(call, namespace, full(path)).await,
-        (Method::Delete, ["mounts", path @ ..]) => {
-            let request = wire::DeleteMountRequest { path: full(path), ..Default::default() };
-            match call.invoke::<wire::DeleteMountResponse>(Action::DeleteMount, request).await {
-                Err(refusal) if refusal.reason != Reason::NotFound => Err(refusal.into()),
-                _ => Ok(Reply::Empty),
-            }
-        }
-        // `vault kv` asks this first. After status 404, it would report that the secret does not exist.
-        (Method::Read, ["internal", "ui", "mounts", path @ ..])
-            if !path.is_empty() && call.state()?.mount_of(&full(path)).is_none() =>
-        {
-            Err(Error::invalid(NO_MOUNT))
-        }
-        _ => Err(Error::unsupported_path(advice(rest))),
-    }
+/// Returns a path with its Vault namespace.
+fn full(namespace: &str, path: &[&str]) -> String {
+    if namespace.is_empty() { path.join("/") } else { format!("{namespace}/{}", path.join("/")) }
 }
 
 fn advice(rest: &[&str]) -> &'static str {
@@ -97,21 +68,41 @@ fn advice(rest: &[&str]) -> &'static str {
 }
 
 /// Answers with status 200 only if the node can serve requests. Query parameters can replace each status.
-fn health(call: &mut Call<'_>, initialized: bool, sealed: bool, cluster_id: &str) -> Result<Reply, Error> {
-    let (parameter, default) = match (initialized, call.node.check_ready()) {
+fn health(call: &mut Call<'_>) -> Result<Reply, Error> {
+    let node = call.client.node_status();
+    let (parameter, default) = match (node.is_initialized, node.is_ready) {
         (false, _) => ("uninitcode", 501),
-        (true, Err(_)) => ("sealedcode", 503),
-        (true, Ok(())) => ("activecode", 200),
+        (true, false) => ("sealedcode", 503),
+        (true, true) => ("activecode", 200),
     };
     let code = u16::try_from(call.fields.number(parameter)?.unwrap_or(default)).ok().filter(|code| *code >= 200);
     let status = code.and_then(|code| StatusCode::from_u16(code).ok());
     let body = json!({
-        "initialized": initialized, "sealed": sealed, "standby": false, "performance_standby": false,
+        "initialized": node.is_initialized, "sealed": node.cluster.is_none(), "standby": false,
+        "performance_standby": false,
         "replication_performance_mode": "disabled", "replication_dr_mode": "disabled",
         "server_time_utc": clock::now().as_unix_seconds(), "version": VERSION, "enterprise": false,
-        "cluster_name": "chancery", "cluster_id": cluster_id,
+        "cluster_name": "chancery", "cluster_id": cluster_id(&node),
     });
     Ok(Reply::Bare(status.ok_or_else(|| Error::invalid(format!("`{parameter}` must be an HTTP status")))?, body))
+}
+
+fn seal_status(node: &NodeStatus) -> Reply {
+    bare(json!({
+        "type": "chancery", "initialized": node.is_initialized, "sealed": node.cluster.is_none(), "t": 0, "n": 0,
+        "progress": 0, "nonce": "", "version": VERSION, "build_date": "", "migration": false, "recovery_seal": false,
+        "storage_type": "raft", "cluster_name": "chancery", "cluster_id": cluster_id(node),
+    }))
+}
+
+fn cluster_id(node: &NodeStatus) -> String {
+    node.cluster.map(|id| id.to_hex()).unwrap_or_default()
+}
+
+/// Lists the mounts whose paths start with `prefix`.
+async fn list_in(call: &Call<'_>, prefix: &str) -> Result<Reply, Error> {
+    let entry = |mount: &wire::Mount| Some((format!("{}/", mount.path.strip_prefix(prefix)?), describe(mount)));
+    Ok(legacy_reply(list(call).await?.iter().filter_map(entry).collect()))
 }
 
 /// Creates a mount in the namespace that has the name of the Vault namespace, or else in the default one.
@@ -138,8 +129,22 @@ async fn enable(call: &mut Call<'_>, namespace: &str, path: String) -> Result<Re
     read_ttls(&mut config, &mut mount)?;
     call.warnings.extend(config.unused_warning());
     let request = wire::CreateMountRequest { mount: Some(wire::Mount { path, ..mount }), ..Default::default() };
-    call.invoke::<wire::Mount>(Action::CreateMount, request).await?;
+    call.client.invoke(request).await?;
     Ok(Reply::Empty)
+}
+
+async fn disable(call: &Call<'_>, path: String) -> Result<Reply, Error> {
+    match call.client.invoke(wire::DeleteMountRequest { path, ..Default::default() }).await {
+        Err(refusal) if refusal.reason != Reason::NotFound => Err(refusal.into()),
+        _ => Ok(Reply::Empty),
+    }
+}
+
+async fn read_tuning(call: &Call<'_>, path: &str) -> Result<Reply, Error> {
+    let mount = find(call, path).await?;
+    let mut data = lease_config(&mount);
+    data.insert("description".to_owned(), mount.description.into());
+    Ok(legacy_reply(data))
 }
 
 async fn tune(call: &mut Call<'_>, path: String) -> Result<Reply, Error> {
@@ -154,7 +159,7 @@ async fn tune(call: &mut Call<'_>, path: String) -> Result<Reply, Error> {
     } else {
         let update_mask = Some(FieldMask { paths });
         let request = wire::UpdateMountRequest { mount: Some(mount), update_mask, ..Default::default() };
-        call.invoke::<wire::Mount>(Action::UpdateMount, request).await?;
+        call.client.invoke(request).await?;
     }
     Ok(Reply::Empty)
 }
@@ -174,7 +179,7 @@ fn read_ttls(fields: &mut Fields, mount: &mut wire::Mount) -> Result<Vec<String>
 }
 
 async fn list(call: &Call<'_>) -> Result<Vec<wire::Mount>, Error> {
-    Ok(call.invoke::<wire::ListMountsResponse>(Action::ListMounts, wire::ListMountsRequest {}).await?.mounts)
+    Ok(call.client.invoke(wire::ListMountsRequest {}).await?.mounts)
 }
 
 async fn find(call: &Call<'_>, path: &str) -> Result<wire::Mount, Error> {
@@ -219,5 +224,9 @@ fn legacy_reply(data: Map<String, Value>) -> Reply {
         "warnings": null, "auth": null,
     });
     body.extend(envelope.as_object().cloned().unwrap_or_default());
-    Reply::Bare(StatusCode::OK, body.into())
+    bare(body.into())
+}
+
+fn bare(body: Value) -> Reply {
+    Reply::Bare(StatusCode::OK, body)
 }

@@ -49,6 +49,31 @@ impl Action {
     pub const fn is_issuance(self) -> bool {
         matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
     }
+
+    /// Returns the action of the RPC with the gRPC path `/package.Service/Method`.
+    ///
+    /// # Panics
+    /// Panics if there is none, so call it in a `const` block, where that is a compile error.
+    #[must_use]
+    #[expect(clippy::panic, reason = "callers run it at compile time")]
+    pub const fn of_rpc(path: &str) -> Self {
+        const fn ends_with(path: &[u8], name: &[u8]) -> bool {
+            match (path, name) {
+                ([.., b'.'], []) => true,
+                ([path @ .., b'/'], [name @ .., b'.']) => ends_with(path, name),
+                ([path @ .., left], [name @ .., right]) => *left == *right && ends_with(path, name),
+                _ => false,
+            }
+        }
+        let mut actions = Self::ALL;
+        while let [action, rest @ ..] = actions {
+            if ends_with(path.as_bytes(), action.as_str().as_bytes()) {
+                return *action;
+            }
+            actions = rest;
+        }
+        panic!("the RPC has no action")
+    }
 }
 
 /// The effect of an action, which determines how it is audited and which node may handle it.
@@ -73,6 +98,7 @@ mod tests {
     fn action_names_round_trip() {
         for action in Action::ALL {
             assert_eq!(Action::parse(action.as_str()), Some(*action));
+            assert_eq!(Action::of_rpc(&format!("/chancery.v1.{}", action.as_str().replace('.', "/"))), *action);
         }
         assert_eq!(Action::parse("KeyService.Explode"), None);
     }

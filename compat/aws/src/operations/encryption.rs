@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use kernel::pipeline::denial;
+use gateway::Failure;
+use gateway::aws::{AwsKey, KeyPair};
 use kms::Ciphertext;
 use proto::kms::v1 as wire;
 use serde_json::json;
-use types::{Action, KeyId, Reason};
+use types::{KeyId, Reason};
 
 use super::{Reply, signing};
-use crate::arn::{Account, KeyReference};
+use crate::arn::KeyReference;
 use crate::call::Call;
 use crate::error::Error;
 use crate::fields::{Fields, blob, missing};
@@ -23,14 +24,16 @@ const CIPHERTEXT_BYTES_MAX: usize = 6_144;
 pub(super) async fn encrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
     let (reference, plaintext) = (fields.key("KeyId")?, fields.blob("Plaintext", PLAINTEXT_BYTES_MAX)?);
     let (algorithm, context) = algorithm_and_context(&mut fields, "")?;
-    let key = Key::find(call, &reference, Action::Encrypt, |key| key.require(USAGE, &algorithm)).await?;
-    let ciphertext = if algorithm == SYMMETRIC {
-        let request = wire::EncryptRequest { name: key.name.clone(), plaintext, context, ..Default::default() };
-        key.invoke::<wire::EncryptResponse>(call, Action::Encrypt, request).await?.ciphertext
+    let check = |key: &Key| key.require(USAGE, &algorithm);
+    let (key, ciphertext) = if algorithm == SYMMETRIC {
+        let request = wire::EncryptRequest { plaintext, context, ..Default::default() };
+        let (key, response) = Key::send(call, &reference, request, check).await?;
+        (key, response.ciphertext)
     } else {
-        let public_key = Box::pin(signing::public_key(call, &key)).await?;
-        crypto::asymmetric::oaep_encrypt(&public_key, &[], &plaintext)
-            .map_err(|_| Error::invalid(format!("`Plaintext` is too long for {}: encrypt a data key", key.spec)))?
+        let (key, public_key) = Box::pin(signing::public_key(call, &reference, check)).await?;
+        let ciphertext = crypto::asymmetric::oaep_encrypt(&public_key, &[], &plaintext)
+            .map_err(|_| Error::invalid(format!("`Plaintext` is too long for {}: encrypt a data key", key.spec)))?;
+        (key, ciphertext)
     };
     Ok(json!({ "CiphertextBlob": blob(&ciphertext), "KeyId": key.arn, "EncryptionAlgorithm": algorithm }))
 }
@@ -39,28 +42,18 @@ pub(super) async fn decrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
     let (reference, ciphertext) = (fields.optional_key("KeyId")?, fields.blob("CiphertextBlob", CIPHERTEXT_BYTES_MAX)?);
     let (algorithm, context) = algorithm_and_context(&mut fields, "")?;
     let (key, plaintext) = if algorithm == SYMMETRIC {
-        let source = Source::new(call, reference, &ciphertext)?;
-        let key = match source.key(call) {
-            Ok(key) => key,
-            Err(_) => {
-                Box::pin(source.probe(call, Action::Decrypt, String::new())).await.and_then(|()| source.key(call))?
-            }
-        };
-        let (parent, name) = (key.parent(), key.name.clone());
-        let request = wire::DecryptRequest { parent, name, ciphertext, context, ..Default::default() };
-        let response: wire::DecryptResponse = key.invoke(call, Action::Decrypt, request).await.map_err(invalid_kind)?;
+        let source = Source::new(reference, &ciphertext);
+        let request = wire::DecryptRequest { ciphertext, context, ..Default::default() };
+        let result = call.client.invoke_on(&source.lookup(call)?, request, |found, _| source.key(found)).await;
+        let (key, response) = Key::finish(call, result).map_err(invalid_kind)?;
         (key, response.plaintext)
     } else {
         let reference = reference.ok_or_else(|| missing("KeyId"))?;
-        let key = Key::find(call, &reference, Action::AsymmetricDecrypt, |key| key.require(USAGE, &algorithm)).await?;
-        let request = |version| wire::AsymmetricDecryptRequest {
-            name: key.name.clone(),
-            version,
-            ciphertext: ciphertext.clone(),
-            ..Default::default()
-        };
-        let attempts = key.try_versions(call, (Action::AsymmetricDecrypt, Reason::InvalidCiphertext), request);
-        let response: wire::AsymmetricDecryptResponse = Box::pin(attempts).await?;
+        let request =
+            |version| wire::AsymmetricDecryptRequest { version, ciphertext: ciphertext.clone(), ..Default::default() };
+        let check = |key: &Key| key.require(USAGE, &algorithm);
+        let (key, response) =
+            Box::pin(Key::try_versions(call, &reference, request, Reason::InvalidCiphertext, check)).await?;
         (key, response.plaintext)
     };
     Ok(json!({ "Plaintext": blob(&plaintext), "KeyId": key.arn, "EncryptionAlgorithm": algorithm }))
@@ -74,26 +67,21 @@ pub(super) async fn re_encrypt(call: &Call<'_>, mut fields: Fields) -> Reply {
     if source_algorithm != SYMMETRIC || destination_algorithm != SYMMETRIC {
         return Err(Error::unsupported("ReEncrypt supports only symmetric keys: call Decrypt and then Encrypt"));
     }
-    let source = Source::new(call, source, &ciphertext)?;
-    let find = || {
-        let keys = (source.key(call)?, Key::look_up(call, &destination)?);
-        keys.1.require(USAGE, SYMMETRIC).map(|()| keys)
+    let source = Source::new(source, &ciphertext);
+    let lookup = KeyPair { source: source.lookup(call)?, destination: destination.lookup(&call.namespace) };
+    let prepare = |found: KeyPair<Option<gateway::Key>>, _: &mut wire::ReEncryptRequest| {
+        let (source, destination) = (source.key(found.source)?, Key::new(found.destination, Some(&destination))?);
+        destination.require(USAGE, SYMMETRIC).map(|()| KeyPair { source, destination })
     };
-    if find().is_err() {
-        Box::pin(source.probe(call, Action::ReEncrypt, Key::native_name(call, &destination)?)).await?;
-    }
-    let (source, destination) = find()?;
-    let request = wire::ReEncryptRequest {
-        parent: source.parent(),
-        source_name: source.name.clone(),
-        destination_name: destination.name.clone(),
-        ciphertext,
-        source_context,
-        destination_context,
-        ..Default::default()
-    };
-    let result = source.invoke::<wire::ReEncryptResponse>(call, Action::ReEncrypt, request).await;
-    let response = result.map_err(|error| destination.explain(call, error))?;
+    let request = wire::ReEncryptRequest { ciphertext, source_context, destination_context, ..Default::default() };
+    let result = call.client.invoke_on(&lookup, request, prepare).await;
+    let (KeyPair { source, destination }, response) = result.map_err(|failure| match failure {
+        Failure::Refused(refusal, Some(keys)) => {
+            keys.destination.explain(call, keys.source.explain(call, refusal.into()))
+        }
+        failure => failure.into_error(),
+    })?;
+    source.check_unchanged(call)?;
     destination.check_unchanged(call)?;
     Ok(json!({
         "CiphertextBlob": blob(&response.ciphertext),
@@ -115,7 +103,7 @@ pub(super) async fn wrapped_data_key(call: &Call<'_>, fields: Fields) -> Reply {
 pub(super) async fn random(call: &Call<'_>, mut fields: Fields) -> Reply {
     let length_bytes = fields.number("NumberOfBytes", 1..=1_024)?.ok_or_else(|| missing("NumberOfBytes"))?;
     let request = wire::GenerateRandomRequest { parent: call.parent(), length_bytes };
-    let response: wire::GenerateRandomResponse = call.invoke(Action::GenerateRandom, request).await?;
+    let response = call.client.invoke(request).await?;
     Ok(json!({ "Plaintext": blob(&response.data) }))
 }
 
@@ -127,10 +115,8 @@ async fn generate_data_key(call: &Call<'_>, mut fields: Fields, without_plaintex
         (None, Some(bytes)) => bytes,
         _ => return Err(Error::invalid("set either `NumberOfBytes`, or `KeySpec` to AES_256 or AES_128")),
     };
-    let key = Key::find(call, &reference, Action::GenerateDataKey, |key| key.require(USAGE, SYMMETRIC)).await?;
-    let name = key.name.clone();
-    let request = wire::GenerateDataKeyRequest { name, context, length_bytes, without_plaintext, ..Default::default() };
-    let response: wire::GenerateDataKeyResponse = key.invoke(call, Action::GenerateDataKey, request).await?;
+    let request = wire::GenerateDataKeyRequest { context, length_bytes, without_plaintext, ..Default::default() };
+    let (key, response) = Key::send(call, &reference, request, |key| key.require(USAGE, SYMMETRIC)).await?;
     let plaintext = (!without_plaintext).then(|| blob(&response.plaintext));
     Ok(json!({ "CiphertextBlob": blob(&response.ciphertext), "Plaintext": plaintext, "KeyId": key.arn }))
 }
@@ -147,46 +133,31 @@ fn algorithm_and_context(fields: &mut Fields, prefix: &str) -> Result<(String, B
 
 /// The key of a symmetric ciphertext.
 struct Source {
-    /// The key that the request names, or else the one that the ciphertext does.
-    reference: KeyReference,
-    is_named: bool,
+    /// The key that the request names.
+    named: Option<KeyReference>,
     /// The key ID in the ciphertext, unless that is malformed.
     id: Option<KeyId>,
 }
 
 impl Source {
-    fn new(call: &Call<'_>, named: Option<KeyReference>, ciphertext: &[u8]) -> Result<Self, Error> {
-        let id = Ciphertext::parse(ciphertext).ok().map(|parsed| parsed.header.key_id);
-        let reference = match (&named, id) {
-            (Some(named), _) => named.clone(),
-            (None, Some(id)) => KeyReference {
-                account: call.state()?.key_by_id(&id).map(|(namespace, ..)| Account::Name(namespace.clone())),
-                ..KeyReference::parse(&kms::aws::key_uuid(id))?
-            },
-            (None, None) => return Err(malformed_ciphertext()),
-        };
-        Ok(Self { reference, is_named: named.is_some(), id })
+    fn new(named: Option<KeyReference>, ciphertext: &[u8]) -> Self {
+        Self { named, id: Ciphertext::parse(ciphertext).ok().map(|parsed| parsed.header.key_id) }
     }
 
-    /// Fails like [`Key::look_up`]. As in AWS, the unknown key of a ciphertext gets the error of one that is denied.
-    fn key(&self, call: &Call<'_>) -> Result<Key, Error> {
-        let key = Key::look_up(call, &self.reference).map_err(|error| self.hide(error))?;
+    fn lookup<'a>(&'a self, call: &'a Call<'_>) -> Result<AwsKey<'a>, Error> {
+        Ok(match &self.named {
+            Some(named) => named.lookup(&call.namespace),
+            None => AwsKey::OfCiphertext { caller: &call.namespace, id: self.id.ok_or_else(malformed_ciphertext)? },
+        })
+    }
+
+    fn key(&self, found: Option<gateway::Key>) -> Result<Key, Error> {
+        let key = Key::new(found, self.named.as_ref())?;
         key.require(USAGE, SYMMETRIC)?;
-        if key.id != self.id.ok_or_else(malformed_ciphertext)? {
+        if key.native.id() != self.id.ok_or_else(malformed_ciphertext)? {
             return Err(Error::new("IncorrectKeyException", "the ciphertext was encrypted with another key"));
         }
         Ok(key)
-    }
-
-    async fn probe(&self, call: &Call<'_>, action: Action, destination: String) -> Result<(), Error> {
-        call.probe(action, Key::native_name(call, &self.reference)?, destination)
-            .await
-            .map_err(|error| self.hide(error))
-    }
-
-    fn hide(&self, error: Error) -> Error {
-        let reveals = error.name == "NotFoundException" || error.reason == Some(Reason::PermissionDenied);
-        if reveals && !self.is_named { denial::without_target().into() } else { error }
     }
 }
 

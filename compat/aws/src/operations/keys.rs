@@ -5,7 +5,7 @@ use prost_types::FieldMask;
 use proto::kms::v1 as wire;
 use serde_json::{Value, json};
 use types::limits::{KEY_DESCRIPTION_BYTES_MAX, WAITING_PERIOD_DEFAULT};
-use types::{Action, Millis, Reason};
+use types::{Millis, Reason};
 
 use super::{Reply, list_error, page, unsupported_member};
 use crate::arn::KeyReference;
@@ -37,56 +37,51 @@ pub(super) async fn create(call: &Call<'_>, mut fields: Fields) -> Reply {
         labels: fields.tags()?.unwrap_or_default(),
         ..Default::default()
     };
-    let created = match call.invoke::<wire::Key>(Action::CreateKey, request).await {
-        Err(error) if error.reason != Some(Reason::AlreadyExists) => return Err(error),
-        result => result.ok(),
+    let reference = KeyReference::parse(&name)?;
+    let (key, current) = match call.client.create_key(request).await {
+        Ok((key, created)) => (Key::new(Some(key), Some(&reference))?, created),
+        Err(refusal) if refusal.reason == Reason::AlreadyExists => Key::get(call, &reference).await?,
+        Err(refusal) => return Err(refusal.into()),
     };
-    let key = Key::find_without_alias(call, &KeyReference::parse(&name)?).await?;
-    let current = if let Some(created) = created { created } else { key.get(call).await? };
     Ok(metadata(&key, current))
 }
 
 pub(super) async fn describe(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let key = Key::find(call, &fields.key("KeyId")?, Action::GetKey, |_| Ok(())).await?;
-    Ok(metadata(&key, key.get(call).await?))
+    let (key, current) = Key::get(call, &fields.key("KeyId")?).await?;
+    Ok(metadata(&key, current))
 }
 
 pub(super) async fn list(call: &Call<'_>, mut fields: Fields) -> Reply {
     let (page_size, page_token) = fields.page(100)?;
     let request = wire::ListKeysRequest { parent: call.parent(), page_size, page_token, ..Default::default() };
-    let listed: wire::ListKeysResponse = call.invoke(Action::ListKeys, request).await.map_err(list_error)?;
+    let listed = call.client.invoke(request).await.map_err(list_error)?;
     let keys = listed.keys.into_iter().filter(|key| !key.aws_arn.is_empty() && key.destroy_time.is_none());
     let entry = |key: wire::Key| json!({ "KeyId": key.aws_arn.rsplit('/').next(), "KeyArn": key.aws_arn });
     Ok(page("Keys", keys.map(entry).collect(), listed.next_page_token))
 }
 
 pub(super) async fn enable(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    let request = wire::EnableKeyRequest { name: key.name.clone(), ..Default::default() };
-    key.invoke::<wire::Key>(call, Action::EnableKey, request).await?;
+    Key::send(call, &fields.managed_key()?, wire::EnableKeyRequest::default(), |_| Ok(())).await?;
     Ok(json!({}))
 }
 
 pub(super) async fn disable(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    key.get_for_change(call).await?;
-    let request = wire::DisableKeyRequest { name: key.name.clone(), ..Default::default() };
-    key.invoke::<wire::Key>(call, Action::DisableKey, request).await?;
+    let (key, _) = Key::get_for_change(call, &fields.managed_key()?).await?;
+    key.invoke(call, wire::DisableKeyRequest::default()).await?;
     Ok(json!({}))
 }
 
 pub(super) async fn update_description(call: &Call<'_>, mut fields: Fields) -> Reply {
     let description = description(&mut fields)?.ok_or_else(|| missing("Description"))?;
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    key.get_for_change(call).await?;
+    let (key, _) = Key::get_for_change(call, &fields.managed_key()?).await?;
     update(call, &key, "description", wire::UpdateKeyRequest { description, ..Default::default() }).await
 }
 
 /// Disables the key and schedules its destruction. The window becomes the key's waiting period.
 pub(super) async fn schedule_deletion(call: &Call<'_>, mut fields: Fields) -> Reply {
     let days = fields.number("PendingWindowInDays", 7..=30)?;
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    let own_seconds = key.get_for_change(call).await?.waiting_period.map_or(0, |period| period.seconds);
+    let (key, current) = Key::get_for_change(call, &fields.managed_key()?).await?;
+    let own_seconds = current.waiting_period.map_or(0, |period| period.seconds);
     let own = Millis::from_secs(own_seconds.unsigned_abs());
     let window = days.map_or(own.max(WAITING_PERIOD_DEFAULT), |days| Millis::from_days(days.into()));
     if own > window.max(WAITING_PERIOD_DEFAULT) {
@@ -95,9 +90,8 @@ pub(super) async fn schedule_deletion(call: &Call<'_>, mut fields: Fields) -> Re
         )));
     }
     let destroy = |validate_only| {
-        let name = key.name.clone();
-        let request = wire::DestroyKeyRequest { name, disable: true, force: true, validate_only, ..Default::default() };
-        key.invoke::<wire::Key>(call, Action::DestroyKey, request)
+        let request = wire::DestroyKeyRequest { disable: true, force: true, validate_only, ..Default::default() };
+        key.invoke(call, request)
     };
     if window != own {
         // Leave the key unchanged if it cannot be destroyed.
@@ -114,20 +108,18 @@ pub(super) async fn schedule_deletion(call: &Call<'_>, mut fields: Fields) -> Re
 }
 
 pub(super) async fn cancel_deletion(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    if key.get(call).await?.scheduled_destroy_time.is_none() {
+    let (key, current) = Key::get(call, &fields.managed_key()?).await?;
+    if current.scheduled_destroy_time.is_none() {
         return Err(Error::new("KMSInvalidStateException", format!("{} is not pending deletion", key.arn)));
     }
-    let request = wire::RestoreKeyRequest { name: key.name.clone(), ..Default::default() };
-    key.invoke::<wire::Key>(call, Action::RestoreKey, request).await?;
+    key.invoke(call, wire::RestoreKeyRequest::default()).await?;
     Ok(json!({ "KeyId": key.arn }))
 }
 
 /// Sets the key's `field` to its value in `request`, and returns an empty response.
 pub(super) async fn update(call: &Call<'_>, key: &Key, field: &str, request: wire::UpdateKeyRequest) -> Reply {
     let update_mask = Some(FieldMask { paths: vec![field.to_owned()] });
-    let request = wire::UpdateKeyRequest { name: key.name.clone(), update_mask, ..request };
-    key.invoke::<wire::Key>(call, Action::UpdateKey, request).await?;
+    key.invoke(call, wire::UpdateKeyRequest { update_mask, ..request }).await?;
     Ok(json!({}))
 }
 
@@ -182,7 +174,7 @@ fn metadata(key: &Key, current: wire::Key) -> Value {
     };
     let mut metadata = json!({
         "AWSAccountId": current.aws_arn.split(':').nth(4),
-        "KeyId": kms::aws::key_uuid(key.id),
+        "KeyId": kms::aws::key_uuid(key.native.id()),
         "Arn": current.aws_arn,
         "CreationDate": timestamp(current.create_time),
         "Enabled": current.enabled,

@@ -1,7 +1,4 @@
 //! The operations of AWS KMS.
-//!
-//! A handler reads all of its members before it looks up the key. So the only error that an unauthorized caller can get
-//! about a key is the pipeline's denial.
 
 mod aliases;
 mod encryption;
@@ -71,6 +68,11 @@ operations! {
 const USE_ROLES: &str = "Chancery has no key policies or grants. Give access with `chancery role grant`, and \
                          restrict it with `chancery policy apply`";
 
+/// Returns the name of each operation.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    OPERATIONS.iter().map(|(name, ..)| *name)
+}
+
 /// Serves the operation `name`, and returns the JSON of its response.
 pub(crate) async fn handle(call: &Call<'_>, name: &str, body: &[u8]) -> Result<String, Error> {
     let (_, handler, members) = OPERATIONS.iter().find(|(known, ..)| *known == name).ok_or_else(|| {
@@ -118,7 +120,8 @@ fn page(member: &str, items: Vec<Value>, next: String) -> Value {
 }
 
 /// Converts the error of a native list call, whose only unchecked argument is the marker.
-fn list_error(error: Error) -> Error {
+fn list_error(error: impl Into<Error>) -> Error {
+    let error = error.into();
     if error.reason != Some(Reason::InvalidArgument) {
         return error;
     }

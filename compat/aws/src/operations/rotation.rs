@@ -3,7 +3,7 @@
 use kernel::wire::time::duration;
 use proto::kms::v1 as wire;
 use serde_json::json;
-use types::{Action, Millis};
+use types::Millis;
 
 use super::{Reply, keys, list_error, page};
 use crate::call::Call;
@@ -27,8 +27,7 @@ pub(super) async fn disable(call: &Call<'_>, mut fields: Fields) -> Reply {
 }
 
 pub(super) async fn status(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    let current = key.get(call).await?;
+    let (key, current) = Key::get(call, &fields.managed_key()?).await?;
     let period =
         current.rotation_period.filter(|_| current.scheduled_destroy_time.is_none() && !current.rotation_paused);
     Ok(json!({
@@ -41,8 +40,7 @@ pub(super) async fn status(call: &Call<'_>, mut fields: Fields) -> Reply {
 
 pub(super) async fn rotate(call: &Call<'_>, mut fields: Fields) -> Reply {
     let (key, _) = rotatable_key(call, &mut fields).await?;
-    let request = wire::RotateKeyRequest { name: key.name.clone(), ..Default::default() };
-    key.invoke::<wire::Key>(call, Action::RotateKey, request).await?;
+    key.invoke(call, wire::RotateKeyRequest::default()).await?;
     Ok(json!({ "KeyId": key.arn }))
 }
 
@@ -53,11 +51,8 @@ pub(super) async fn list(call: &Call<'_>, mut fields: Fields) -> Reply {
         Some("ALL_KEY_MATERIAL") => true,
         Some(_) => return Err(Error::invalid("`IncludeKeyMaterial` must be ROTATIONS_ONLY or ALL_KEY_MATERIAL")),
     };
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    let request =
-        wire::ListKeyVersionsRequest { parent: key.name.clone(), page_size, page_token, ..Default::default() };
-    let listed: wire::ListKeyVersionsResponse =
-        key.invoke(call, Action::ListKeyVersions, request).await.map_err(list_error)?;
+    let request = wire::ListKeyVersionsRequest { page_size, page_token, ..Default::default() };
+    let (key, listed) = Key::send(call, &fields.managed_key()?, request, |_| Ok(())).await.map_err(list_error)?;
     let rotations = listed.versions.iter().filter_map(|version| {
         let (date, kind) = match version.cause() {
             wire::RotationCause::Created if includes_first => (None, None),
@@ -74,8 +69,7 @@ pub(super) async fn list(call: &Call<'_>, mut fields: Fields) -> Reply {
 
 /// Returns the key with its settings, if it is an enabled symmetric encryption key. AWS rotates no other kind.
 async fn rotatable_key(call: &Call<'_>, fields: &mut Fields) -> Result<(Key, wire::Key), Error> {
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    let current = key.get_for_change(call).await?;
+    let (key, current) = Key::get_for_change(call, &fields.managed_key()?).await?;
     if key.spec != "SYMMETRIC_DEFAULT" {
         return Err(Error::unsupported("only symmetric encryption keys rotate: create a new key, and move its alias"));
     }

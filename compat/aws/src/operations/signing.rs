@@ -2,39 +2,33 @@
 
 use proto::kms::v1 as wire;
 use serde_json::{Value, json};
-use types::{Action, Reason};
+use types::Reason;
 
 use super::Reply;
+use crate::arn::KeyReference;
 use crate::call::Call;
 use crate::error::Error;
 use crate::fields::{Fields, blob};
 use crate::key::Key;
 
+const SIGNING: &str = "SIGN_VERIFY";
+const MAC: &str = "GENERATE_VERIFY_MAC";
 const MESSAGE_BYTES_MAX: usize = 4_096;
 const SIGNATURE_BYTES_MAX: usize = 6_144;
 
 pub(super) async fn sign(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let (key, algorithm, request) = signing_request(call, Action::Sign, &mut fields).await?;
-    let response: wire::SignResponse = key.invoke(call, Action::Sign, request).await?;
+    let (reference, algorithm, request) = signing_request(&mut fields)?;
+    let (key, response) = Key::send(call, &reference, request, |key| key.require(SIGNING, &algorithm)).await?;
     Ok(json!({ "KeyId": key.arn, "Signature": blob(&response.signature), "SigningAlgorithm": algorithm }))
 }
 
 pub(super) async fn verify(call: &Call<'_>, mut fields: Fields) -> Reply {
     let signature = fields.blob("Signature", SIGNATURE_BYTES_MAX)?;
-    let (key, algorithm, signed) = signing_request(call, Action::Verify, &mut fields).await?;
-    let request = |version| {
-        let wire::SignRequest { name, message, digest, options, .. } = signed.clone();
-        wire::VerifyRequest {
-            name,
-            version,
-            message,
-            digest,
-            options,
-            signature: signature.clone(),
-            ..Default::default()
-        }
-    };
-    let _: wire::VerifyResponse = key.try_versions(call, (Action::Verify, Reason::InvalidSignature), request).await?;
+    let (reference, algorithm, wire::SignRequest { message, digest, options, .. }) = signing_request(&mut fields)?;
+    let request = wire::VerifyRequest { message, digest, options, signature, ..Default::default() };
+    let request = |version| wire::VerifyRequest { version, ..request.clone() };
+    let check = |key: &Key| key.require(SIGNING, &algorithm);
+    let (key, _) = Key::try_versions(call, &reference, request, Reason::InvalidSignature, check).await?;
     Ok(json!({ "KeyId": key.arn, "SignatureValid": true, "SigningAlgorithm": algorithm }))
 }
 
@@ -42,53 +36,47 @@ pub(super) async fn get_public_key(call: &Call<'_>, mut fields: Fields) -> Reply
     let is_asymmetric = |key: &Key| {
         key.algorithm.key_type().map(drop).ok_or_else(|| Error::unsupported("a symmetric key has no public key"))
     };
-    let key = Key::find(call, &fields.key("KeyId")?, Action::GetPublicKey, is_asymmetric).await?;
+    let (key, der) = public_key(call, &fields.key("KeyId")?, is_asymmetric).await?;
     let mut reply = key.describe_algorithm();
-    reply.insert("PublicKey".to_owned(), blob(&public_key(call, &key).await?));
+    reply.insert("PublicKey".to_owned(), blob(&der));
     reply.insert("KeyId".to_owned(), key.arn.into());
     Ok(Value::Object(reply))
 }
 
 pub(super) async fn generate_mac(call: &Call<'_>, mut fields: Fields) -> Reply {
-    let (key, algorithm, message) = mac_request(call, Action::GenerateMac, &mut fields).await?;
-    let request = wire::GenerateMacRequest { name: key.name.clone(), message, ..Default::default() };
-    let response: wire::GenerateMacResponse = key.invoke(call, Action::GenerateMac, request).await?;
+    let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("MacAlgorithm")?);
+    let request =
+        wire::GenerateMacRequest { message: fields.blob("Message", MESSAGE_BYTES_MAX)?, ..Default::default() };
+    let (key, response) = Key::send(call, &reference, request, |key| key.require(MAC, &algorithm)).await?;
     Ok(json!({ "KeyId": key.arn, "Mac": blob(&response.mac), "MacAlgorithm": algorithm }))
 }
 
 pub(super) async fn verify_mac(call: &Call<'_>, mut fields: Fields) -> Reply {
     let mac = fields.blob("Mac", SIGNATURE_BYTES_MAX)?;
-    let (key, algorithm, message) = mac_request(call, Action::VerifyMac, &mut fields).await?;
-    let request = |version| wire::VerifyMacRequest {
-        name: key.name.clone(),
-        version,
-        message: message.clone(),
-        mac: mac.clone(),
-        ..Default::default()
-    };
-    let result = key.try_versions(call, (Action::VerifyMac, Reason::InvalidSignature), request).await;
-    let _: wire::VerifyMacResponse =
-        result.map_err(|error| error.rename(Reason::InvalidSignature, "KMSInvalidMacException"))?;
+    let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("MacAlgorithm")?);
+    let request =
+        wire::VerifyMacRequest { message: fields.blob("Message", MESSAGE_BYTES_MAX)?, mac, ..Default::default() };
+    let request = |version| wire::VerifyMacRequest { version, ..request.clone() };
+    let check = |key: &Key| key.require(MAC, &algorithm);
+    let result = Key::try_versions(call, &reference, request, Reason::InvalidSignature, check).await;
+    let (key, _) = result.map_err(|error| error.rename(Reason::InvalidSignature, "KMSInvalidMacException"))?;
     Ok(json!({ "KeyId": key.arn, "MacValid": true, "MacAlgorithm": algorithm }))
 }
 
 /// Returns the DER SubjectPublicKeyInfo of the primary version. Unlike the native call, it needs a usable key.
-pub(super) async fn public_key(call: &Call<'_>, key: &Key) -> Result<Vec<u8>, Error> {
-    let request = wire::GetPublicKeyRequest { name: key.name.clone(), ..Default::default() };
-    let public: wire::PublicKey = key.invoke(call, Action::GetPublicKey, request).await?;
-    let state = call.state()?;
-    if let Some(((.., row), version)) = state.key_by_id(&key.id).zip(state.key_version(&key.id, public.version)) {
-        row.check_version_usable(public.version, version).map_err(|refusal| key.explain(call, refusal.into()))?;
-    }
-    Ok(public.der)
+pub(super) async fn public_key(
+    call: &Call<'_>,
+    reference: &KeyReference,
+    check: impl Fn(&Key) -> Result<(), Error> + Sync,
+) -> Result<(Key, Vec<u8>), Error> {
+    let (key, public) = Key::send(call, reference, wire::GetPublicKeyRequest::default(), check).await?;
+    let usable = call.client.view(&key.native)?.check_usable(public.version);
+    usable.map_err(|refusal| key.explain(call, refusal.into()))?;
+    Ok((key, public.der))
 }
 
 /// Reads what Sign and Verify share, and returns the key, the signing algorithm and the native request.
-async fn signing_request(
-    call: &Call<'_>,
-    action: Action,
-    fields: &mut Fields,
-) -> Result<(Key, String, wire::SignRequest), Error> {
+fn signing_request(fields: &mut Fields) -> Result<(KeyReference, String, wire::SignRequest), Error> {
     let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("SigningAlgorithm")?);
     let message = fields.blob("Message", MESSAGE_BYTES_MAX)?;
     let (padding, hash) = algorithm.rsplit_once("_SHA_").unwrap_or_default();
@@ -112,18 +100,7 @@ async fn signing_request(
         }
         _ => return Err(Error::invalid("`MessageType` must be RAW, or for RSA and ECDSA it can be DIGEST")),
     };
-    let key = Key::find(call, &reference, action, |key| key.require("SIGN_VERIFY", &algorithm)).await?;
     let options =
         wire::SignatureOptions { hash_function: hash.into(), rsa_padding: padding.into(), ..Default::default() };
-    let request =
-        wire::SignRequest { name: key.name.clone(), message, digest, options: Some(options), ..Default::default() };
-    Ok((key, algorithm, request))
-}
-
-/// Reads what GenerateMac and VerifyMac share, and returns the key, the MAC algorithm and the message.
-async fn mac_request(call: &Call<'_>, action: Action, fields: &mut Fields) -> Result<(Key, String, Vec<u8>), Error> {
-    let (reference, algorithm) = (fields.key("KeyId")?, fields.required_string("MacAlgorithm")?);
-    let message = fields.blob("Message", MESSAGE_BYTES_MAX)?;
-    let key = Key::find(call, &reference, action, |key| key.require("GENERATE_VERIFY_MAC", &algorithm)).await?;
-    Ok((key, algorithm, message))
+    Ok((reference, algorithm, wire::SignRequest { message, digest, options: Some(options), ..Default::default() }))
 }

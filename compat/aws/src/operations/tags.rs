@@ -27,9 +27,8 @@ pub(super) async fn remove(call: &Call<'_>, mut fields: Fields) -> Reply {
 
 pub(super) async fn list(call: &Call<'_>, mut fields: Fields) -> Reply {
     let (page_size, marker) = fields.page(50)?;
-    let after = parse_token(&marker, |name| Some(name.to_owned())).map_err(|refusal| list_error(refusal.into()))?;
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
-    let labels = key.get(call).await?.labels;
+    let after = parse_token(&marker, |name| Some(name.to_owned())).map_err(list_error)?;
+    let labels = Key::get(call, &fields.managed_key()?).await?.1.labels;
     let mut rest = labels.iter().filter(|(name, _)| Some(*name) > after.as_ref());
     let shown: Vec<_> = rest.by_ref().take(size(page_size)?).collect();
     let next = token(rest.next().and(shown.last()).map(|(name, _)| name));
@@ -37,14 +36,16 @@ pub(super) async fn list(call: &Call<'_>, mut fields: Fields) -> Reply {
 }
 
 async fn change(call: &Call<'_>, mut fields: Fields, added: &BTreeMap<String, String>, removed: &[String]) -> Reply {
-    let key = Key::find_without_alias(call, &fields.key("KeyId")?).await?;
+    let reference = fields.managed_key()?;
     for _ in 0..ATTEMPTS_MAX {
-        let wire::Key { mut labels, etag, .. } = key.get_for_change(call).await?;
+        let (key, wire::Key { mut labels, etag, .. }) = Key::get_for_change(call, &reference).await?;
         labels.retain(|name, _| !removed.contains(name));
         labels.extend(added.clone());
         let request = wire::UpdateKeyRequest { labels, etag: etag.clone(), ..Default::default() };
         match keys::update(call, &key, "labels", request).await {
-            Err(error) if error.reason == Some(Reason::PreconditionFailed) && key.get(call).await?.etag != etag => {}
+            Err(error)
+                if error.reason == Some(Reason::PreconditionFailed)
+                    && Key::get(call, &reference).await?.1.etag != etag => {}
             result => return result,
         }
     }

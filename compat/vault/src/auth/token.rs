@@ -1,22 +1,16 @@
 //! The routes below `auth/token/`. A Vault token is an access token, and its accessor is that token's ID.
 
-use std::sync::Arc;
-
-use http::{HeaderMap, StatusCode};
-use kernel::node::unsealed::effective_time;
-use kernel::pipeline::authn::Credentials;
+use http::StatusCode;
 use kernel::pipeline::bearer::Bearer;
-use kernel::pipeline::context::RequestContext;
 use kernel::wire::time;
 use prost_types::Timestamp;
 use proto::access::v1 as wire;
-use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
+use proto::cluster::v1::WhoAmIRequest;
 use serde_json::{Value, json};
-use state::TokenOrigin;
 use types::limits::{ACCESS_TOKEN_TTL_MAX, LOGIN_TTL_DEFAULT};
-use types::{Action, Millis, Reason, Time};
+use types::{Millis, Reason, Time};
 
-use crate::call::{Call, Method};
+use crate::call::Call;
 use crate::reply::{Error, Reply};
 
 /// What clients are told instead of a token's roles. Some require the list to have an item.
@@ -39,23 +33,6 @@ pub(super) struct Token {
     is_child: bool,
 }
 
-pub(super) async fn handle(call: &mut Call<'_>, rest: &[&str]) -> Result<Reply, Error> {
-    match (call.method, rest) {
-        (Method::Read | Method::Write, ["lookup-self"]) | (Method::Read, ["lookup"]) => lookup(call).await,
-        (Method::Write, ["renew-self"]) => renew(call).await,
-        (Method::Write, ["revoke-self"]) => revoke(call).await,
-        (Method::Write, ["create"]) => create(call).await,
-        (Method::Write, [verb @ ("lookup" | "renew" | "revoke")]) => on_other_token(call, verb).await,
-        (_, ["lookup-self" | "renew-self" | "revoke-self" | "create" | "lookup" | "renew" | "revoke"]) => {
-            Err(Error::unsupported_method())
-        }
-        _ => Err(Error::unsupported_path(
-            "use `chancery auth token list` and `chancery auth token revoke` instead of accessors, and `chancery auth \
-             login-role create-token` instead of token roles and orphan tokens",
-        )),
-    }
-}
-
 impl Token {
     pub(super) fn new(
         call: &Call<'_>,
@@ -63,21 +40,20 @@ impl Token {
         principal: String,
         expire_time: Option<&Timestamp>,
     ) -> Result<Self, Error> {
-        let (state, id) = (call.state()?, Bearer::new(text).token_id());
-        let (now, row) = (effective_time(&state), id.and_then(|id| state.access_token(&id)));
+        let (now, details) = (call.client.now()?, call.client.token_details(text));
         let expires = expire_time.map_or(Ok(now), |expires| time::time("expire_time", expires))?;
-        let created = row.map_or(now, |row| row.created);
-        let creation_ttl = row.and_then(|row| row.renewal).map_or(expires.since(created), |renewal| renewal.ttl);
+        let created = details.map_or(now, |details| details.created);
+        let creation_ttl = details.and_then(|details| details.renewal_ttl).unwrap_or(expires.since(created));
         Ok(Self {
             text: text.to_owned(),
-            accessor: id.map(|id| id.to_hex()).unwrap_or_default(),
+            accessor: Bearer::new(text).token_id().map(|id| id.to_hex()).unwrap_or_default(),
             principal,
             now,
             created,
             creation_ttl,
             expires,
-            is_renewable: row.is_some_and(|row| row.is_renewable()),
-            is_child: row.is_some_and(|row| matches!(row.grant.origin, TokenOrigin::Parent(_))),
+            is_renewable: details.is_some_and(|details| details.is_renewable),
+            is_child: details.is_some_and(|details| details.is_child),
         })
     }
 
@@ -135,13 +111,10 @@ impl Token {
 }
 
 /// Acts on the token in the field `token`, as that token. A caller that has it could send it in the header instead.
-async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error> {
-    call.check_token().await?;
+pub(super) async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error> {
+    call.client.authenticate().await?;
     match call.fields.string("token")? {
-        Some(token) => {
-            let bearer = Some(Arc::new(Bearer::new(&token)));
-            call.context = RequestContext::new(Credentials { bearer, ..call.connection.clone() }, &HeaderMap::new());
-        }
+        Some(token) => call.client.use_token(&token),
         None if verb == "lookup" => {}
         None => return Err(Error::invalid("missing `token`")),
     }
@@ -160,26 +133,26 @@ async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error>
     })
 }
 
-async fn lookup(call: &Call<'_>) -> Result<Reply, Error> {
-    let caller: WhoAmIResponse = call.invoke(Action::WhoAmI, WhoAmIRequest::default()).await?;
-    Ok(Reply::Data(presented(call, caller.principal, caller.expire_time.as_ref())?.into_lookup()))
+pub(super) async fn lookup(call: &Call<'_>) -> Result<Reply, Error> {
+    let caller = call.client.invoke(WhoAmIRequest::default()).await?;
+    Ok(Reply::Data(Token::new(call, call.client.token(), caller.principal, caller.expire_time.as_ref())?.into_lookup()))
 }
 
-async fn renew(call: &mut Call<'_>) -> Result<Reply, Error> {
+pub(super) async fn renew(call: &mut Call<'_>) -> Result<Reply, Error> {
     let increment = positive_duration(call, "increment")?;
     let request = wire::RenewAccessTokenRequest { ttl: increment.map(time::duration), ..Default::default() };
-    let renewed: wire::AccessToken = call.invoke(Action::RenewAccessToken, request).await?;
-    let token = presented(call, renewed.principal, renewed.expire_time.as_ref())?;
+    let renewed = call.client.invoke(request).await?;
+    let token = Token::new(call, call.client.token(), renewed.principal, renewed.expire_time.as_ref())?;
     token.warn_if_capped(call, increment);
     Ok(token.into_auth())
 }
 
-async fn revoke(call: &Call<'_>) -> Result<Reply, Error> {
-    call.invoke::<wire::LogoutResponse>(Action::Logout, wire::LogoutRequest::default()).await?;
+pub(super) async fn revoke(call: &Call<'_>) -> Result<Reply, Error> {
+    call.client.invoke(wire::LogoutRequest::default()).await?;
     Ok(Reply::Empty)
 }
 
-async fn create(call: &mut Call<'_>) -> Result<Reply, Error> {
+pub(super) async fn create(call: &mut Call<'_>) -> Result<Reply, Error> {
     for name in ["policies", "num_uses", "entity_alias", "role_name"] {
         call.fields.refuse(name, SAME_ACCESS)?;
     }
@@ -197,16 +170,10 @@ async fn create(call: &mut Call<'_>) -> Result<Reply, Error> {
     let max_ttl = if call.fields.bool("renewable")? == Some(false) { ttl } else { max_ttl };
     let (ttl, max_ttl) = (Some(time::duration(ttl)), Some(time::duration(max_ttl)));
     let request = wire::CreateAccessTokenRequest { ttl, max_ttl, ..Default::default() };
-    let created: wire::CreateAccessTokenResponse = call.invoke(Action::CreateAccessToken, request).await?;
+    let created = call.client.invoke(request).await?;
     let token = Token::new(call, &created.token, created.principal, created.expire_time.as_ref())?;
     token.warn_if_capped(call, requested);
     Ok(token.into_auth())
-}
-
-/// Returns the request's own token.
-fn presented(call: &Call<'_>, principal: String, expire_time: Option<&Timestamp>) -> Result<Token, Error> {
-    let text = call.context.credentials.bearer.as_ref().map_or("", |bearer| bearer.expose());
-    Token::new(call, text, principal, expire_time)
 }
 
 /// Takes a duration. Clients send zero for the default.

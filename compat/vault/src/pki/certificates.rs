@@ -2,32 +2,32 @@
 
 use proto::ca::v1 as wire;
 use serde_json::json;
-use types::{Action, Reason};
+use types::Reason;
 
 use super::{CERTIFICATE_DER, CERTIFICATE_PEM, Engine, to_pem, with_colons};
 use crate::call::Call;
 use crate::reply::{Error, Reply};
 
-pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, serial: &str, form: &[&str]) -> Result<Reply, Error> {
-    let name = format!("{}/certificates/{}", engine.parent(), parse_serial(serial)?);
-    let found: wire::Certificate = call.invoke(Action::GetCertificate, wire::GetCertificateRequest { name }).await?;
+pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, serial: &str, path: &[&str]) -> Result<Reply, Error> {
+    let name = format!("certificates/{}", parse_serial(serial)?);
+    let found = call.client.invoke_in(engine.mount, wire::GetCertificateRequest { name }).await?;
     // A row from the revocation journal has no certificate.
     if found.issuer != engine.issuer_name() || found.certificate.is_empty() {
         return Err(Error::not_found());
     }
     let (pem, (seconds, text)) = (to_pem("CERTIFICATE", &found.certificate), revocation_time(&found));
-    Ok(match form {
-        [] => Reply::Data(json!({"certificate": pem, "revocation_time": seconds, "revocation_time_rfc3339": text})),
-        [_] => Reply::Raw(CERTIFICATE_DER, found.certificate),
+    Ok(match path {
+        [_, _] => Reply::Data(json!({"certificate": pem, "revocation_time": seconds, "revocation_time_rfc3339": text})),
+        [_, _, _] => Reply::Raw(CERTIFICATE_DER, found.certificate),
         _ => Reply::Raw(CERTIFICATE_PEM, pem.into_bytes()),
     })
 }
 
 pub(super) async fn list(call: &Call<'_>, engine: Engine<'_>, is_revoked_only: bool) -> Result<Reply, Error> {
-    let mut request = wire::ListCertificatesRequest { parent: engine.parent(), page_size: 1_000, ..Default::default() };
+    let mut request = wire::ListCertificatesRequest { page_size: 1_000, ..Default::default() };
     let (issuer, mut serials) = (engine.issuer_name(), Vec::new());
     loop {
-        let page: wire::ListCertificatesResponse = call.invoke(Action::ListCertificates, request.clone()).await?;
+        let page = call.client.invoke_in(engine.mount, request.clone()).await?;
         let listed = page.certificates.iter().filter(|row| row.issuer == issuer);
         let listed = listed.filter(|row| !is_revoked_only || row.revoke_time.is_some());
         serials.extend(listed.map(|row| with_colons(&row.serial)));
@@ -46,8 +46,8 @@ pub(super) async fn revoke(call: &mut Call<'_>, engine: Engine<'_>) -> Result<Re
         _ => return Err(Error::invalid("set either `serial_number` or `certificate`")),
     };
     let is_by_serial = certificate.is_empty();
-    let request = wire::RevokeCertificateRequest { parent: engine.parent(), serial, certificate, ..Default::default() };
-    let revoked: wire::Certificate = call.invoke(Action::RevokeCertificate, request).await.map_err(|refusal| {
+    let request = wire::RevokeCertificateRequest { serial, certificate, ..Default::default() };
+    let revoked = call.client.invoke_in(engine.mount, request).await.map_err(|refusal| {
         let mut error = Error::from(refusal);
         if is_by_serial && error.reason == Some(Reason::NotFound) {
             error.message.push_str("; if it was not stored or Vault issued it, pass it as `certificate`");

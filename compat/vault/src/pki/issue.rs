@@ -2,14 +2,15 @@
 
 use ca::pki::{CertificateName, CertificateRequest, LeafKeyType, Profile};
 use chancery_client::vault_role::Role;
+use gateway::Failure;
+use gateway::vault::{PkiRole, RoleProfile};
 use kernel::common::clock;
 use kernel::wire::time;
 use proto::ca::v1 as wire;
 use serde_json::{Map, Value};
-use types::{Action, Millis, Reason, Refusal};
+use types::{Millis, Reason, Refusal};
 
-use super::roles::{profile_of, resource_name};
-use super::{Engine, if_authorized, to_pem, with_colons};
+use super::{Engine, to_pem, with_colons};
 use crate::call::Call;
 use crate::fields::{Fields, encode_base64};
 use crate::reply::{Error, Reply};
@@ -62,25 +63,17 @@ enum Format {
 
 async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -> Result<Reply, Error> {
     let (parameters, encoding) = (Parameters::take(&mut call.fields, engine, key)?, Encoding::take(&mut call.fields)?);
-    let mut warnings = Vec::new();
-    let (profile, request) = {
-        let state = call.state()?;
-        let name = profile_of(&state, engine, role)?;
-        let request = match state.certificate_profile(&engine.mount.namespace, &name) {
-            Some(row) => parameters.into_request(engine, &row.spec, &mut warnings),
-            None => Err(Error::invalid(format!("unknown role: {role}"))),
-        };
-        (resource_name(engine, &name), request)
+    let prepare = |found: RoleProfile, request: &mut wire::CreateCertificateRequest| {
+        let profile = found.spec.as_ref().ok_or_else(|| Error::invalid(format!("unknown role: {role}")))?;
+        let mut warnings = Vec::new();
+        *request = parameters.to_request(&found, profile, &mut warnings)?;
+        Ok((request.generated_key_type(), warnings))
     };
-    let request = match request {
-        Ok(request) => wire::CreateCertificateRequest { profile, ..request },
-        Err(error) => {
-            let probe = wire::CreateCertificateRequest { profile, validate_only: true, ..Default::default() };
-            return Err(if_authorized(call.invoke::<wire::Certificate>(Action::CreateCertificate, probe).await, error));
-        }
-    };
-    let key_type = request.generated_key_type();
-    let issued = call.invoke(Action::CreateCertificate, request).await.map_err(to_error)?;
+    let result = call.client.invoke_on(&PkiRole::new(engine.mount, role)?, Default::default(), prepare).await;
+    let ((key_type, warnings), issued) = result.map_err(|failure| match failure {
+        Failure::Rejected(error) => error,
+        Failure::Refused(refusal, _) => to_error(refusal),
+    })?;
     warnings.into_iter().for_each(|warning| call.warn(warning));
     Ok(Reply::Data(encoding.encode(&issued, key_type)))
 }
@@ -125,9 +118,9 @@ impl Parameters {
     }
 
     /// Applies the role's options. The result has no `profile` yet.
-    fn into_request(
-        self,
-        engine: Engine<'_>,
+    fn to_request(
+        &self,
+        found: &RoleProfile,
         profile: &Profile,
         warnings: &mut Vec<String>,
     ) -> Result<wire::CreateCertificateRequest, Error> {
@@ -137,13 +130,13 @@ impl Parameters {
         let mut request = wire::CreateCertificateRequest {
             dns_names: dns_names.iter().map(ToString::to_string).collect(),
             ip_addresses: ip_addresses.iter().map(ToString::to_string).collect(),
-            ttl: lifetime(self.ttl, engine, (profile, role.as_ref()), warnings).map(time::duration),
+            ttl: lifetime(self.ttl, found, profile, role.as_ref(), warnings).map(time::duration),
             ..Default::default()
         };
-        match self.key {
-            Key::Csr(csr) => request.csr = csr,
+        match &self.key {
+            Key::Csr(csr) => request.csr.clone_from(csr),
             Key::Generated(key_type, bits) => {
-                let (key_type, bits) = choose_key(key_type.as_deref(), bits, profile, warnings)?;
+                let (key_type, bits) = choose_key(key_type.as_deref(), *bits, profile, warnings)?;
                 (request.generated_key_type, request.generated_key_bits) = (key_type.into(), bits);
             }
         }
@@ -200,11 +193,12 @@ impl Parameters {
 /// As in Vault, the mount's lifetimes apply where the role has none. Its maximum also limits a native profile.
 fn lifetime(
     requested: Option<Millis>,
-    engine: Engine<'_>,
-    (profile, role): (&Profile, Option<&Role>),
+    found: &RoleProfile,
+    profile: &Profile,
+    role: Option<&Role>,
     warnings: &mut Vec<String>,
 ) -> Option<Millis> {
-    let settings = &engine.mount.settings;
+    let settings = &found.mount;
     let default =
         settings.default_ttl.filter(|_| role.is_some_and(|role| role.ttl == 0)).unwrap_or(profile.default_ttl);
     let mount_max = settings.max_ttl.filter(|_| role.is_none_or(|role| role.max_ttl == 0));

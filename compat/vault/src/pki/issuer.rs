@@ -1,8 +1,5 @@
 //! The CA certificates and the CRL of a mount. Like the files under `/pki/`, they are public and are not audited.
 
-use std::sync::Arc;
-
-use kernel::common::clock::ClockReading;
 use serde_json::json;
 
 use super::{CERTIFICATE_DER, CERTIFICATE_PEM, Engine, to_pem};
@@ -25,38 +22,14 @@ pub(super) enum File {
     IssuerCrl,
 }
 
-impl File {
-    pub(super) fn at(path: &[&str]) -> Option<Self> {
-        Some(match path {
-            ["ca"] | ["issuer", _, "der"] | ["cert", "ca", "raw"] => Self::CaDer,
-            ["ca", "pem"] | ["issuer", _, "pem"] | ["cert", "ca", "raw", "pem"] => Self::CaPem,
-            ["cert", "ca"] => Self::CaJson,
-            ["ca_chain"] => Self::ChainPem,
-            ["cert", "ca_chain"] => Self::ChainJson,
-            ["issuer", _] | ["issuer", _, "json"] => Self::Issuer,
-            ["issuers"] => Self::List,
-            ["crl"] | ["issuer", _, "crl", "der"] => Self::CrlDer,
-            ["crl", "pem"] | ["issuer", _, "crl", "pem"] => Self::CrlPem,
-            ["cert", "crl"] => Self::CrlJson,
-            ["issuer", _, "crl"] => Self::IssuerCrl,
-            _ => return None,
-        })
-    }
-}
-
 /// Returns a file of the issuer's active version.
 pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, file: File) -> Result<Reply, Error> {
-    call.node.unsealed()?.lease.check(ClockReading::now())?;
     let name = engine.issuer.as_str();
-    let active = call.state()?.certificate_issuer(engine.issuer).and_then(|issuer| {
-        let (number, version) = issuer.active()?;
-        Some((number, version.chain.clone()?))
-    });
-    let Some((version, chain)) = active else {
+    let Some((version, chain)) = call.client.active_ca(engine.issuer)? else {
         let message = format!("the mount has no CA yet: an admin sets it up with `chancery pki issuer create {name}`");
         return Err(if file == File::List { Error::not_found() } else { Error::invalid(message) });
     };
-    let crl = |is_pem| (call.read_crl)(Arc::clone(call.node), engine.issuer.clone(), version, is_pem);
+    let crl = |is_pem| call.client.crl(engine.issuer, version, is_pem);
     let blocks = || chain.certificates().iter().map(|der| to_pem("CERTIFICATE", der)).collect::<Vec<_>>();
     let own = || to_pem("CERTIFICATE", chain.certificate());
     let record = |pem: String| json!({"certificate": pem, "revocation_time": 0, "revocation_time_rfc3339": ""});

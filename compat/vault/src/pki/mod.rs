@@ -8,10 +8,11 @@ mod issue;
 mod issuer;
 mod roles;
 
-use state::rows::Mount;
-use types::{CertificateIssuerName, Reason, Refusal};
+use gateway::vault::Mount;
+use types::CertificateIssuerName;
 
-use crate::call::{Call, Method};
+use self::issuer::File;
+use crate::call::{Call, Method, routes};
 use crate::fields::encode_base64;
 use crate::reply::{Error, Reply};
 
@@ -21,53 +22,54 @@ const CERTIFICATE_PEM: &str = "application/pem-certificate-chain";
 
 /// A PKI mount.
 #[derive(Clone, Copy)]
-struct Engine<'a> {
-    mount: &'a Mount,
-    issuer: &'a CertificateIssuerName,
+pub(crate) struct Engine<'a> {
+    pub(crate) mount: &'a Mount,
+    pub(crate) issuer: &'a CertificateIssuerName,
 }
 
 /// Serves the path `rest` below a PKI mount.
-pub(crate) async fn handle(
-    call: &mut Call<'_>,
-    mount: &Mount,
-    issuer: &CertificateIssuerName,
-    rest: &[&str],
-) -> Result<Reply, Error> {
-    use Method::{Delete, List, Read, Write};
-
-    let engine = Engine { mount, issuer };
-    if let ["issuer", reference, ..] = rest
-        && !engine.is_issuer(reference)
-    {
-        return Err(Error::unsupported_path("a mount has one issuer: use `issuer/default`"));
-    }
-    if let Some(file) = issuer::File::at(rest) {
-        let method = if file == issuer::File::List { List } else { Read };
-        return if call.method == method { issuer::read(call, engine, file).await } else { Err(advice(rest)) };
-    }
-    match (call.method, rest) {
-        (Write, ["issue", role] | ["issuer", _, "issue", role]) => issue::issue(call, engine, role).await,
-        (Write, ["sign", role] | ["issuer", _, "sign", role]) => issue::sign(call, engine, role).await,
-        (Write, ["revoke"]) => certificates::revoke(call, engine).await,
-        (_, ["cert", "delta-crl"]) => Err(advice(&["crl", "delta"])),
-        (Read, ["cert", serial, form @ ..]) if matches!(form, [] | ["raw"] | ["raw", "pem"]) => {
-            certificates::read(call, engine, serial, form).await
+pub(crate) async fn handle(call: &mut Call<'_>, rest: &[&str], engine: Engine<'_>) -> Result<Reply, Error> {
+    match rest {
+        ["issuer", reference, ..] if !engine.is_issuer(reference) => {
+            Err(Error::unsupported_path("a mount has one issuer: use `issuer/default`"))
         }
-        (List, ["certs"]) => certificates::list(call, engine, false).await,
-        (List, ["certs", "revoked"]) => certificates::list(call, engine, true).await,
-        (List, ["roles"]) => roles::list(call, engine).await,
-        (Read, ["roles", role]) => roles::read(call, engine, role).await,
-        (Write, ["roles", role]) => roles::write(call, engine, role).await,
-        (Delete, ["roles", role]) => roles::delete(call, engine, role).await,
-        _ => Err(advice(rest)),
+        ["cert", "delta-crl"] => Err(advice(&["crl", "delta"])),
+        _ => route(call, rest, engine).await,
+    }
+}
+
+routes! {
+    fn route(call, rest, engine: Engine<'_>) {
+        Read ["ca"] | ["issuer", _, "der"] | ["cert", "ca", "raw"] => issuer::read(call, engine, File::CaDer).await,
+        Read ["ca", "pem"] | ["issuer", _, "pem"] | ["cert", "ca", "raw", "pem"] =>
+            issuer::read(call, engine, File::CaPem).await,
+        Read ["cert", "ca"] => issuer::read(call, engine, File::CaJson).await,
+        Read ["ca_chain"] => issuer::read(call, engine, File::ChainPem).await,
+        Read ["cert", "ca_chain"] => issuer::read(call, engine, File::ChainJson).await,
+        Read ["issuer", _] | ["issuer", _, "json"] => issuer::read(call, engine, File::Issuer).await,
+        List ["issuers"] => issuer::read(call, engine, File::List).await,
+        Read ["crl"] | ["issuer", _, "crl", "der"] => issuer::read(call, engine, File::CrlDer).await,
+        Read ["crl", "pem"] | ["issuer", _, "crl", "pem"] => issuer::read(call, engine, File::CrlPem).await,
+        Read ["cert", "crl"] => issuer::read(call, engine, File::CrlJson).await,
+        Read ["issuer", _, "crl"] => issuer::read(call, engine, File::IssuerCrl).await,
+
+        Write ["issue", role] | ["issuer", _, "issue", role] => issue::issue(call, engine, role).await,
+        Write ["sign", role] | ["issuer", _, "sign", role] => issue::sign(call, engine, role).await,
+        Write ["revoke"] => certificates::revoke(call, engine).await,
+        Read ["cert", serial] | ["cert", serial, "raw"] | ["cert", serial, "raw", "pem"] =>
+            certificates::read(call, engine, serial, rest).await,
+        List ["certs"] => certificates::list(call, engine, false).await,
+        List ["certs", "revoked"] => certificates::list(call, engine, true).await,
+        List ["roles"] => roles::list(call, engine).await,
+        Read ["roles", role] => roles::read(call, engine, role).await,
+        Write ["roles", role] => roles::write(call, engine, role).await,
+        Delete ["roles", role] => roles::delete(call, engine, role).await,
+    } else {
+        Err(advice(rest))
     }
 }
 
 impl Engine<'_> {
-    fn parent(self) -> String {
-        format!("namespaces/{}", self.mount.namespace)
-    }
-
     fn issuer_name(self) -> String {
         format!("certificateIssuers/{}", self.issuer)
     }
@@ -103,15 +105,6 @@ fn advice(path: &[&str]) -> Error {
         }
         _ => "a PKI mount serves `issue`, `sign`, `revoke`, `roles`, `cert`, `certs`, `ca`, `ca_chain` and `crl`",
     })
-}
-
-/// Returns `error`, which depends on the state, if the caller is authorized. `probe` is the result of a native call
-/// that is invalid on purpose, which the pipeline reports only after authorization.
-fn if_authorized<T>(probe: Result<T, Refusal>, error: Error) -> Error {
-    match probe {
-        Err(refusal) if refusal.reason != Reason::InvalidArgument => refusal.into(),
-        _ => error,
-    }
 }
 
 /// Encodes a PEM block without a final line break, as most of Vault's routes do.

@@ -1,90 +1,69 @@
 //! Roles, which are certificate profiles. `chancery_client::vault_role` translates their options.
 
+use std::collections::BTreeMap;
+
 use chancery_client::vault_role::{self, Destination, Role};
+use gateway::Failure;
+use gateway::vault::{PkiRole, RoleProfile};
 use proto::ca::v1 as wire;
 use serde_json::Value;
-use state::State;
-use types::limits::VAULT_NAME_BYTES_MAX;
-use types::{Action, CertificateProfileName, Reason};
+use types::{Reason, Refusal};
 
-use super::{Engine, if_authorized};
+use super::Engine;
 use crate::call::Call;
 use crate::fields::Fields;
 use crate::reply::{Error, Reply};
 
-/// Returns the name of a role's profile, which need not exist. Changes to profiles are fenced, so the local state has
-/// every one that was acknowledged.
-pub(super) fn profile_of(state: &State, engine: Engine<'_>, role: &str) -> Result<CertificateProfileName, Error> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if role.len() > VAULT_NAME_BYTES_MAX || !role.bytes().all(is_allowed) {
-        return Err(Error::invalid(format!(
-            "a role's name has at most {VAULT_NAME_BYTES_MAX} letters, digits and `-_.`"
-        )));
-    }
-    let issuer_of = |name: &str| {
-        let row = state.certificate_profile(&engine.mount.namespace, &CertificateProfileName::parse(name).ok()?)?;
-        Some(row.issuer.to_string())
-    };
-    let name = vault_role::profile_name(engine.issuer.as_str(), role, issuer_of);
-    CertificateProfileName::parse(&name).map_err(|_| Error::invalid("the role's name cannot be used: choose another"))
-}
-
-/// Returns the resource name of a profile in the mount's namespace.
-pub(super) fn resource_name(engine: Engine<'_>, profile: &CertificateProfileName) -> String {
-    format!("{}/certificateProfiles/{profile}", engine.parent())
-}
-
 pub(super) async fn list(call: &Call<'_>, engine: Engine<'_>) -> Result<Reply, Error> {
-    let mut request =
-        wire::ListCertificateProfilesRequest { parent: engine.parent(), page_size: 1_000, ..Default::default() };
-    let (issuer, mut names) = (engine.issuer_name(), Vec::new());
+    let mut request = wire::ListCertificateProfilesRequest { page_size: 1_000, ..Default::default() };
+    let mut profiles = BTreeMap::new();
     loop {
-        let page: wire::ListCertificateProfilesResponse =
-            call.invoke(Action::ListCertificateProfiles, request.clone()).await?;
-        for profile in page.profiles.into_iter().filter(|profile| profile.issuer == issuer) {
-            let own_name = profile.name.rsplit('/').next().unwrap_or_default();
-            // A profile that was given a Vault name by hand, or another issuer, is not reachable under that name.
-            let is_reachable =
-                profile_of(&*call.state()?, engine, &profile.vault_name).is_ok_and(|name| name.as_str() == own_name);
-            names.push(if is_reachable { profile.vault_name.clone() } else { own_name.to_owned() });
-        }
+        let page = call.client.invoke_in(engine.mount, request.clone()).await?;
+        profiles.extend(page.profiles.into_iter().map(|profile| (short_name(&profile.name), profile)));
         if page.next_page_token.is_empty() {
-            names.sort();
-            return Reply::list(names);
+            break;
         }
         request.page_token = page.next_page_token;
     }
+    let issuer_of = |name: &str| profiles.get(name).map(|profile| short_name(&profile.issuer));
+    let role_name = |(name, profile): (&String, &wire::PkiProfile)| {
+        // A profile that was given a Vault name by hand, or another issuer, is not reachable under that name.
+        let is_reachable = PkiRole::new(engine.mount, &profile.vault_name).is_ok()
+            && vault_role::profile_name(engine.issuer.as_str(), &profile.vault_name, issuer_of) == *name;
+        if is_reachable { profile.vault_name.clone() } else { name.clone() }
+    };
+    let issuer = engine.issuer_name();
+    let mut names: Vec<_> = profiles.iter().filter(|(_, profile)| profile.issuer == issuer).map(role_name).collect();
+    names.sort();
+    Reply::list(names)
 }
 
 pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
-    let name = resource_name(engine, &profile_of(&*call.state()?, engine, role)?);
-    let profile = call.invoke(Action::GetCertificateProfile, wire::GetCertificateProfileRequest { name }).await?;
-    Ok(describe(&profile))
+    let (role, request) = (PkiRole::new(engine.mount, role)?, wire::GetCertificateProfileRequest::default());
+    let result = call.client.invoke_on(&role, request, |_, _| Ok::<_, Refusal>(())).await;
+    Ok(describe(&result.map_err(Failure::into_error)?.1))
 }
 
 /// Creates or replaces a role. As in Vault, an option that is left out gets its default value.
 pub(super) async fn write(call: &mut Call<'_>, engine: Engine<'_>, name: &str) -> Result<Reply, Error> {
     let role = take_role(&mut call.fields)?;
-    let (profile_name, translated) = {
-        let state = call.state()?;
-        let profile = profile_of(&state, engine, name)?;
-        (resource_name(engine, &profile), translate(&state, engine, (name, &profile), &role))
+    let translate = |found: RoleProfile, request: &mut wire::SetCertificateProfileRequest| {
+        let destination = Destination {
+            namespace: &found.namespace,
+            profile: &found.name,
+            role: name,
+            issuer: engine.issuer.as_str(),
+            owned_suffixes: &found.dns_suffixes,
+            default_ttl: found.mount.default_ttl,
+            max_ttl: found.mount.max_ttl,
+        };
+        let (profile, warnings) = role.to_profile(&destination).map_err(Error::invalid)?;
+        request.profile = Some(profile);
+        Ok(warnings)
     };
-    let request = |profile, validate_only| wire::SetCertificateProfileRequest {
-        profile: Some(profile),
-        validate_only,
-        ..Default::default()
-    };
-    let (profile, warnings) = match translated {
-        Ok(translated) => translated,
-        Err(problem) => {
-            let probe = request(wire::PkiProfile { name: profile_name, ..Default::default() }, true);
-            let probe = call.invoke::<wire::PkiProfile>(Action::SetCertificateProfile, probe).await;
-            return Err(if_authorized(probe, Error::invalid(problem)));
-        }
-    };
-    let stored = call.invoke(Action::SetCertificateProfile, request(profile, false)).await.map_err(|refusal| {
-        let mut error = Error::from(refusal);
+    let result = call.client.invoke_on(&PkiRole::new(engine.mount, name)?, Default::default(), translate).await;
+    let (warnings, stored) = result.map_err(|failure| {
+        let mut error: Error = failure.into_error();
         if error.reason == Some(Reason::NotFound) {
             error.message += &format!("; set up the mount's CA with `chancery pki issuer create {}`", engine.issuer);
         }
@@ -95,9 +74,8 @@ pub(super) async fn write(call: &mut Call<'_>, engine: Engine<'_>, name: &str) -
 }
 
 pub(super) async fn delete(call: &Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
-    let name = resource_name(engine, &profile_of(&*call.state()?, engine, role)?);
-    let request = wire::DeleteCertificateProfileRequest { name, ..Default::default() };
-    match call.invoke::<wire::DeleteCertificateProfileResponse>(Action::DeleteCertificateProfile, request).await {
+    let (role, request) = (PkiRole::new(engine.mount, role)?, wire::DeleteCertificateProfileRequest::default());
+    match call.client.invoke_on(&role, request, |_, _| Ok::<_, Refusal>(())).await.map_err(Failure::into_error) {
         Err(refusal) if refusal.reason != Reason::NotFound => Err(refusal.into()),
         _ => Ok(Reply::Empty),
     }
@@ -122,22 +100,8 @@ fn take_role(fields: &mut Fields) -> Result<Role, Error> {
     Role::from_json(Value::Object(options)).map_err(Error::invalid)
 }
 
-fn translate(
-    state: &State,
-    Engine { mount, issuer }: Engine<'_>,
-    (name, profile): (&str, &CertificateProfileName),
-    role: &Role,
-) -> Result<(wire::PkiProfile, Vec<String>), String> {
-    let namespace = state.namespace(&mount.namespace);
-    role.to_profile(&Destination {
-        namespace: mount.namespace.as_str(),
-        profile: profile.as_str(),
-        role: name,
-        issuer: issuer.as_str(),
-        owned_suffixes: namespace.map(|row| row.settings.dns_suffixes.as_slice()).unwrap_or_default(),
-        default_ttl: mount.settings.default_ttl,
-        max_ttl: mount.settings.max_ttl,
-    })
+fn short_name(resource_name: &str) -> String {
+    resource_name.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 fn describe(profile: &wire::PkiProfile) -> Reply {

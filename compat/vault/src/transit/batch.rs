@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use chancery_client::batch::ItemResult as _;
+use gateway::vault::TransitKey;
+use gateway::{Failure, KeyKind, KeyRequest};
 use http::StatusCode;
 use prost::Message;
 use proto::kms::v1 as wire;
+use proto::rpc::Rpc;
 use serde_json::{Value, json};
 use types::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, VAULT_BATCH_ITEMS_MAX};
-use types::{Action, Reason, Refusal};
+use types::{Reason, Refusal};
 
-use super::key::Key;
+use super::key::invoke_draft;
 use crate::call::Call;
 use crate::fields::Fields;
 use crate::reply::{Error, Reply};
@@ -29,17 +32,21 @@ pub(super) struct Items<T> {
 }
 
 /// An item of a native batch, which can also be sent as a single request.
-pub(super) trait NativeItem: Message + Sized {
-    const SINGLE: Action;
-    const BATCH: Action;
-    type Response: Message + Default;
-    type BatchResponse: Message + Default;
+pub(super) trait NativeItem: Message + Sized + 'static {
+    type Single: KeyRequest;
+    type Batch: KeyRequest;
 
     /// `version` is the key version to protect data with. Items that name their own version ignore it.
-    fn single(self, key: &Key, version: u32) -> impl Message + use<Self>;
-    fn batch(items: Vec<Self>, key: &Key, version: u32) -> impl Message + use<Self>;
-    fn results(response: Self::BatchResponse) -> Vec<Result<Self::Response, Refusal>>;
+    fn single(self, version: u32) -> Self::Single;
+    fn batch(items: Vec<Self>, version: u32) -> Self::Batch;
+    fn results(response: <Self::Batch as Rpc>::Response) -> Vec<Result<Response<Self>, Refusal>>;
 }
+
+/// The native response to one item.
+type Response<N> = <<N as NativeItem>::Single as Rpc>::Response;
+
+/// Adapts an item to its key, without making it larger.
+type Fit<'a, N> = &'a (dyn Fn(KeyKind, &mut N) + Sync);
 
 impl<T> Items<T> {
     /// Reads each item with `parse`. An error fails only its item, unless the request is not a batch.
@@ -82,14 +89,16 @@ impl<T> Items<T> {
 
 impl<N: NativeItem> Items<(u32, N)> {
     /// Sends the items, each with its key version, in as many native calls as they need.
-    pub(super) async fn run(self, call: &Call<'_>, key: &Key) -> Result<Items<N::Response>, Error> {
+    pub(super) async fn run(
+        self,
+        call: &Call<'_>,
+        path: &TransitKey<'_>,
+        fit: Fit<'_, N>,
+    ) -> Result<Items<(KeyKind, Response<N>)>, Error> {
         let Self { mut results, references } = self;
         let results = match results.pop_if(|_| references.is_none()) {
-            Some(item) => {
-                let (version, item) = item?;
-                vec![call.invoke(N::SINGLE, item.single(key, version)).await.map_err(Error::from)]
-            }
-            None => Box::pin(run_batch(call, key, results)).await?,
+            Some(item) => vec![send_one(call, path, item?, fit).await.map_err(|failure| failure.into_error().into())],
+            None => Box::pin(run_batch(call, path, results, fit)).await?,
         };
         Ok(Items { results, references })
     }
@@ -127,9 +136,10 @@ struct Chunk<N> {
 
 async fn run_batch<N: NativeItem>(
     call: &Call<'_>,
-    key: &Key,
+    path: &TransitKey<'_>,
     items: Vec<Result<(u32, N), Error>>,
-) -> Result<Vec<Result<N::Response, Error>>, Error> {
+    fit: Fit<'_, N>,
+) -> Result<Vec<Result<(KeyKind, Response<N>), Error>>, Error> {
     let empty = || Chunk { positions: Vec::new(), items: Vec::new(), bytes: 0 };
     let (mut results, mut by_version) = (BTreeMap::new(), BTreeMap::<u32, Vec<Chunk<N>>>::new());
     for (position, item) in items.into_iter().enumerate() {
@@ -160,15 +170,25 @@ async fn run_batch<N: NativeItem>(
     for (version, chunks) in by_version {
         for Chunk { positions, mut items, bytes } in chunks {
             let (is_single, responses) = match items.pop_if(|_| bytes > CHUNK_BYTES_MAX) {
-                Some(item) => (true, call.invoke(N::SINGLE, item.single(key, version)).await.map(|one| vec![Ok(one)])),
-                None => (false, call.invoke(N::BATCH, N::batch(items, key, version)).await.map(N::results)),
+                Some(item) => {
+                    (true, send_one(call, path, (version, item), fit).await.map(|(kind, one)| (kind, vec![Ok(one)])))
+                }
+                None => {
+                    let fit_all =
+                        |kind, (_, items): &mut (u32, Vec<N>)| items.iter_mut().for_each(|item| fit(kind, item));
+                    let sent = invoke_draft(call, path, (version, items), fit_all, |(version, items)| {
+                        N::batch(items, version)
+                    });
+                    (false, sent.await.map(|(kind, response)| (kind, N::results(response))))
+                }
             };
             match responses {
-                Ok(responses) => {
-                    results
-                        .extend(positions.into_iter().zip(responses.into_iter().map(|one| one.map_err(Error::from))));
+                Ok((kind, responses)) => {
+                    let responses = responses.into_iter().map(|one| Ok((kind, one?)));
+                    results.extend(positions.into_iter().zip(responses));
                 }
-                Err(refusal) => {
+                Err(Failure::Rejected(refusal)) => return Err(refusal.into()),
+                Err(Failure::Refused(refusal, _)) => {
                     // A key version that cannot be used fails only the items that chose it.
                     let is_about_items = is_single || (version != 0 && refusal.reason != Reason::WrongPurpose);
                     let error = Error::from(refusal);
@@ -183,28 +203,36 @@ async fn run_batch<N: NativeItem>(
     Ok(results.into_values().collect())
 }
 
+/// Sends one item with its key version.
+async fn send_one<N: NativeItem>(
+    call: &Call<'_>,
+    path: &TransitKey<'_>,
+    item: (u32, N),
+    fit: Fit<'_, N>,
+) -> Result<(KeyKind, Response<N>), Failure<KeyKind, Refusal>> {
+    invoke_draft(call, path, item, |kind, (_, item)| fit(kind, item), |(version, item)| item.single(version)).await
+}
+
 /// Implements [`NativeItem`]. The two closures build the single request and the batch request.
 macro_rules! native_items {
     ($(
-        $item:ident: $single:ident -> $response:ident, $batch:ident -> $batch_response:ident,
-        |$one:ident, $key:ident, $version:pat_param| $single_request:expr, |$items:ident| $batch_request:expr;
+        $item:ident: $single:ident, $batch:ident,
+        |$one:ident, $version:pat_param| $single_request:expr, |$items:ident| $batch_request:expr;
     )*) => {$(
         impl NativeItem for wire::$item {
-            const SINGLE: Action = Action::$single;
-            const BATCH: Action = Action::$batch;
-            type Response = wire::$response;
-            type BatchResponse = wire::$batch_response;
+            type Single = wire::$single;
+            type Batch = wire::$batch;
 
-            fn single(self, $key: &Key, $version: u32) -> impl Message + use<> {
+            fn single(self, $version: u32) -> wire::$single {
                 let $one = self;
                 $single_request
             }
 
-            fn batch($items: Vec<Self>, $key: &Key, $version: u32) -> impl Message + use<> {
+            fn batch($items: Vec<Self>, $version: u32) -> wire::$batch {
                 $batch_request
             }
 
-            fn results(response: wire::$batch_response) -> Vec<Result<wire::$response, Refusal>> {
+            fn results(response: <wire::$batch as Rpc>::Response) -> Vec<Result<Response<Self>, Refusal>> {
                 response.results.into_iter().map(|result| result.into_result()).collect()
             }
         }
@@ -212,32 +240,27 @@ macro_rules! native_items {
 }
 
 native_items! {
-    EncryptItem: Encrypt -> EncryptResponse, BatchEncrypt -> BatchEncryptResponse,
-    |item, key, version| wire::EncryptRequest {
-        name: key.name.clone(),
+    EncryptItem: EncryptRequest, BatchEncryptRequest,
+    |item, version| wire::EncryptRequest {
         plaintext: item.plaintext,
         context: item.context,
         additional_authenticated_data: item.additional_authenticated_data,
         version,
         ..Default::default()
     },
-    |items| wire::BatchEncryptRequest { name: key.name.clone(), items, version };
+    |items| wire::BatchEncryptRequest { items, version, ..Default::default() };
 
-    DecryptItem: Decrypt -> DecryptResponse, BatchDecrypt -> BatchDecryptResponse,
-    |item, key, _| wire::DecryptRequest {
-        parent: key.parent(),
-        name: key.name.clone(),
+    DecryptItem: DecryptRequest, BatchDecryptRequest,
+    |item, _| wire::DecryptRequest {
         ciphertext: item.ciphertext,
         context: item.context,
         additional_authenticated_data: item.additional_authenticated_data,
         ..Default::default()
     },
-    |items| wire::BatchDecryptRequest { name: key.name.clone(), items, ..Default::default() };
+    |items| wire::BatchDecryptRequest { items, ..Default::default() };
 
-    ReEncryptItem: ReEncrypt -> ReEncryptResponse, BatchReEncrypt -> BatchReEncryptResponse,
-    |item, key, destination_version| wire::ReEncryptRequest {
-        parent: key.parent(),
-        source_name: key.name.clone(),
+    ReEncryptItem: ReEncryptRequest, BatchReEncryptRequest,
+    |item, destination_version| wire::ReEncryptRequest {
         ciphertext: item.ciphertext,
         source_context: item.source_context,
         source_additional_authenticated_data: item.source_additional_authenticated_data,
@@ -246,11 +269,10 @@ native_items! {
         destination_version,
         ..Default::default()
     },
-    |items| wire::BatchReEncryptRequest { name: key.name.clone(), items, destination_version, ..Default::default() };
+    |items| wire::BatchReEncryptRequest { items, destination_version, ..Default::default() };
 
-    SignItem: Sign -> SignResponse, BatchSign -> BatchSignResponse,
-    |item, key, version| wire::SignRequest {
-        name: key.name.clone(),
+    SignItem: SignRequest, BatchSignRequest,
+    |item, version| wire::SignRequest {
         version,
         message: item.message,
         digest: item.digest,
@@ -258,11 +280,10 @@ native_items! {
         options: item.options,
         ..Default::default()
     },
-    |items| wire::BatchSignRequest { name: key.name.clone(), version, items };
+    |items| wire::BatchSignRequest { version, items, ..Default::default() };
 
-    VerifyItem: Verify -> VerifyResponse, BatchVerify -> BatchVerifyResponse,
-    |item, key, _| wire::VerifyRequest {
-        name: key.name.clone(),
+    VerifyItem: VerifyRequest, BatchVerifyRequest,
+    |item, _| wire::VerifyRequest {
         version: item.version,
         message: item.message,
         digest: item.digest,
@@ -271,26 +292,24 @@ native_items! {
         options: item.options,
         ..Default::default()
     },
-    |items| wire::BatchVerifyRequest { name: key.name.clone(), items };
+    |items| wire::BatchVerifyRequest { items, ..Default::default() };
 
-    GenerateMacItem: GenerateMac -> GenerateMacResponse, BatchGenerateMacs -> BatchGenerateMacsResponse,
-    |item, key, version| wire::GenerateMacRequest {
-        name: key.name.clone(),
+    GenerateMacItem: GenerateMacRequest, BatchGenerateMacsRequest,
+    |item, version| wire::GenerateMacRequest {
         version,
         message: item.message,
         hash_function: item.hash_function,
         ..Default::default()
     },
-    |items| wire::BatchGenerateMacsRequest { name: key.name.clone(), version, items };
+    |items| wire::BatchGenerateMacsRequest { version, items, ..Default::default() };
 
-    VerifyMacItem: VerifyMac -> VerifyMacResponse, BatchVerifyMacs -> BatchVerifyMacsResponse,
-    |item, key, _| wire::VerifyMacRequest {
-        name: key.name.clone(),
+    VerifyMacItem: VerifyMacRequest, BatchVerifyMacsRequest,
+    |item, _| wire::VerifyMacRequest {
         version: item.version,
         message: item.message,
         mac: item.mac,
         hash_function: item.hash_function,
         ..Default::default()
     },
-    |items| wire::BatchVerifyMacsRequest { name: key.name.clone(), items };
+    |items| wire::BatchVerifyMacsRequest { items, ..Default::default() };
 }

@@ -1,21 +1,24 @@
 //! `encrypt`, `decrypt`, `rewrap` and `datakey`.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
+use std::mem;
 
+use gateway::vault::TransitKey;
+use gateway::{Failure, KeyKind};
 use http::StatusCode;
 use kms::vault;
 use proto::kms::v1 as wire;
 use serde_json::{Value, json};
-use types::{Action, Reason};
 
 use super::batch::Items;
-use super::key::{Key, KeyPath};
+use super::key::invoke_draft;
 use super::keys;
 use crate::call::Call;
 use crate::fields::{Fields, decode_base64, encode_base64};
 use crate::reply::{Error, Reply};
 
-pub(super) async fn encrypt(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Reply, Error> {
+pub(super) async fn encrypt(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<Reply, Error> {
     let status = failure_status(call)?;
     let (key_type, is_convergent) = (call.fields.string("type")?, call.fields.bool("convergent_encryption")?);
     let items = Items::read(call, |fields| {
@@ -23,61 +26,68 @@ pub(super) async fn encrypt(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Re
         Ok((Binding::for_encryption(fields)?, plaintext))
     })?;
     let has_context = has_context(items.iter().map(|(binding, _)| binding))?;
-    let key = match path.find(call).await {
-        Err(error) if error.reason == Some(Reason::NotFound) && path.mount.settings.create_on_encrypt => {
-            let request = keys::new_key(key_type.as_deref(), has_context, is_convergent == Some(true))?;
-            Box::pin(keys::create_named(call, &path, request)).await?
-        }
-        key => key?,
-    };
-    let items = items.map(|(binding, plaintext)| {
-        let (context, version) = (binding.encryption_context(call, &key), binding.version);
-        let additional_authenticated_data = binding.associated_data;
+    let new_key = || keys::new_key(key_type.as_deref(), has_context, is_convergent == Some(true));
+    let items = items.map(|(Binding { context, associated_data, version }, plaintext)| {
+        let additional_authenticated_data = associated_data;
         (version, wire::EncryptItem { plaintext, context, additional_authenticated_data, ..Default::default() })
     });
-    let results = items.run(call, &key).await?;
-    results.map(|result| encrypted(&key, result.version, result.ciphertext)).reply(&json!({}), status)
+    let results = items.run(call, &path.or_create(&new_key), &|key, item| fit_context(key, &mut item.context)).await?;
+    let results = results.map(|(key, result)| {
+        warn_if_ignored(call, key, has_context);
+        encrypted(key, result.version, result.ciphertext)
+    });
+    results.reply(&json!({}), status)
 }
 
-pub(super) async fn decrypt(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Reply, Error> {
+pub(super) async fn decrypt(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<Reply, Error> {
     let status = failure_status(call)?;
     let items = Items::read(call, |fields| Ok((Binding::read(fields)?, read_ciphertext(fields)?)))?;
-    has_context(items.iter().map(|(binding, _)| binding))?;
-    let key = path.find(call).await?;
-    let items = items.map(|(binding, text)| {
-        let (context, ciphertext) = (binding.encryption_context(call, &key), native_ciphertext(&key, text));
-        let additional_authenticated_data = binding.associated_data;
+    let has_context = has_context(items.iter().map(|(binding, _)| binding))?;
+    let items = items.map(|(Binding { context, associated_data, .. }, ciphertext)| {
+        let additional_authenticated_data = associated_data;
         (0, wire::DecryptItem { ciphertext, context, additional_authenticated_data, ..Default::default() })
     });
-    let results = items.run(call, &key).await?;
-    let results = results.map(|result| json!({ "plaintext": encode_base64(&result.plaintext) }));
+    let fit = |key, item: &mut wire::DecryptItem| {
+        fit_context(key, &mut item.context);
+        fit_ciphertext(key, &mut item.ciphertext);
+    };
+    let results = items.run(call, &path, &fit).await?.map(|(key, result)| {
+        warn_if_ignored(call, key, has_context);
+        json!({ "plaintext": encode_base64(&result.plaintext) })
+    });
     results.reply(&json!({ "plaintext": "" }), status)
 }
 
-pub(super) async fn rewrap(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Reply, Error> {
+pub(super) async fn rewrap(call: &mut Call<'_>, path: TransitKey<'_>) -> Result<Reply, Error> {
     let items = Items::read(call, |fields| {
         ["decrypt_padding_scheme", "encrypt_padding_scheme"].iter().try_for_each(|name| check_padding(fields, name))?;
         Ok((Binding::for_encryption(fields)?, read_ciphertext(fields)?))
     })?;
-    has_context(items.iter().map(|(binding, _)| binding))?;
-    let key = path.find(call).await?;
-    let items = items.map(|(binding, text)| {
-        let context = binding.encryption_context(call, &key);
+    let has_context = has_context(items.iter().map(|(binding, _)| binding))?;
+    let items = items.map(|(binding, ciphertext)| {
         let item = wire::ReEncryptItem {
-            ciphertext: native_ciphertext(&key, text),
-            source_context: context.clone(),
+            ciphertext,
+            source_context: binding.context.clone(),
             source_additional_authenticated_data: binding.associated_data.clone(),
-            destination_context: context,
+            destination_context: binding.context,
             destination_additional_authenticated_data: binding.associated_data,
             ..Default::default()
         };
         (binding.version, item)
     });
-    let results = items.run(call, &key).await?;
-    results.map(|result| encrypted(&key, result.version, result.ciphertext)).reply(&json!({}), |_| StatusCode::OK)
+    let fit = |key, item: &mut wire::ReEncryptItem| {
+        fit_context(key, &mut item.source_context);
+        fit_context(key, &mut item.destination_context);
+        fit_ciphertext(key, &mut item.ciphertext);
+    };
+    let results = items.run(call, &path, &fit).await?.map(|(key, result)| {
+        warn_if_ignored(call, key, has_context);
+        encrypted(key, result.version, result.ciphertext)
+    });
+    results.reply(&json!({}), |_| StatusCode::OK)
 }
 
-pub(super) async fn data_key(call: &mut Call<'_>, kind: &str, path: KeyPath<'_>) -> Result<Reply, Error> {
+pub(super) async fn data_key(call: &mut Call<'_>, kind: &str, path: TransitKey<'_>) -> Result<Reply, Error> {
     if !matches!(kind, "plaintext" | "wrapped") {
         return Err(Error::invalid("invalid path: use `datakey/plaintext/NAME` or `datakey/wrapped/NAME`"));
     }
@@ -86,18 +96,19 @@ pub(super) async fn data_key(call: &mut Call<'_>, kind: &str, path: KeyPath<'_>)
         return Err(Error::invalid("invalid bit length: use 128, 256 or 512"));
     }
     let binding = Binding::for_encryption(&mut call.fields)?;
-    let key = path.find(call).await?;
+    let has_context = !binding.context.is_empty();
     let request = wire::GenerateDataKeyRequest {
-        name: key.name.clone(),
-        context: binding.encryption_context(call, &key),
+        context: binding.context,
         additional_authenticated_data: binding.associated_data,
         length_bytes: bits / 8,
         without_plaintext: kind == "wrapped",
         version: binding.version,
         ..Default::default()
     };
-    let result: wire::GenerateDataKeyResponse = call.invoke(Action::GenerateDataKey, request).await?;
-    let mut data = encrypted(&key, result.version, result.ciphertext);
+    let sent = invoke_draft(call, &path, request, |key, request| fit_context(key, &mut request.context), identity);
+    let (key, result) = sent.await.map_err(Failure::into_error)?;
+    warn_if_ignored(call, key, has_context);
+    let mut data = encrypted(key, result.version, result.ciphertext);
     if let Some(members) = data.as_object_mut().filter(|_| kind == "plaintext") {
         members.insert("plaintext".to_owned(), encode_base64(&result.plaintext).into());
     }
@@ -106,7 +117,8 @@ pub(super) async fn data_key(call: &mut Call<'_>, kind: &str, path: KeyPath<'_>)
 
 /// What a ciphertext is bound to.
 struct Binding {
-    context: Vec<u8>,
+    /// The native encryption context.
+    context: BTreeMap<String, String>,
     associated_data: Vec<u8>,
     /// The key version to encrypt with, or zero.
     version: u32,
@@ -116,8 +128,9 @@ impl Binding {
     fn read(fields: &mut Fields) -> Result<Self, Error> {
         check_padding(fields, "padding_scheme")?;
         let (context, associated_data) = (fields.bytes("context")?, fields.bytes("associated_data")?);
+        let context = context.filter(|bytes| !bytes.is_empty());
         Ok(Self {
-            context: context.unwrap_or_default(),
+            context: context.map(|bytes| (vault::CONTEXT_KEY.to_owned(), encode_base64(&bytes))).into_iter().collect(),
             associated_data: associated_data.unwrap_or_default(),
             version: 0,
         })
@@ -127,18 +140,23 @@ impl Binding {
         fields.refuse("nonce", "the server chooses every nonce, so omit it")?;
         Ok(Self { version: fields.number("key_version")?.unwrap_or(0), ..Self::read(fields)? })
     }
+}
 
-    /// Returns the native encryption context. Vault ignores the context of a key that is not derived, and stored data
-    /// depends on that. A native key always binds it.
-    fn encryption_context(&self, call: &mut Call<'_>, key: &Key) -> BTreeMap<String, String> {
-        if self.context.is_empty() {
-            return BTreeMap::new();
-        }
-        if key.algorithm.is_vault() && !key.is_derived {
-            call.warn("`context` has no effect, because the key is not derived: use `associated_data`");
-            return BTreeMap::new();
-        }
-        BTreeMap::from([(vault::CONTEXT_KEY.to_owned(), encode_base64(&self.context))])
+/// Vault ignores the context of a key that is not derived, and stored data depends on that. A native key always binds
+/// it.
+fn ignores_context(key: KeyKind) -> bool {
+    key.algorithm.is_vault() && !key.is_derived
+}
+
+fn fit_context(key: KeyKind, context: &mut BTreeMap<String, String>) {
+    if ignores_context(key) {
+        context.clear();
+    }
+}
+
+fn warn_if_ignored(call: &mut Call<'_>, key: KeyKind, has_context: bool) {
+    if has_context && ignores_context(key) {
+        call.warn("`context` has no effect, because the key is not derived: use `associated_data`");
     }
 }
 
@@ -168,21 +186,22 @@ fn failure_status(call: &mut Call<'_>) -> Result<impl FnOnce(bool) -> StatusCode
     Ok(move |has_success: bool| partial.filter(|_| has_success).unwrap_or(StatusCode::BAD_REQUEST))
 }
 
-fn read_ciphertext(fields: &mut Fields) -> Result<String, Error> {
+fn read_ciphertext(fields: &mut Fields) -> Result<Vec<u8>, Error> {
     let text = fields.string("ciphertext")?.ok_or_else(|| Error::invalid("missing ciphertext to decrypt"))?;
     vault::parse(&text).ok_or_else(|| Error::invalid("invalid ciphertext: no prefix `vault:vN:`"))?;
-    Ok(text)
+    Ok(text.into_bytes())
 }
 
-/// Returns the ciphertext as the native API has it. One that is not base64 becomes empty, which no key accepts.
-fn native_ciphertext(key: &Key, text: String) -> Vec<u8> {
-    if key.algorithm.is_vault() {
-        return text.into_bytes();
+/// Converts the ciphertext of a native key from Vault's form. One that is not base64 becomes empty, which no key
+/// accepts.
+fn fit_ciphertext(key: KeyKind, ciphertext: &mut Vec<u8>) {
+    if !key.algorithm.is_vault() {
+        let text = String::from_utf8(mem::take(ciphertext)).unwrap_or_default();
+        *ciphertext = vault::parse(&text).and_then(|(_, base64)| decode_base64(base64)).unwrap_or_default();
     }
-    vault::parse(&text).and_then(|(_, base64)| decode_base64(base64)).unwrap_or_default()
 }
 
-fn encrypted(key: &Key, version: u32, ciphertext: Vec<u8>) -> Value {
+fn encrypted(key: KeyKind, version: u32, ciphertext: Vec<u8>) -> Value {
     let text = if key.algorithm.is_vault() {
         String::from_utf8(ciphertext).unwrap_or_default()
     } else {

@@ -1,7 +1,4 @@
 //! The transit engine, over the keys of a mount's namespace.
-//!
-//! A handler reads all of its parameters before it looks up the key, and the key only decides how they are passed on.
-//! So the only error that an unauthorized caller can get about a key is the pipeline's denial.
 
 mod batch;
 mod encryption;
@@ -9,49 +6,40 @@ mod key;
 mod keys;
 mod signing;
 
+use gateway::vault::{Mount, TransitKey};
 use proto::kms::v1 as wire;
 use serde_json::json;
-use state::rows::Mount;
-use types::Action;
 use types::limits::RANDOM_BYTES_MAX;
 
-use self::key::KeyPath;
-use crate::call::{Call, Method};
+use crate::call::{Call, Method, routes};
 use crate::fields::encode_base64;
 use crate::reply::{Error, Reply};
 
 /// The most random bytes that Vault returns.
 const RANDOM_REQUEST_BYTES_MAX: usize = 128 * 1_024;
 
-/// Serves the path `rest` of a transit mount.
-pub(crate) async fn handle(
-    call: &mut Call<'_>,
-    mount_path: &str,
-    mount: &Mount,
-    rest: &[&str],
-) -> Result<Reply, Error> {
-    // Some clients repeat the path's parameters in the body.
-    call.fields.value("name");
-    let key = |name| KeyPath::new(mount_path, mount, name);
-    match (call.method, rest) {
-        (Method::Write, ["encrypt", name]) => encryption::encrypt(call, key(name)?).await,
-        (Method::Write, ["decrypt", name]) => encryption::decrypt(call, key(name)?).await,
-        (Method::Write, ["rewrap", name]) => Box::pin(encryption::rewrap(call, key(name)?)).await,
-        (Method::Write, ["datakey", kind, name]) => Box::pin(encryption::data_key(call, kind, key(name)?)).await,
-        (Method::Write, ["sign", name, hash @ ..]) => Box::pin(signing::sign(call, key(name)?, hash)).await,
-        (Method::Write, ["verify", name, hash @ ..]) => Box::pin(signing::verify(call, key(name)?, hash)).await,
-        (Method::Write, ["hmac", name, hash @ ..]) => Box::pin(signing::hmac(call, key(name)?, hash)).await,
-        (Method::Write, ["random", parameters @ ..]) => Box::pin(random(call, mount, parameters)).await,
-        (Method::List, ["keys"]) => Box::pin(keys::list(call, mount)).await,
-        (Method::Read, ["keys", name]) => Box::pin(keys::read(call, key(name)?)).await,
-        (Method::Write, ["keys", name]) => Box::pin(keys::create(call, key(name)?)).await,
-        (Method::Delete, ["keys", name]) => Box::pin(keys::delete(call, key(name)?)).await,
-        (Method::Write, ["keys", name, "config"]) => Box::pin(keys::configure(call, key(name)?)).await,
-        (Method::Write, ["keys", name, "rotate"]) => Box::pin(keys::rotate(call, key(name)?)).await,
-        (Method::Read | Method::Write, ["config", "keys"]) => {
-            Box::pin(keys::configure_mount(call, mount_path, mount)).await
-        }
-        _ => Err(unsupported(rest)),
+routes! {
+    /// Serves the path `rest` of a transit mount.
+    pub(crate) fn handle(call, rest, mount: &Mount) {
+        Write ["encrypt", name] => encryption::encrypt(call, TransitKey::new(mount, name)?).await,
+        Write ["decrypt", name] => encryption::decrypt(call, TransitKey::new(mount, name)?).await,
+        Write ["rewrap", name] => Box::pin(encryption::rewrap(call, TransitKey::new(mount, name)?)).await,
+        Write ["datakey", kind, name] =>
+            Box::pin(encryption::data_key(call, kind, TransitKey::new(mount, name)?)).await,
+        Write ["sign", name, hash @ ..] => Box::pin(signing::sign(call, TransitKey::new(mount, name)?, hash)).await,
+        Write ["verify", name, hash @ ..] => Box::pin(signing::verify(call, TransitKey::new(mount, name)?, hash)).await,
+        Write ["hmac", name, hash @ ..] => Box::pin(signing::hmac(call, TransitKey::new(mount, name)?, hash)).await,
+        Write ["random", parameters @ ..] => Box::pin(random(call, mount, parameters)).await,
+        List ["keys"] => Reply::list(Box::pin(call.client.key_names(mount)).await?),
+        Read ["keys", name] => Box::pin(keys::read(call, TransitKey::new(mount, name)?)).await,
+        Write ["keys", name] => Box::pin(keys::create(call, TransitKey::new(mount, name)?)).await,
+        Delete ["keys", name] => Box::pin(keys::delete(call, TransitKey::new(mount, name)?)).await,
+        Write ["keys", name, "config"] => Box::pin(keys::configure(call, TransitKey::new(mount, name)?)).await,
+        Write ["keys", name, "rotate"] => Box::pin(keys::rotate(call, TransitKey::new(mount, name)?)).await,
+        Read ["config", "keys"] => Box::pin(keys::configure_mount(call, mount)).await,
+        Write ["config", "keys"] => Box::pin(keys::configure_mount(call, mount)).await,
+    } else {
+        Err(unsupported(rest))
     }
 }
 
@@ -96,8 +84,8 @@ async fn random(call: &mut Call<'_>, mount: &Mount, parameters: &[&str]) -> Resu
     let mut bytes = Vec::with_capacity(length);
     for start in (0..length).step_by(RANDOM_BYTES_MAX) {
         let length_bytes = RANDOM_BYTES_MAX.min(length - start) as u32;
-        let request = wire::GenerateRandomRequest { parent: key::parent(mount), length_bytes };
-        bytes.extend(call.invoke::<wire::GenerateRandomResponse>(Action::GenerateRandom, request).await?.data);
+        let request = wire::GenerateRandomRequest { length_bytes, ..Default::default() };
+        bytes.extend(call.client.invoke_in(mount, request).await?.data);
     }
     Ok(Reply::Data(json!({ "random_bytes": encode(&bytes) })))
 }

@@ -1,8 +1,12 @@
 //! `sign`, `verify` and `hmac`.
 
+use std::mem;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crypto::asymmetric::SignatureScheme;
+use gateway::KeyKind;
+use gateway::vault::TransitKey;
 use http::StatusCode;
 use kms::vault;
 use proto::kms::v1 as wire;
@@ -11,7 +15,6 @@ use serde_json::json;
 use types::Reason;
 
 use super::batch::Items;
-use super::key::{Key, KeyPath};
 use super::keys::ed25519_public_key;
 use crate::call::Call;
 use crate::fields::{Fields, decode_base64, encode_base64};
@@ -29,57 +32,45 @@ const HASHES: [(&str, HashFunction, i32); 8] = [
     ("sha3-512", HashFunction::Sha3512, 64),
 ];
 
-pub(super) async fn sign(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]) -> Result<Reply, Error> {
+pub(super) async fn sign(call: &mut Call<'_>, path: TransitKey<'_>, hash: &[&str]) -> Result<Reply, Error> {
     let parameters = Parameters::read(&mut call.fields, hash)?;
     let version = call.fields.number("key_version")?.unwrap_or(0);
     let is_batch = call.fields.has("batch_input");
     let items = Items::read(call, |fields| Input::read(fields, is_batch))?;
-    let key = path.find(call).await?;
     let public_key_name = if items.is_batch() { "publickey" } else { "public_key" };
-    let items = items.map(|input| {
-        let (message, digest, options) = parameters.to_native(&key, input, true);
-        (
-            version,
-            wire::SignItem {
-                message,
-                digest,
-                options,
-                signature_format: parameters.format.into(),
-                ..Default::default()
-            },
-        )
+    let items = items.map(|input| (version, parameters.to_native(input)));
+    let fit = |key, item: &mut wire::SignItem| parameters.fit(key, item.options.get_or_insert_default(), true);
+    let results = items.run(call, &path, &fit).await?.map(|(key, response)| {
+        let wire::SignResponse { signature, version, derived_public_key, .. } = response;
+        let encoded = match parameters.format {
+            SignatureFormat::Raw => URL_SAFE_NO_PAD.encode(signature),
+            _ => encode_base64(&signature),
+        };
+        let mut data = json!({ "signature": vault::format(version, &encoded), "key_version": version });
+        if let Some(members) = data.as_object_mut().filter(|_| key.is_derived) {
+            members.insert(public_key_name.to_owned(), ed25519_public_key(&derived_public_key).into());
+        }
+        data
     });
-    let results =
-        items.run(call, &key).await?.map(|wire::SignResponse { signature, version, derived_public_key, .. }| {
-            let encoded = match parameters.format {
-                SignatureFormat::Raw => URL_SAFE_NO_PAD.encode(signature),
-                _ => encode_base64(&signature),
-            };
-            let mut data = json!({ "signature": vault::format(version, &encoded), "key_version": version });
-            if let Some(members) = data.as_object_mut().filter(|_| key.is_derived) {
-                members.insert(public_key_name.to_owned(), ed25519_public_key(&derived_public_key).into());
-            }
-            data
-        });
     results.reply(&json!({ "key_version": 0 }), |_| StatusCode::OK)
 }
 
-pub(super) async fn hmac(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]) -> Result<Reply, Error> {
+pub(super) async fn hmac(call: &mut Call<'_>, path: TransitKey<'_>, hash: &[&str]) -> Result<Reply, Error> {
     let hash_function = read_hash(&mut call.fields, hash)?.into();
     let version = call.fields.number("key_version")?.unwrap_or(0);
     let items = Items::read(call, |fields| {
         let message = fields.bytes("input")?.ok_or_else(|| Error::invalid("missing input for HMAC"))?;
         Ok((version, wire::GenerateMacItem { message, hash_function, ..Default::default() }))
     })?;
-    let (key, is_batch) = (path.find(call).await?, items.is_batch());
-    let results = items.run(call, &key).await?.map(|result| {
+    let is_batch = items.is_batch();
+    let results = items.run(call, &path, &|_, _| ()).await?.map(|(_, result)| {
         let hmac = vault::format(result.version, &encode_base64(&result.mac));
         if is_batch { json!({ "hmac": hmac, "valid": false }) } else { json!({ "hmac": hmac }) }
     });
     results.reply(&json!({ "valid": false }), |_| StatusCode::OK)
 }
 
-pub(super) async fn verify(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]) -> Result<Reply, Error> {
+pub(super) async fn verify(call: &mut Call<'_>, path: TransitKey<'_>, hash: &[&str]) -> Result<Reply, Error> {
     let parameters = Parameters::read(&mut call.fields, hash)?;
     let is_batch = call.fields.has("batch_input");
     let items = Items::read(call, |fields| {
@@ -100,31 +91,28 @@ pub(super) async fn verify(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]
     if items.iter().any(|(other, ..)| *other != is_hmac) {
         return Err(Error::invalid("the items of `batch_input` must all have `signature`, or all have `hmac`"));
     }
-    let key = path.find(call).await?;
     let results = if is_hmac {
         let hash_function = parameters.hash.into();
         let items = items.map(|(_, (version, mac), Input { bytes: message, .. })| {
             (0, wire::VerifyMacItem { version, message, mac, hash_function, ..Default::default() })
         });
-        items.run(call, &key).await?.map(drop)
+        items.run(call, &path, &|_, _| ()).await?.map(drop)
     } else {
         let items = items.map(|(_, (version, signature), input)| {
-            let (message, digest, options) = parameters.to_native(&key, input, false);
-            let signature_format = parameters.format.into();
-            (
-                0,
-                wire::VerifyItem {
-                    version,
-                    message,
-                    digest,
-                    signature,
-                    signature_format,
-                    options,
-                    ..Default::default()
-                },
-            )
+            let wire::SignItem { message, digest, signature_format, options, .. } = parameters.to_native(input);
+            let item = wire::VerifyItem {
+                version,
+                message,
+                digest,
+                signature,
+                signature_format,
+                options,
+                ..Default::default()
+            };
+            (0, item)
         });
-        items.run(call, &key).await?.map(drop)
+        let fit = |key, item: &mut wire::VerifyItem| parameters.fit(key, item.options.get_or_insert_default(), false);
+        items.run(call, &path, &fit).await?.map(drop)
     };
     let results = results.map_results(|result| match result {
         Err(error) if error.reason != Some(Reason::InvalidSignature) => Err(error),
@@ -197,14 +185,23 @@ impl Parameters {
         Ok(Self { hash: read_hash(fields, hash)?, padding, salt, format, is_prehashed })
     }
 
-    /// Returns the message or digest, and the options. Like Vault, it leaves out those that do not apply to the key.
-    fn to_native(
-        &self,
-        key: &Key,
-        input: Input,
-        is_signing: bool,
-    ) -> (Vec<u8>, Option<Vec<u8>>, Option<wire::SignatureOptions>) {
-        let (scheme, mut options) = (key.algorithm.signature_scheme().ok(), wire::SignatureOptions::default());
+    /// Returns the item with the largest options that [`Self::fit`] can give it.
+    fn to_native(&self, Input { bytes, context }: Input) -> wire::SignItem {
+        let (message, digest) = if self.is_prehashed { (Vec::new(), Some(bytes)) } else { (bytes, None) };
+        let options = Some(wire::SignatureOptions {
+            hash_function: HashFunction::Sha256.into(),
+            rsa_padding: RsaPadding::Pss.into(),
+            pss_salt_length: u16::MAX.into(),
+            derivation_context: context,
+        });
+        wire::SignItem { message, digest, options, signature_format: self.format.into(), ..Default::default() }
+    }
+
+    /// Sets the options. Like Vault, it leaves out those that do not apply to the key.
+    fn fit(&self, key: KeyKind, options: &mut wire::SignatureOptions, is_signing: bool) {
+        let derivation_context = if key.is_derived { mem::take(&mut options.derivation_context) } else { Vec::new() };
+        *options = wire::SignatureOptions { derivation_context, ..Default::default() };
+        let scheme = key.algorithm.signature_scheme().ok();
         // Vault's default is SHA-256 for every curve.
         let is_default = self.hash == HashFunction::Unspecified && key.algorithm.is_vault();
         let hash = if is_default { HashFunction::Sha256 } else { self.hash };
@@ -221,14 +218,6 @@ impl Parameters {
                 Salt::Hash => HASHES.iter().find(|(_, other, _)| *other == hash).map_or(0, |(.., bytes)| *bytes),
                 Salt::Bytes(bytes) => bytes,
             };
-        }
-        if key.is_derived {
-            options.derivation_context = input.context;
-        }
-        if self.is_prehashed {
-            (Vec::new(), Some(input.bytes), Some(options))
-        } else {
-            (input.bytes, None, Some(options))
         }
     }
 }

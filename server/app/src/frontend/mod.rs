@@ -17,6 +17,7 @@ use std::sync::Arc;
 use chancery_client::tls::{AnyKeyClientVerifier, server_config};
 use futures::StreamExt as _;
 use futures::future::OptionFuture;
+use gateway::{Gateway, ReadCrl};
 use kernel::http::HttpApi;
 use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
@@ -54,14 +55,13 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listeners: ApiListeners) -> io::
     let json_api = json_api.merge(ca_service::http::pki::router(node));
     let json_api = self::console::mount(node, json_api, budget.clone());
     let grpc = Router::for_node(node, FrontEnd::Grpc, budget.clone())?.with_health_and_reflection(node)?;
-    let http_api = || HttpApi { node: Arc::clone(node), budget: budget.clone() };
+    let read_crl: ReadCrl =
+        |node, issuer, version, is_pem| Box::pin(ca_service::http::pki::read_crl(node, issuer, version, is_pem));
+    let gateway =
+        || Gateway::new(HttpApi { node: Arc::clone(node), budget: budget.clone() }, crate::features::find, read_crl);
     let serve_compat = |listener, routes| serve_port(node, listener, Arc::clone(&compat_tls), Router::empty(), routes);
-    let aws = aws.map(|listener| serve_compat(listener, aws_api::router(http_api(), crate::features::find)));
-    let vault = vault.map(|listener| {
-        let read_crl: vault_api::ReadCrl =
-            |node, issuer, version, is_pem| Box::pin(ca_service::http::pki::read_crl(node, issuer, version, is_pem));
-        serve_compat(listener, vault_api::router(http_api(), crate::features::find, read_crl))
-    });
+    let aws = aws.map(|listener| serve_compat(listener, aws_api::router(gateway())));
+    let vault = vault.map(|listener| serve_compat(listener, vault_api::router(gateway())));
     tokio::join!(
         serve_port(node, api, Arc::new(tls), grpc, json_api),
         OptionFuture::from(vault),

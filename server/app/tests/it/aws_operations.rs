@@ -67,7 +67,7 @@ async fn every_operation_works_and_needs_permission() {
     Box::pin(aliases(&mut api)).await;
     Box::pin(tags(&mut api)).await;
     Box::pin(sts(&mut api, &cluster)).await;
-    //COVERAGE
+    assert_eq!(api.tested, aws_api::operation_names().collect(), "every operation needs a test");
     cluster.stop_all().await;
 }
 
@@ -261,8 +261,8 @@ async fn sts(api: &mut Api, cluster: &Cluster) {
     let issuer = json!({"name": "issuers/k8s", "url": url, "jwks": provider.jwks()});
     api.native.must("IssuerService.SetIssuer", &json!({"issuer": issuer})).await;
     let role = json!({
-        "name": "loginRoles/pods", "namespace": "namespaces/default", "issuer": "issuers/k8s", "authPath": "k",
-        "serviceAccounts": ["pay/web"],
+        "name": "loginRoles/pods", "namespace": "namespaces/default", "identityProvider": "identityProviders/k8s",
+        "authPath": "k", "serviceAccounts": ["pay/web"],
     });
     api.native.must("LoginRoleService.SetLoginRole", &json!({"loginRole": role})).await;
     let [jwt, forged] = [provider, forger].map(|signer| signer.token("system:serviceaccount:pay:web", url));

@@ -1,5 +1,5 @@
-//! Calls every route of the Vault-compatible API, with and without permission. The `vault` acceptance suite compares the
-//! responses with Vault's.
+//! Calls every route of the Vault-compatible API, with and without permission. The `vault` acceptance suite compares
+//! the responses with Vault's.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests panic if setup fails")]
 
 use base64::Engine as _;
@@ -93,7 +93,11 @@ async fn every_route_works_and_needs_permission() {
     Box::pin(roles(&mut api)).await;
     Box::pin(certificates(&mut api, &chain)).await;
     Box::pin(tokens(&mut api)).await;
-    //COVERAGE
+
+    let route_of = |request: &String| vault_api::routes().find(|route| matches(route, request));
+    let tested: Vec<_> = api.tested.iter().map(|request| route_of(request).ok_or(request).expect("a route")).collect();
+    let untested: Vec<_> = vault_api::routes().filter(|route| !tested.contains(route)).collect();
+    assert!(untested.is_empty(), "these routes need a test: {untested:#?}");
     cluster.stop_all().await;
 }
 
@@ -368,6 +372,27 @@ async fn tokens(api: &mut Api) {
     }
     let (status, response) = send(&api.admin, "PUT auth/token/lookup", json!({"token": child})).await;
     assert!(status == 403 && text(&response["errors"][0]).starts_with("bad token"), "{response}");
+}
+
+/// Returns whether a request such as `PUT transit/encrypt/a` matches a route such as `Write transit ["encrypt", name]`.
+fn matches(route: &str, request: &str) -> bool {
+    fn matches_path(pattern: &[&str], path: &[&str]) -> bool {
+        match (pattern, path) {
+            ([rest, pattern @ ..], _) if rest.ends_with("..") => {
+                (0..=path.len()).any(|skipped| matches_path(pattern, &path[skipped..]))
+            }
+            ([first, pattern @ ..], [segment, path @ ..]) => {
+                (!first.starts_with('"') || first.trim_matches('"') == *segment) && matches_path(pattern, path)
+            }
+            _ => pattern.is_empty() && path.is_empty(),
+        }
+    }
+    let (start, pattern) = route.split_once(" [").expect("has a pattern");
+    let start =
+        start.replace("Read", "GET").replace("Write", "PUT").replace("List", "LIST").replace("Delete", "DELETE");
+    let pattern: Vec<_> = pattern.trim_end_matches(']').split(',').map(str::trim).collect();
+    let path: Vec<_> = request.split('?').next().unwrap_or_default().split('/').collect();
+    path[0] == start && matches_path(&pattern, &path[1..])
 }
 
 /// Returns the file in a member of `data`, or else in the body. It must be PEM unless `path` is that of a DER file.

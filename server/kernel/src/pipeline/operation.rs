@@ -9,7 +9,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use prost::Message;
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
-use types::{Action, Reason, Refusal};
+use types::{Reason, Refusal};
 
 use super::audit_scope::count_authn_failure;
 use super::authn::Credentials;
@@ -276,22 +276,6 @@ where
         })
     };
     Operation::new::<M, Output>(<StreamRequest<M>>::ACTION.as_str(), Handler::Streaming(handler))
-}
-
-/// Calls the operation `action` for a compatible API. `O` must be its response message.
-///
-/// # Errors
-/// Returns the operation's refusal.
-pub async fn invoke<O: Message + Default>(
-    (node, find): (&Arc<Node>, FindOperation),
-    context: RequestContext,
-    action: Action,
-    request: impl Message,
-) -> Result<O, Refusal> {
-    let operation = find(action.as_str()).ok_or_else(|| Refusal::new(Reason::Internal, "the action has no RPC"))?;
-    let call = operation.call(node, context, &request.encode_to_vec());
-    drop(request);
-    Ok(call.await?.decode()?.message)
 }
 
 fn traced<'a, T: Send + 'a>(trace: Option<Span>, call: ResponseFuture<'a, T>) -> ResponseFuture<'a, T> {

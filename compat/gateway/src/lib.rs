@@ -1,0 +1,29 @@
+//! The only interface between a compatible API and its node (ADR 0041).
+//!
+//! A translator receives a [`Gateway`], which keeps the node private, and gets a [`Client`] for each request. So it can
+//! learn about the replicated state in only these ways:
+//!
+//! - [`Client::invoke`] calls a native operation. The type of the request selects the action and the response type.
+//! - [`Client::invoke_on`] first resolves one of the other product's names. It withholds what it found until the
+//!   pipeline has authorized the caller for that resource. A [`Key`] is the proof of that, and opens a [`KeyView`].
+//! - The other `async` methods in [`vault`] and [`aws`] make a native call, and complete its response.
+//! - The node's status, CA certificates, CRLs and the paths and engines of mounts need no authorization.
+//!
+//! Unless it says otherwise, a method fails with the refusal of its native call, or because the node is sealed.
+//!
+//! Review a change to this crate like one to the pipeline. `tests/guarantees.md` has code that must not compile.
+
+pub mod aws;
+mod client;
+mod key;
+mod lookup;
+mod request;
+pub mod vault;
+
+pub use self::client::{Client, Gateway, ReadCrl};
+pub use self::key::{Key, KeyKind, KeyRequest, KeyVersion, KeyView};
+pub use self::lookup::Failure;
+
+#[cfg(doctest)]
+#[doc = include_str!("../tests/guarantees.md")]
+struct Guarantees;

@@ -1,0 +1,376 @@
+//! What the Vault-compatible API needs: its tokens, its mounts, and the keys and roles in them.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use ca::pki::{Chain, Profile};
+use chancery_client::vault_role;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue};
+use kernel::common::clock::ClockReading;
+use kernel::http::error::HttpError;
+use kernel::http::memory_budget::Reservation;
+use kernel::http::{ApiConnection, is_from_web_page};
+use kernel::pipeline::authn::authenticate;
+use kms::vault::{self, VaultName};
+use proto::ca::v1 as pki;
+use proto::kms::v1 as wire;
+use state::rows::{MountKind, MountSettings};
+use state::{State, TokenOrigin};
+use types::limits::VAULT_NAME_BYTES_MAX;
+use types::{
+    Action, CertificateIssuerName, CertificateProfileName, ClusterId, FrontEnd, Millis, Reason, Refusal, Time,
+};
+
+use crate::client::{Client, Gateway, anonymous};
+use crate::key::{Key, KeyAddress};
+use crate::lookup::{Lookup, Probe};
+use crate::request::{Request, requests};
+
+/// What any client may know about the node.
+pub struct NodeStatus {
+    /// Whether the node belongs to a cluster.
+    pub is_initialized: bool,
+    /// The cluster's ID, or `None` while the node is sealed.
+    pub cluster: Option<ClusterId>,
+    /// Whether the node can serve requests.
+    pub is_ready: bool,
+}
+
+/// What the holder of an access token may know about it.
+#[derive(Clone, Copy)]
+pub struct TokenDetails {
+    /// When it was created.
+    pub created: Time,
+    /// The lifetime that a renewal gives it by default.
+    pub renewal_ttl: Option<Millis>,
+    /// Whether it can be renewed.
+    pub is_renewable: bool,
+    /// Whether another token created it.
+    pub is_child: bool,
+}
+
+/// A mount. Routing needs its path and engine before the caller is authorized. Its namespace and settings are private.
+pub struct Mount {
+    path: String,
+    row: state::rows::Mount,
+}
+
+/// A key's name in a transit mount, for [`Client::invoke_on`]. It finds an `Option<Key>`.
+pub struct TransitKey<'a> {
+    mount: &'a Mount,
+    name: VaultName,
+    new_key: Option<&'a NewKey<'a>>,
+}
+
+/// Returns the request for a new key, without its names.
+pub type NewKey<'a> = dyn Fn() -> Result<wire::CreateKeyRequest, Refusal> + Sync + 'a;
+
+/// A role's name in a PKI mount, for [`Client::invoke_on`]. It finds a [`RoleProfile`].
+pub struct PkiRole<'a> {
+    mount: &'a Mount,
+    issuer: &'a CertificateIssuerName,
+    name: &'a str,
+}
+
+/// The certificate profile of a role, and the settings that limit it.
+pub struct RoleProfile {
+    /// The short name of the mount's namespace.
+    pub namespace: String,
+    /// The short name of the profile.
+    pub name: String,
+    /// The profile, if it exists.
+    pub spec: Option<Profile>,
+    /// The DNS suffixes that the namespace owns.
+    pub dns_suffixes: Vec<String>,
+    /// The mount's settings.
+    pub mount: MountSettings,
+}
+
+/// The resource name of a role's profile. A translator never gets one.
+#[derive(PartialEq, Eq)]
+pub struct ProfileAddress(String);
+
+requests! {
+    |request, mount: Mount| request.parent = mount.parent() =>
+        wire::GenerateRandomRequest, wire::ListKeysRequest, pki::ListCertificateProfilesRequest,
+        pki::ListCertificatesRequest, pki::RevokeCertificateRequest;
+    |request, mount: Mount| request.name = format!("{}/{}", mount.parent(), request.name) => pki::GetCertificateRequest;
+    |request, profile: ProfileAddress| request.name.clone_from(&profile.0) =>
+        pki::GetCertificateProfileRequest, pki::DeleteCertificateProfileRequest;
+    |request, profile: ProfileAddress| request.profile.clone_from(&profile.0) => pki::CreateCertificateRequest;
+    |request, profile: ProfileAddress| request.profile.get_or_insert_default().name.clone_from(&profile.0) =>
+        pki::SetCertificateProfileRequest;
+}
+
+impl Gateway {
+    /// Returns the caller of a request, whose token is in `X-Vault-Token` or else in `Authorization`. Without one, it
+    /// is anonymous even if it has a client certificate.
+    pub fn vault_client(&self, head: &Parts) -> Client<'_> {
+        let mut connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault);
+        if is_from_web_page(&head.headers) {
+            // A browser presents its client certificate for any page.
+            connection = anonymous(&connection);
+        }
+        let token = head.headers.get("x-vault-token").filter(|token| !token.is_empty());
+        let bearer = token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat()).ok());
+        let bearer = bearer.or_else(|| head.headers.get(AUTHORIZATION).cloned());
+        let credentials = connection.clone().with_bearer(&HeaderMap::from_iter(Some(AUTHORIZATION).zip(bearer)));
+        let credentials = if credentials.bearer.is_some() { credentials } else { anonymous(&connection) };
+        ApiConnection::protect_if(&head.extensions, || credentials.recognize(&self.http.node).is_some());
+        self.client(connection, credentials, &head.headers)
+    }
+}
+
+impl Client<'_> {
+    /// Reads the request's body.
+    ///
+    /// # Errors
+    /// Fails if the body is incomplete or too large, or the memory budget is used up.
+    pub async fn read_body(&self, body: Body) -> Result<Vec<u8>, HttpError> {
+        let credentials = &self.context.credentials;
+        self.gateway.http.read_body(body, credentials.source, || credentials.recognize(self.node())).await
+    }
+
+    /// Reserves memory for a message of `bytes`. A small one needs no reservation.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is used up.
+    pub fn reserve(&self, bytes: usize) -> Result<Option<Arc<Reservation>>, Refusal> {
+        let credentials = &self.context.credentials;
+        self.gateway.http.budget.reserve_message(bytes, credentials.source, || credentials.recognize(self.node()))
+    }
+
+    /// Returns the node's status. This works on a sealed node.
+    pub fn node_status(&self) -> NodeStatus {
+        let unsealed = self.node().unsealed();
+        NodeStatus {
+            is_initialized: !unsealed.as_ref().is_err_and(|refusal| refusal.reason == Reason::NotInitialized),
+            cluster: unsealed.ok().map(|unsealed| unsealed.cluster),
+            is_ready: self.node().check_ready().is_ok(),
+        }
+    }
+
+    /// Checks that the node accepts requests.
+    ///
+    /// # Errors
+    /// Fails if it is sealed, draining or removed.
+    pub fn check_accepting(&self) -> Result<(), Refusal> {
+        self.node().accept_request(Action::ListMounts).map(drop)
+    }
+
+    /// Makes later calls without a credential.
+    pub fn use_no_credential(&mut self) {
+        self.context.credentials = anonymous(&self.connection);
+    }
+
+    /// Makes later calls with the connection's client certificate, and returns whether it has one.
+    pub fn use_certificate(&mut self) -> bool {
+        self.context.credentials = self.connection.clone();
+        self.connection.spki.is_some()
+    }
+
+    /// Returns the token that calls are made with, or an empty string.
+    pub fn token(&self) -> &str {
+        self.context.credentials.bearer.as_ref().map_or("", |bearer| bearer.expose())
+    }
+
+    /// Describes `token`, if it is an access token that authenticates this connection.
+    pub fn token_details(&self, token: &str) -> Option<TokenDetails> {
+        let state = self.state().ok()?;
+        let row = state.access_token(&authenticate(&state, &self.token_credentials(token)).ok()?.token?)?;
+        Some(TokenDetails {
+            created: row.created,
+            renewal_ttl: row.renewal.map(|renewal| renewal.ttl),
+            is_renewable: row.is_renewable(),
+            is_child: matches!(row.grant.origin, TokenOrigin::Parent(_)),
+        })
+    }
+
+    /// Returns whether `path` is below a mount. Every authenticated caller may learn that.
+    pub fn has_mount(&self, path: &str) -> bool {
+        self.state().is_ok_and(|state| state.mount_of(path).is_some())
+    }
+
+    /// Returns the mount that `path` is below, and the rest of the path.
+    ///
+    /// # Errors
+    /// Fails like [`Self::authenticate`] if there is none.
+    pub async fn find_mount<'p>(&self, path: &'p str) -> Result<Option<(Mount, &'p str)>, Refusal> {
+        let mut state = self.state()?;
+        if state.mount_of(path).is_none() {
+            // The mount may just have been created through another node.
+            self.authenticate().await?;
+            state = self.fresh_state().await.unwrap_or(state);
+        }
+        Ok(state.mount_of(path).map(|(path, row, rest)| (Mount { path: path.to_owned(), row: row.clone() }, rest)))
+    }
+
+    /// Calls a native operation in a mount's namespace. The request has no `parent`, or a `name` relative to that.
+    pub async fn invoke_in<Q: Request<Mount>>(&self, mount: &Mount, request: Q) -> Result<Q::Response, Refusal> {
+        self.invoke(request.with_address(mount)).await
+    }
+
+    /// Returns the names of the keys in a mount, in order. Calls `ListKeys`.
+    pub async fn key_names(&self, mount: &Mount) -> Result<Vec<String>, Refusal> {
+        self.invoke_in(mount, wire::ListKeysRequest { page_size: 1, ..Default::default() }).await?;
+        Ok(self.state()?.vault_names(&mount.row).map(str::to_owned).collect())
+    }
+
+    /// Returns whether encrypting with an unknown key creates it. Calls `ListKeys`.
+    pub async fn creates_on_encrypt(&self, mount: &Mount) -> Result<bool, Refusal> {
+        self.invoke_in(mount, wire::ListKeysRequest { page_size: 1, ..Default::default() }).await?;
+        Ok(mount.row.settings.create_on_encrypt)
+    }
+
+    /// Creates a key in a mount. Its native name is like its Vault name, with a random suffix if that is taken. Calls
+    /// `CreateKey`.
+    pub async fn create_transit_key(
+        &self,
+        TransitKey { mount, name, .. }: &TransitKey<'_>,
+        request: wire::CreateKeyRequest,
+    ) -> Result<Key, Refusal> {
+        let mut key_id = vault::native_name(name.key_name());
+        if KeyAddress::new(&mount.row.namespace, key_id.clone()).find(&*self.state()?).is_some() {
+            key_id = format!("{key_id}-{}", hex::encode(crypto::entropy::array::<4>()));
+        }
+        let labels = [(vault::MOUNT_LABEL.to_owned(), vault::unique_name(&mount.path))].into();
+        let (parent, vault_name) = (mount.parent(), name.path.clone());
+        Ok(self.create_key(wire::CreateKeyRequest { parent, key_id, vault_name, labels, ..request }).await?.0)
+    }
+
+    /// Returns the number and the chain of an issuer's active version. They are public.
+    ///
+    /// # Errors
+    /// Fails if the node has no lease.
+    pub fn active_ca(&self, issuer: &CertificateIssuerName) -> Result<Option<(u32, Chain)>, Refusal> {
+        self.node().unsealed()?.lease.check(ClockReading::now())?;
+        let state = self.state()?;
+        let active = state.certificate_issuer(issuer).and_then(|issuer| issuer.active());
+        Ok(active.and_then(|(number, version)| Some((number, version.chain.clone()?))))
+    }
+
+    /// Returns the CRL of one version of an issuer, as PEM or DER. It is public.
+    ///
+    /// # Errors
+    /// Fails if the node cannot sign it.
+    pub async fn crl(&self, issuer: &CertificateIssuerName, version: u32, is_pem: bool) -> Result<Vec<u8>, Refusal> {
+        (self.gateway.read_crl)(Arc::clone(self.node()), issuer.clone(), version, is_pem).await
+    }
+}
+
+impl Mount {
+    /// Returns the mount's path, which is a prefix of the request's.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the issuer of a PKI mount, or `None` for a transit mount.
+    pub const fn issuer(&self) -> Option<&CertificateIssuerName> {
+        match &self.row.kind {
+            MountKind::Pki(issuer) => Some(issuer),
+            MountKind::Transit => None,
+        }
+    }
+
+    fn parent(&self) -> String {
+        format!("namespaces/{}", self.row.namespace)
+    }
+}
+
+impl<'a> TransitKey<'a> {
+    /// Names a key, whether or not it exists.
+    ///
+    /// # Errors
+    /// Fails if Vault would not accept the name.
+    pub fn new(mount: &'a Mount, name: &str) -> Result<Self, Refusal> {
+        vault::check_key_name(name)?;
+        let name = VaultName { mount: mount.row.id, path: [mount.path.as_str(), name].join("/") };
+        Ok(Self { mount, name, new_key: None })
+    }
+
+    /// Makes a call create the key if it is missing and the mount allows that.
+    #[must_use]
+    pub fn or_create(self, new_key: &'a NewKey<'a>) -> Self {
+        Self { new_key: self.mount.row.settings.create_on_encrypt.then_some(new_key), ..self }
+    }
+
+    /// Returns the name without the mount's path.
+    pub fn name(&self) -> &str {
+        self.name.key_name()
+    }
+}
+
+impl Lookup for TransitKey<'_> {
+    type Address = KeyAddress;
+    type Found = Option<Key>;
+
+    fn find(&self, state: &State) -> (KeyAddress, Option<Key>) {
+        let namespace = &self.mount.row.namespace;
+        let named = state.key_by_vault_name(&self.name).map(|(name, _)| name.to_string());
+        match named.or_else(|| Some(state.key_by_native_name(namespace, self.name())?.0.to_string())) {
+            Some(name) => KeyAddress::new(namespace, name).look_up(state),
+            None => (KeyAddress::new(namespace, vault::native_name(self.name())), None),
+        }
+    }
+
+    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a KeyAddress, _action: Action) -> Probe<'a> {
+        Box::pin(async move {
+            client.probe(wire::GetKeyRequest::default().with_address(address)).await?;
+            if let Some(new_key) = self.new_key
+                && self.find(&*client.state()?).1.is_none()
+            {
+                client.create_transit_key(self, new_key()?).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl<'a> PkiRole<'a> {
+    /// Names a role, whether or not it exists.
+    ///
+    /// # Errors
+    /// Fails if the name is not valid, or this is not a PKI mount.
+    pub fn new(mount: &'a Mount, name: &'a str) -> Result<Self, Refusal> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let issuer = mount.issuer().filter(|_| name.len() <= VAULT_NAME_BYTES_MAX && name.bytes().all(is_allowed));
+        let message = || format!("a role's name has at most {VAULT_NAME_BYTES_MAX} letters, digits and `-_.`");
+        Ok(Self { mount, issuer: issuer.ok_or_else(|| Refusal::new(Reason::InvalidArgument, message()))?, name })
+    }
+}
+
+impl Lookup for PkiRole<'_> {
+    type Address = ProfileAddress;
+    type Found = RoleProfile;
+
+    /// Changes to profiles are fenced, so the local state has every one that was acknowledged.
+    fn find(&self, state: &State) -> (ProfileAddress, RoleProfile) {
+        let namespace = &self.mount.row.namespace;
+        let row = |name: &str| state.certificate_profile(namespace, &CertificateProfileName::parse(name).ok()?);
+        let name =
+            vault_role::profile_name(self.issuer.as_str(), self.name, |name| Some(row(name)?.issuer.to_string()));
+        let address = ProfileAddress(format!("{}/certificateProfiles/{name}", self.mount.parent()));
+        let profile = RoleProfile {
+            namespace: namespace.to_string(),
+            spec: row(&name).map(|row| Profile::clone(&row.spec)),
+            name,
+            dns_suffixes: state.namespace(namespace).map(|row| row.settings.dns_suffixes.clone()).unwrap_or_default(),
+            mount: self.mount.row.settings.clone(),
+        };
+        (address, profile)
+    }
+
+    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a ProfileAddress, action: Action) -> Probe<'a> {
+        match action {
+            Action::CreateCertificate => client.probe(
+                pki::CreateCertificateRequest { validate_only: true, ..Default::default() }.with_address(address),
+            ),
+            Action::SetCertificateProfile => client.probe(
+                pki::SetCertificateProfileRequest { validate_only: true, ..Default::default() }.with_address(address),
+            ),
+            _ => client.probe(pki::GetCertificateProfileRequest::default().with_address(address)),
+        }
+    }
+}

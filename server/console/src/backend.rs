@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
+use prost::Message;
 use proto::access::v1::LoginOption;
+use proto::rpc::Rpc;
 use types::{Action, Reason, Refusal, SpkiHash, Time};
 
 /// The node that serves the console.
@@ -61,16 +63,15 @@ pub struct IssuerRequest<'a> {
     pub source: Option<SocketAddr>,
 }
 
-/// Calls an operation with typed messages.
-pub(crate) async fn call<Q: prost::Message, R: prost::Message + Default>(
+/// Calls the operation that takes `request`.
+pub(crate) async fn call<Q: Rpc + Message>(
     backend: &dyn Backend,
     token: Option<&str>,
     source: Option<SocketAddr>,
-    action: Action,
     request: Q,
-) -> Result<R, Refusal> {
-    let request = request.encode_to_vec();
+) -> Result<Q::Response, Refusal> {
+    let (action, request) = (const { Action::of_rpc(Q::PATH) }, request.encode_to_vec());
     let response = backend.call(Call { action, request: &request, token, source }).await?;
-    R::decode(response.as_slice())
+    Q::Response::decode(response.as_slice())
         .map_err(|_| Refusal::new(Reason::Internal, format!("cannot decode the response of {}", action.as_str())))
 }

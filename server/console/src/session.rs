@@ -8,7 +8,8 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
-use types::{Action, Reason, Refusal, Time};
+use proto::rpc::Rpc;
+use types::{Reason, Refusal, Time};
 use zeroize::Zeroizing;
 
 use crate::guard::{RequestInfo, csrf_token, unavailable};
@@ -32,12 +33,8 @@ pub(crate) struct Session {
 
 impl Session {
     /// Calls a unary API operation as the user. The call is authorized and audited like any other.
-    pub(crate) async fn call<Q: prost::Message, R: prost::Message + Default>(
-        &self,
-        action: Action,
-        request: Q,
-    ) -> Result<R, Refusal> {
-        backend::call(&*self.backend, Some(self.token.as_str()), self.source, action, request).await
+    pub(crate) async fn call<Q: Rpc + prost::Message>(&self, request: Q) -> Result<Q::Response, Refusal> {
+        backend::call(&*self.backend, Some(self.token.as_str()), self.source, request).await
     }
 }
 
@@ -50,9 +47,7 @@ impl FromRequestParts<Console> for Session {
             return Err(StatusCode::NOT_FOUND.into_response());
         };
         let Some(token) = info.token(&parts.headers) else { return Err(redirect_to_login(parts)) };
-        let who: Result<WhoAmIResponse, Refusal> =
-            backend::call(&*console.backend, Some(token), info.source, Action::WhoAmI, WhoAmIRequest {}).await;
-        match who {
+        match backend::call(&*console.backend, Some(token), info.source, WhoAmIRequest {}).await {
             Ok(who) => Ok(Self {
                 principal: who.principal.clone(),
                 who,

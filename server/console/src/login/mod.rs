@@ -11,8 +11,8 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use http::{HeaderMap, StatusCode};
 use prost_types::Timestamp;
-use proto::access::v1::{LoginOption, LogoutRequest, LogoutResponse, RedeemLoginLinkRequest, RedeemLoginLinkResponse};
-use types::{Action, Millis, Reason, Refusal};
+use proto::access::v1::{LoginOption, LogoutRequest, RedeemLoginLinkRequest};
+use types::{Millis, Reason, Refusal};
 
 pub(crate) use self::oidc::DiscoveryCache;
 use crate::guard::{RequestInfo, field, is_foreign, message, sentence, status_of};
@@ -59,9 +59,7 @@ async fn redeem_link(
         request_id: String::new(),
         validate_only: false,
     };
-    let redeemed: Result<RedeemLoginLinkResponse, Refusal> =
-        backend::call(&*console.backend, None, info.source, Action::RedeemLoginLink, request).await;
-    match redeemed {
+    match backend::call(&*console.backend, None, info.source, request).await {
         Ok(redeemed) => start_session(&console, &info, &redeemed.token, redeemed.expire_time.as_ref(), HOME),
         Err(refusal) => login_failed(&info, &refusal, HOME),
     }
@@ -73,9 +71,7 @@ async fn log_out(
     Extension(info): Extension<Arc<RequestInfo>>,
     headers: HeaderMap,
 ) -> Response {
-    let result: Result<LogoutResponse, Refusal> =
-        backend::call(&*console.backend, info.token(&headers), info.source, Action::Logout, LogoutRequest::default())
-            .await;
+    let result = backend::call(&*console.backend, info.token(&headers), info.source, LogoutRequest::default()).await;
     if let Err(refusal) = result
         && refusal.reason != Reason::CredentialRejected
     {

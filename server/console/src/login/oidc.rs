@@ -15,7 +15,7 @@ use http::HeaderMap;
 use parking_lot::Mutex;
 use proto::access::v1::{LoginOption, LoginRequest, LoginResponse};
 use serde_json::Value;
-use types::{Action, Millis, Reason, Refusal, Time};
+use types::{Millis, Reason, Refusal, Time};
 use url::Url;
 
 use super::{CALLBACK_PATH, issuer_name, login_failed, next_in, start_session};
@@ -135,7 +135,7 @@ async fn log_in(
     }
     let access_token = json_field(&response, "access_token").unwrap_or_default();
     let request = LoginRequest { id_token, access_token, request_id: String::new(), validate_only: false };
-    backend::call(&*console.backend, None, info.source, Action::Login, request).await
+    backend::call(&*console.backend, None, info.source, request).await
 }
 
 fn authorization_code(query: &str, issuer: &LoginOption) -> Result<String, Refusal> {

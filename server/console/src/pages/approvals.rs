@@ -4,8 +4,7 @@
 
 use axum::response::Response;
 use proto::cluster::v1::{
-    Approval, ApprovalRules, DeleteApprovalRequest, DeleteApprovalResponse, GetApprovalRequest,
-    GetApprovalRulesRequest, ListApprovalsRequest, ListApprovalsResponse,
+    Approval, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest, ListApprovalsRequest,
 };
 use types::Action;
 use types::approvals::ApprovalKind;
@@ -19,8 +18,7 @@ use super::view::{Cell, Link, Part, Section, Tone, short_name};
 pub(crate) async fn list(context: Context) -> Response {
     let page_token = context.param("page").to_owned();
     let request = ListApprovalsRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
-    let (list, rules) =
-        futures::join!(context.call::<ListApprovalsResponse>(Action::ListApprovals, request), rules(&context));
+    let (list, rules) = futures::join!(context.call(request), rules(&context));
     let empty = Part::empty("No pending requests", "A protected change waits here until enough admins approve it.", "");
     let pending = match list {
         Ok(list) => Listing { items: list.approvals, next: list.next_page_token }.parts(&context, table, empty),
@@ -36,7 +34,7 @@ pub(crate) async fn list(context: Context) -> Response {
 pub(crate) async fn show(context: Context) -> Response {
     let id = context.param("id");
     let (title, name) = (format!("Request {id}"), format!("approvals/{id}"));
-    let approval: Approval = match context.call(Action::GetApproval, GetApprovalRequest { name }).await {
+    let approval = match context.call(GetApprovalRequest { name }).await {
         Ok(approval) => approval,
         Err(failure) => return Page::failed(APPROVALS, &title, &failure).render(&context),
     };
@@ -76,7 +74,7 @@ pub(crate) async fn delete(context: Context) -> Response {
     if context.is_post {
         let (name, request_id) = (format!("approvals/{id}"), context.request_id());
         let request = DeleteApprovalRequest { name, request_id, validate_only: false };
-        match context.call::<DeleteApprovalResponse>(Action::DeleteApproval, request).await {
+        match context.call(request).await {
             Ok(_) => return context.redirect(APPROVALS.path, &format!("Deleted request {id}.")),
             Err(error) => failure = Some(error),
         }
@@ -93,7 +91,7 @@ async fn rules(context: &Context) -> Option<Section> {
     if context.is_refresh || !context.access.allows(Action::GetApprovalRules, "") {
         return None;
     }
-    let parts = match context.call::<ApprovalRules>(Action::GetApprovalRules, GetApprovalRulesRequest {}).await {
+    let parts = match context.call(GetApprovalRulesRequest {}).await {
         Ok(rules) if rules.enabled => {
             let rows = ApprovalKind::ALL.map(|kind| {
                 let required = match rules.thresholds.get(kind.as_str()) {

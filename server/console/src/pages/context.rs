@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use http::Method;
 use prost::Message;
 use prost_types::Duration;
+use proto::rpc::Rpc;
 use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, CheckName, ExceptionName, KeyName, Millis, NamespaceName, RequestId};
 
@@ -113,8 +114,9 @@ impl Context {
     }
 
     /// Calls the API as the user.
-    pub(crate) async fn call<R: Message + Default>(&self, action: Action, request: impl Message) -> Result<R, Failure> {
-        let result = self.session.call(action, request).await.map_err(|refusal| Failure { action, refusal });
+    pub(crate) async fn call<Q: Rpc + Message>(&self, request: Q) -> Result<Q::Response, Failure> {
+        let action = const { Action::of_rpc(Q::PATH) };
+        let result = self.session.call(request).await.map_err(|refusal| Failure { action, refusal });
         if result.as_ref().is_err_and(|failure| !failure.is_transient()) {
             self.refused.store(true, Ordering::Relaxed);
         }

@@ -1,9 +1,7 @@
 //! The list of findings, and the page on which one is examined and resolved.
 
 use axum::response::Response;
-use proto::security::v1::{
-    Chart, Finding, GetFindingRequest, ListFindingsRequest, ListFindingsResponse, ResolveFindingRequest,
-};
+use proto::security::v1::{Chart, Finding, GetFindingRequest, ListFindingsRequest, ResolveFindingRequest};
 use types::Action;
 use types::detection::COMPLIANCE_RULE;
 
@@ -30,7 +28,7 @@ pub(crate) async fn list(context: Context) -> Response {
         let parent = parent(&FINDINGS.namespace(context));
         let request = ListFindingsRequest { parent, page_size: PAGE_SIZE, page_token, filter: filter.clone() };
         async move {
-            let list: ListFindingsResponse = context.call(Action::ListFindings, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.findings, next: list.next_page_token })
         }
     });
@@ -63,14 +61,14 @@ pub(crate) async fn show(context: Context) -> Response {
             request_id: context.request_id(),
             validate_only: false,
         };
-        match context.call::<Finding>(Action::ResolveFinding, request).await {
+        match context.call(request).await {
             Ok(finding) => {
                 return context.redirect(&href(&name), &format!("Resolved finding {id} as {}.", finding.verdict));
             }
             Err(error) => failure = Some(error),
         }
     }
-    let finding: Finding = match context.call(Action::GetFinding, GetFindingRequest { name }).await {
+    let finding = match context.call(GetFindingRequest { name }).await {
         Ok(finding) => finding,
         Err(error) => {
             return Page::failed(FINDINGS, &format!("Finding {id}"), &failure.unwrap_or(error)).render(&context);

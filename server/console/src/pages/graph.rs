@@ -2,7 +2,6 @@
 
 use axum::response::Response;
 use proto::security::v1::{GetServiceGraphRequest, ServiceEdge, ServiceGraph};
-use types::Action;
 
 use super::context::Context;
 use super::layout::Page;
@@ -18,10 +17,7 @@ pub(crate) async fn show(context: Context) -> Response {
     let search = context.param("q");
     let max_edges = if search.is_empty() { EDGES_SHOWN } else { EDGES_SEARCHED };
     let request = GetServiceGraphRequest { parent: parent(&GRAPH.namespace(&context)), max_edges };
-    let (switcher, graph) = futures::join!(
-        GRAPH.switcher(&context, "All namespaces"),
-        context.call::<ServiceGraph>(Action::GetServiceGraph, request)
-    );
+    let (switcher, graph) = futures::join!(GRAPH.switcher(&context, "All namespaces"), context.call(request));
     let (diagram, table) = match graph {
         Ok(graph) => parts(graph, search),
         Err(failure) => (failure.parts(), vec![Part::Text("The connections cannot be loaded.".to_owned())]),

@@ -1,6 +1,6 @@
 //! The areas of the console, which of them a user is offered, and the namespace that each shows.
 
-use proto::cluster::v1::{ListNamespacesRequest, ListNamespacesResponse};
+use proto::cluster::v1::ListNamespacesRequest;
 use types::Action;
 
 use super::context::{Context, url};
@@ -243,7 +243,7 @@ async fn all_namespaces(context: &Context) -> Option<Vec<String>> {
         return None;
     }
     let request = ListNamespacesRequest { page_size: SWITCHER_NAMESPACES_MAX, ..Default::default() };
-    let list: ListNamespacesResponse = context.call(Action::ListNamespaces, request).await.ok()?;
+    let list = context.call(request).await.ok()?;
     let names = list.namespaces.iter().map(|namespace| short_name(&namespace.name).to_owned()).collect();
     list.next_page_token.is_empty().then_some(names)
 }

@@ -2,8 +2,7 @@
 
 use axum::response::Response;
 use proto::access::v1::{
-    ContextAttribute, EvaluatePoliciesRequest, EvaluatePoliciesResponse, Evaluation, HypotheticalRequest,
-    ListPoliciesRequest, ListPoliciesResponse, Policy,
+    ContextAttribute, EvaluatePoliciesRequest, Evaluation, HypotheticalRequest, ListPoliciesRequest, Policy,
 };
 use types::{Action, Scope};
 
@@ -22,10 +21,8 @@ pub(crate) async fn list(context: Context) -> Response {
     } else {
         (parent(&namespace), format!("--namespace {namespace}"))
     };
-    let (switcher, list) = futures::join!(
-        POLICIES.switcher(&context, "Cluster-wide"),
-        context.call::<ListPoliciesResponse>(Action::ListPolicies, ListPoliciesRequest { parent })
-    );
+    let (switcher, list) =
+        futures::join!(POLICIES.switcher(&context, "Cluster-wide"), context.call(ListPoliciesRequest { parent }));
     let sections = match list {
         Ok(list) if list.policies.is_empty() => {
             let text = "Roles decide what is allowed. Add Cedar policies for finer rules.";
@@ -78,7 +75,7 @@ fn policy_section(policy: Policy) -> Section {
 
 async fn evaluate(context: &Context) -> Result<Evaluation, Failure> {
     let request = evaluation_request(context).map_err(|text| Failure::invalid(Action::EvaluatePolicies, text))?;
-    let mut response: EvaluatePoliciesResponse = context.call(Action::EvaluatePolicies, request).await?;
+    let mut response = context.call(request).await?;
     response.evaluations.pop().ok_or_else(|| Failure::invalid(Action::EvaluatePolicies, "the node returned no result"))
 }
 

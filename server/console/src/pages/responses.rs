@@ -2,8 +2,8 @@
 
 use axum::response::Response;
 use proto::security::v1::{
-    self as wire, GetSecuritySettingsRequest, ListResponsesRequest, ListResponsesResponse, SecuritySettings,
-    UndoResponseRequest, UpdateSecuritySettingsRequest,
+    self as wire, GetSecuritySettingsRequest, ListResponsesRequest, SecuritySettings, UndoResponseRequest,
+    UpdateSecuritySettingsRequest,
 };
 use types::Action;
 
@@ -29,7 +29,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let (switcher, settings, list) = futures::join!(
         RESPONSES.switcher(&context, "All namespaces"),
         settings_section(&context),
-        context.call::<ListResponsesResponse>(Action::ListResponses, request)
+        context.call(request)
     );
     let may_undo = context.access.allows(Action::UndoResponse, &namespace);
     let empty = Part::empty("No responses yet", "A response starts when a finding has strong enough evidence.", "");
@@ -57,7 +57,7 @@ pub(crate) async fn undo(context: Context) -> Response {
             request_id: context.request_id(),
             validate_only: false,
         };
-        match context.call::<wire::Response>(Action::UndoResponse, request).await {
+        match context.call(request).await {
             Ok(_) => return context.redirect(&findings::href(id), &format!("Undid response {id}.")),
             Err(error) => failure = Some(error),
         }
@@ -83,7 +83,7 @@ pub(crate) async fn change_mode(context: Context) -> Response {
             request_id: context.request_id(),
             ..Default::default()
         };
-        match context.call::<SecuritySettings>(Action::UpdateSecuritySettings, request).await {
+        match context.call(request).await {
             Ok(settings) => {
                 return context.redirect(RESPONSES.path, &format!("The response mode is now {}.", settings.mode));
             }
@@ -153,7 +153,7 @@ pub(crate) fn mode(mode: &str) -> Cell {
 }
 
 async fn settings(context: &Context) -> Result<SecuritySettings, Failure> {
-    context.call(Action::GetSecuritySettings, GetSecuritySettingsRequest {}).await
+    context.call(GetSecuritySettingsRequest {}).await
 }
 
 async fn settings_section(context: &Context) -> Option<Section> {

@@ -1,7 +1,7 @@
 //! The list of role bindings, and the form that grants a role.
 
 use axum::response::Response;
-use proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest, ListBindingsResponse};
+use proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest};
 use types::{Action, Role, Scope};
 
 use super::context::{Context, url};
@@ -21,7 +21,7 @@ pub(crate) async fn list(context: Context) -> Response {
         let filter = search_filter("principal", "", search);
         let request = ListBindingsRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListBindingsResponse = context.call(Action::ListBindings, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.bindings, next: list.next_page_token })
         }
     });
@@ -94,7 +94,7 @@ async fn submit(context: &Context, namespace: &str) -> Result<Binding, Failure> 
         request_id: context.request_id(),
         validate_only: false,
     };
-    context.call(Action::GrantRole, request).await
+    context.call(request).await
 }
 
 fn table(context: &Context, bindings: &[Binding]) -> Part {

@@ -1,8 +1,7 @@
 //! The list of detection rules. They are changed with the CLI.
 
 use axum::response::Response;
-use proto::security::v1::{ListRulesRequest, ListRulesResponse, Rule};
-use types::Action;
+use proto::security::v1::{ListRulesRequest, Rule};
 
 use super::context::Context;
 use super::findings::severity;
@@ -15,7 +14,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let (search, page_token) = (context.param("q"), context.param("page").to_owned());
     let filter = search_filter("name", "rules/", search);
     let request = ListRulesRequest { page_size: PAGE_SIZE, page_token, filter };
-    let parts = match context.call::<ListRulesResponse>(Action::ListRules, request).await {
+    let parts = match context.call(request).await {
         Ok(list) => Listing { items: list.rules, next: list.next_page_token }.parts(&context, table, no_matches()),
         Err(failure) => failure.parts(),
     };

@@ -2,7 +2,7 @@
 //! passes through a browser.
 
 use axum::response::Response;
-use proto::kms::v1::{Hold, ListHoldsRequest, ListHoldsResponse, ListSubjectsRequest, ListSubjectsResponse, Subject};
+use proto::kms::v1::{Hold, ListHoldsRequest, ListSubjectsRequest, ListSubjectsResponse, Subject};
 use types::Action;
 
 use super::context::Context;
@@ -15,10 +15,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
     let namespace = SUBJECTS.namespace(context);
     let request = ListSubjectsRequest { parent: parent(&namespace), page_size: 1, ..Default::default() };
-    let (switcher, counts) = futures::join!(
-        SUBJECTS.switcher(context, ""),
-        context.call::<ListSubjectsResponse>(Action::ListSubjects, request)
-    );
+    let (switcher, counts) = futures::join!(SUBJECTS.switcher(context, ""), context.call(request));
     let page =
         Page::main(SUBJECTS, "People whose data is encrypted with their own keys. Only hashes of IDs are stored.")
             .filters(Form::filters(SUBJECTS.path, "Apply").field(switcher));
@@ -58,7 +55,7 @@ async fn erasures(context: &Context, namespace: &str, erased_count: u64) -> Vec<
         let filter = "state = erased".to_owned();
         let request = ListSubjectsRequest { parent: parent(namespace), page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListSubjectsResponse = context.call(Action::ListSubjects, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.subjects, next: list.next_page_token })
         }
     });
@@ -74,7 +71,7 @@ async fn holds(context: &Context, namespace: &str) -> Option<Section> {
         return None;
     }
     let request = ListHoldsRequest { parent: parent(namespace), page_size: PAGE_SIZE, ..Default::default() };
-    let parts = match context.call::<ListHoldsResponse>(Action::ListHolds, request).await {
+    let parts = match context.call(request).await {
         Ok(list) if list.holds.is_empty() => {
             let command = format!("chancery privacy hold create NAME --reason REASON --namespace {namespace}");
             vec![Part::empty("No legal holds", "A hold blocks erasure until it is released.", &command)]

@@ -4,7 +4,7 @@ pub(crate) mod record;
 
 use axum::response::Response;
 use prost_types::Timestamp;
-use proto::audit::v1::{Record, SearchRequest, SearchResponse};
+use proto::audit::v1::{Record, SearchRequest};
 use types::Action;
 
 use super::context::Context;
@@ -60,7 +60,7 @@ async fn results(context: &Context) -> Result<Vec<Part>, Failure> {
         page_token: param("page"),
         ..Default::default()
     };
-    let response: SearchResponse = context.call(Action::SearchRecords, request).await?;
+    let response = context.call(request).await?;
     let mut parts = Vec::new();
     if !response.unreachable_nodes.is_empty() {
         let nodes: Vec<String> = response.unreachable_nodes.iter().map(|node| format!("node-{node}")).collect();

@@ -4,7 +4,7 @@ use audit::note::NoteVerifier;
 use audit::proof::verify_inclusion;
 use audit::{Checkpoint, Hash, Head, LogName, leaf_hash};
 use axum::response::Response;
-use proto::audit::v1::{GetHeadsRequest, GetHeadsResponse, GetInclusionProofRequest, InclusionProof, Record};
+use proto::audit::v1::{GetHeadsRequest, GetInclusionProofRequest, InclusionProof, Record};
 use types::{Action, Reason, Refusal};
 
 use crate::pages::context::Context;
@@ -37,14 +37,14 @@ pub(crate) async fn show(context: Context) -> Response {
 async fn fetch_proof(context: &Context, log: LogName, index: u64) -> Result<(Head, InclusionProof), Failure> {
     // Catching up makes every node commit its head, so it is requested only for a record that is not covered yet.
     for catch_up in [false, true] {
-        let heads: GetHeadsResponse = context.call(Action::GetHead, GetHeadsRequest { catch_up }).await?;
+        let heads = context.call(GetHeadsRequest { catch_up }).await?;
         let Some(note) = heads.checkpoints.get(&log.to_string()) else { continue };
         let head = open_checkpoint(note, &heads.public_key).filter(|head| head.log == log).ok_or_else(|| {
             Failure::invalid(Action::GetHead, "the log's checkpoint is invalid: run `chancery audit verify`")
         })?;
         if index < head.size {
             let request = GetInclusionProofRequest { log: log.to_string(), index, log_size: head.size };
-            return Ok((head, context.call(Action::GetInclusionProof, request).await?));
+            return Ok((head, context.call(request).await?));
         }
     }
     let refusal = Refusal::new(Reason::NotFound, format!("log `{log}` has no committed record {index}"));

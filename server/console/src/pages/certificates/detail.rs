@@ -71,7 +71,7 @@ pub(crate) async fn revoke(context: Context) -> Response {
 }
 
 async fn fetch(context: &Context) -> Result<Certificate, Failure> {
-    context.call(Action::GetCertificate, GetCertificateRequest { name: requested_name(context) }).await
+    context.call(GetCertificateRequest { name: requested_name(context) }).await
 }
 
 async fn submit(context: &Context) -> Result<Certificate, Failure> {
@@ -83,7 +83,7 @@ async fn submit(context: &Context) -> Result<Certificate, Failure> {
         request_id: context.request_id(),
         ..Default::default()
     };
-    context.call(Action::RevokeCertificate, request).await
+    context.call(request).await
 }
 
 /// Returns the resource name of the certificate in the URL's path.

@@ -6,10 +6,7 @@
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use proto::ca::v1::{
-    Certificate, CertificateKeyType, CreateCertificateRequest, ListCertificateProfilesRequest,
-    ListCertificateProfilesResponse,
-};
+use proto::ca::v1::{Certificate, CertificateKeyType, CreateCertificateRequest, ListCertificateProfilesRequest};
 use types::Action;
 
 use super::href;
@@ -42,7 +39,7 @@ pub(crate) async fn show(context: Context) -> Response {
         }
     }
     let request = ListCertificateProfilesRequest { parent: parent(&namespace), page_size: 1_000, ..Default::default() };
-    let list = match context.call::<ListCertificateProfilesResponse>(Action::ListCertificateProfiles, request).await {
+    let list = match context.call(request).await {
         Ok(list) if list.profiles.is_empty() => return page.section(set_up(&namespace)).render(&context),
         Ok(list) => list.profiles,
         Err(error) => return Page::failed(CERTIFICATES, TITLE, &failure.unwrap_or(error)).render(&context),
@@ -80,7 +77,7 @@ async fn submit(context: &Context, namespace: &str) -> Result<Certificate, Failu
         request_id: context.request_id(),
         ..Default::default()
     };
-    context.call(Action::CreateCertificate, request).await
+    context.call(request).await
 }
 
 fn set_up(namespace: &str) -> Section {

@@ -3,9 +3,7 @@
 use axum::response::Response;
 use proto::ca::v1::{
     CertificateIssuer, CertificateIssuerStatus, CertificateIssuerVersionState, ListCertificateIssuersRequest,
-    ListCertificateIssuersResponse,
 };
-use types::Action;
 
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
@@ -31,7 +29,7 @@ pub(crate) async fn list(context: Context) -> Response {
 /// Returns all issuers. Their maximum number fits in one page of the default size.
 pub(crate) async fn fetch(context: &Context) -> Result<Vec<CertificateIssuer>, Failure> {
     let request = ListCertificateIssuersRequest::default();
-    Ok(context.call::<ListCertificateIssuersResponse>(Action::ListCertificateIssuers, request).await?.issuers)
+    Ok(context.call(request).await?.issuers)
 }
 
 fn section(issuer: &CertificateIssuer) -> Section {

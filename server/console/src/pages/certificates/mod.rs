@@ -6,7 +6,7 @@ pub(crate) mod issuers;
 pub(crate) mod profiles;
 
 use axum::response::Response;
-use proto::ca::v1::{Certificate, CertificateState, ListCertificatesRequest, ListCertificatesResponse};
+use proto::ca::v1::{Certificate, CertificateState, ListCertificatesRequest};
 use types::limits::CERTIFICATE_EXPIRY_WARNING;
 use types::{Action, Time};
 
@@ -33,7 +33,7 @@ pub(crate) async fn list(context: Context) -> Response {
             expires_within: CERTIFICATE_EXPIRY_WARNING.to_std().try_into().ok().filter(|_| show == "expiring"),
         };
         async move {
-            let list: ListCertificatesResponse = context.call(Action::ListCertificates, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.certificates, next: list.next_page_token })
         }
     });

@@ -1,11 +1,7 @@
 //! A namespace's certificate profiles, and the ACME accounts that use them. Both are changed with the CLI.
 
 use axum::response::Response;
-use proto::ca::v1::{
-    AcmeAccount, ListAcmeAccountsRequest, ListAcmeAccountsResponse, ListCertificateProfilesRequest,
-    ListCertificateProfilesResponse, PkiProfile,
-};
-use types::Action;
+use proto::ca::v1::{AcmeAccount, ListAcmeAccountsRequest, ListCertificateProfilesRequest, PkiProfile};
 
 use crate::pages::context::Context;
 use crate::pages::layout::Page;
@@ -23,7 +19,7 @@ pub(crate) async fn list(context: Context) -> Response {
         let (parent, filter) = (parent(&namespace), String::new());
         let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListCertificateProfilesResponse = context.call(Action::ListCertificateProfiles, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.profiles, next: list.next_page_token })
         }
     });
@@ -45,7 +41,7 @@ pub(crate) async fn list_accounts(context: Context) -> Response {
         let (parent, filter) = (parent(&namespace), String::new());
         let request = ListAcmeAccountsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListAcmeAccountsResponse = context.call(Action::ListAcmeAccounts, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.accounts, next: list.next_page_token })
         }
     });

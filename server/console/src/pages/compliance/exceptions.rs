@@ -1,10 +1,7 @@
 //! The list of compliance exceptions, and the forms that create and delete one.
 
 use axum::response::Response;
-use proto::compliance::v1::{
-    CreateExceptionRequest, DeleteExceptionRequest, DeleteExceptionResponse, Exception, ListExceptionsRequest,
-    ListExceptionsResponse,
-};
+use proto::compliance::v1::{CreateExceptionRequest, DeleteExceptionRequest, Exception, ListExceptionsRequest};
 use types::Action;
 
 use crate::pages::context::Context;
@@ -53,7 +50,7 @@ pub(crate) async fn delete(context: Context) -> Response {
             request_id: context.request_id(),
             validate_only: false,
         };
-        match context.call::<DeleteExceptionResponse>(Action::DeleteException, request).await {
+        match context.call(request).await {
             Ok(_) => return context.redirect(COMPLIANCE.path, &format!("Deleted exception {name}.")),
             Err(error) => failure = Some(error),
         }
@@ -75,7 +72,7 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
     let request = ListExceptionsRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
     let may_delete = context.access.allows(Action::DeleteException, "");
     let empty = Part::empty("No exceptions", "An exception accepts a failure for a limited time.", "");
-    let parts = match context.call::<ListExceptionsResponse>(Action::ListExceptions, request).await {
+    let parts = match context.call(request).await {
         Ok(list) => {
             let listing = Listing { items: list.exceptions, next: list.next_page_token };
             listing.parts(context, |exceptions| table(exceptions, may_delete), empty)
@@ -97,7 +94,7 @@ async fn submit(context: &Context) -> Result<Exception, Failure> {
         request_id: context.request_id(),
         validate_only: false,
     };
-    context.call(Action::CreateException, request).await
+    context.call(request).await
 }
 
 fn table(exceptions: &[Exception], may_delete: bool) -> Part {

@@ -4,7 +4,7 @@
 pub(super) mod exceptions;
 
 use axum::response::Response;
-use proto::compliance::v1::{CheckResult, ComplianceStatus, GetComplianceStatusRequest};
+use proto::compliance::v1::{CheckResult, GetComplianceStatusRequest};
 use types::Action;
 
 use super::context::{Context, url};
@@ -15,10 +15,7 @@ use super::view::{Cell, Field, Form, Link, Metric, Part, Section, Tone, short_na
 pub(crate) async fn list(context: Context) -> Response {
     let framework = context.param("framework");
     let request = GetComplianceStatusRequest { framework: framework.to_owned(), checks: Vec::new() };
-    let (status, exceptions) = futures::join!(
-        context.call::<ComplianceStatus>(Action::GetComplianceStatus, request),
-        exceptions::section(&context)
-    );
+    let (status, exceptions) = futures::join!(context.call(request), exceptions::section(&context));
     let mut status = match status {
         Ok(status) => status,
         Err(failure) => return Page::failed(COMPLIANCE, COMPLIANCE.label, &failure).render(&context),
@@ -43,7 +40,7 @@ pub(crate) async fn list(context: Context) -> Response {
 pub(crate) async fn show(context: Context) -> Response {
     let id = context.param("check");
     let request = GetComplianceStatusRequest { framework: String::new(), checks: vec![id.to_owned()] };
-    let status: ComplianceStatus = match context.call(Action::GetComplianceStatus, request).await {
+    let status = match context.call(request).await {
         Ok(status) => status,
         Err(failure) => return Page::failed(COMPLIANCE, id, &failure).render(&context),
     };

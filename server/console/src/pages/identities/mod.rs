@@ -5,10 +5,9 @@ pub(crate) mod workload;
 
 use axum::response::Response;
 use proto::ca::v1::{
-    Agent, Entry, EntryState, ListAgentsRequest, ListAgentsResponse, ListEntriesRequest, ListEntriesResponse,
-    ListRevocationsRequest, ListRevocationsResponse, Revocation,
+    Agent, Entry, EntryState, ListAgentsRequest, ListEntriesRequest, ListRevocationsRequest, Revocation,
 };
-use proto::cluster::v1::{GetNamespaceRequest, Namespace};
+use proto::cluster::v1::GetNamespaceRequest;
 use types::{Action, Time};
 
 use super::context::{Context, url};
@@ -24,7 +23,7 @@ pub(crate) async fn list_entries(context: Context) -> Response {
         let filter = search_filter("spiffe_id", "", search);
         let request = ListEntriesRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListEntriesResponse = context.call(Action::ListEntries, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.entries, next: list.next_page_token })
         }
     });
@@ -63,7 +62,7 @@ pub(crate) async fn list_agents(context: Context) -> Response {
         let filter = search_filter("name", "agents/", search);
         let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListAgentsResponse = context.call(Action::ListAgents, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.agents, next: list.next_page_token })
         }
     });
@@ -89,7 +88,7 @@ async fn revocations(context: &Context, namespace: &str) -> Option<Section> {
         return None;
     }
     let request = ListRevocationsRequest { parent: parent(namespace), page_size: PAGE_SIZE, ..Default::default() };
-    let parts = match context.call::<ListRevocationsResponse>(Action::ListRevocations, request).await {
+    let parts = match context.call(request).await {
         Err(failure) => failure.parts(),
         Ok(list) if list.revocations.is_empty() => vec![Part::Text("There are none in this namespace.".to_owned())],
         Ok(list) => {
@@ -112,7 +111,7 @@ async fn path_prefixes(context: &Context, namespace: &str) -> Option<Section> {
         return None;
     }
     let request = GetNamespaceRequest { name: parent(namespace) };
-    let parts = match context.call::<Namespace>(Action::GetNamespace, request).await {
+    let parts = match context.call(request).await {
         Err(failure) => failure.parts(),
         Ok(row) if row.path_prefixes.is_empty() && row.removed_path_prefixes.is_empty() => return None,
         Ok(row) => {

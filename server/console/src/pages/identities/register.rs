@@ -2,7 +2,6 @@
 
 use axum::response::Response;
 use proto::ca::v1::{CreateEntryRequest, Entry};
-use types::Action;
 
 use super::workload;
 use crate::pages::context::Context;
@@ -57,5 +56,5 @@ async fn submit(context: &Context, namespace: &str) -> Result<Entry, Failure> {
         request_id: context.request_id(),
         validate_only: false,
     };
-    context.call(Action::CreateEntry, request).await
+    context.call(request).await
 }

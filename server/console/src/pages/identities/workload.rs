@@ -5,12 +5,11 @@
 use axum::response::Response;
 use ca::Template;
 use futures::future::join_all;
-use proto::audit::v1::{Record, SearchRequest, SearchResponse};
+use proto::audit::v1::{Record, SearchRequest};
 use proto::ca::v1::{
-    Bundle, Entry, EntryState, GetBundleRequest, ListAgentsRequest, ListAgentsResponse, ListEntriesRequest,
-    ListEntriesResponse, ListRevocationsRequest, ListRevocationsResponse,
+    Entry, EntryState, GetBundleRequest, ListAgentsRequest, ListEntriesRequest, ListRevocationsRequest,
 };
-use proto::security::v1::{ListResponsesRequest, ListResponsesResponse};
+use proto::security::v1::ListResponsesRequest;
 use types::shell::shell_quote;
 use types::{Action, Millis, Reason, Role, SpiffeId, Time};
 
@@ -92,7 +91,7 @@ impl<'a> Workload<'a> {
         let id = if name.starts_with("spiffe://") {
             name.to_owned()
         } else {
-            let bundle: Bundle = context.call(Action::GetBundle, GetBundleRequest {}).await?;
+            let bundle = context.call(GetBundleRequest {}).await?;
             format!("spiffe://{}{}", bundle.trust_domain, path(&namespace, name))
         };
         let parsed = SpiffeId::parse(&id.replace(['{', '}'], ""));
@@ -105,7 +104,7 @@ impl<'a> Workload<'a> {
         let mut entries = Listing::fetch_all(|page_token| async move {
             let (parent, filter) = (parent(namespace), self.filter());
             let request = ListEntriesRequest { parent, page_size: 1_000, page_token, filter };
-            let list: ListEntriesResponse = context.call(Action::ListEntries, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.entries, next: list.next_page_token })
         })
         .await?;
@@ -205,7 +204,7 @@ impl<'a> Workload<'a> {
         }
         let agents = Listing::fetch_all(|page_token| async move {
             let request = ListAgentsRequest { page_size: 1_000, page_token, filter: format!("name = {}", quote(name)) };
-            let list: ListAgentsResponse = context.call(Action::ListAgents, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.agents, next: list.next_page_token })
         })
         .await?;
@@ -240,7 +239,7 @@ impl<'a> Workload<'a> {
         let listing = Listing::fetch_all(|page_token| async move {
             let (parent, filter) = (parent(&self.namespace), self.filter());
             let request = ListRevocationsRequest { parent, page_size: 1_000, page_token, filter };
-            let list: ListRevocationsResponse = self.context.call(Action::ListRevocations, request).await?;
+            let list = self.context.call(request).await?;
             Ok(Listing { items: list.revocations, next: list.next_page_token })
         })
         .await?;
@@ -269,7 +268,7 @@ impl<'a> Workload<'a> {
                 format!("state = active AND subject = {}", quote(&self.id)),
             );
             let request = ListResponsesRequest { parent, page_size: 1_000, page_token, filter };
-            let list: ListResponsesResponse = self.context.call(Action::ListResponses, request).await?;
+            let list = self.context.call(request).await?;
             Ok(Listing { items: list.responses, next: list.next_page_token })
         })
         .await?;
@@ -321,7 +320,7 @@ impl<'a> Workload<'a> {
 
     async fn search(&self, request: SearchRequest) -> Result<Vec<Record>, Failure> {
         let request = SearchRequest { namespace: self.scope(Action::SearchRecords).to_owned(), ..request };
-        Ok(self.context.call::<SearchResponse>(Action::SearchRecords, request).await?.records)
+        Ok(self.context.call(request).await?.records)
     }
 
     fn allows(&self, action: Action) -> bool {

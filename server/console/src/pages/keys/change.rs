@@ -98,7 +98,7 @@ async fn create_key(context: &Context, namespace: &str) -> Result<Key, Failure> 
             return Err(invalid(format!("the label `{name}` is given twice")));
         }
     }
-    context.call(Action::CreateKey, request).await
+    context.call(request).await
 }
 
 /// Executes the change, and returns its result in words.
@@ -106,15 +106,15 @@ async fn change_key(context: &Context, action: Action) -> Result<String, Failure
     let (name, request_id, short) = (requested_name(context), context.request_id(), context.param("key"));
     match action {
         Action::RotateKey => {
-            let key: Key = context.call(action, RotateKeyRequest { name, request_id, ..Default::default() }).await?;
+            let key = context.call(RotateKeyRequest { name, request_id, ..Default::default() }).await?;
             Ok(format!("Rotated key {short}. Its primary version is now {}.", key.primary_version))
         }
         Action::DisableKey => {
-            context.call::<Key>(action, DisableKeyRequest { name, request_id, ..Default::default() }).await?;
+            context.call(DisableKeyRequest { name, request_id, ..Default::default() }).await?;
             Ok(format!("Disabled key {short}."))
         }
         _ => {
-            context.call::<Key>(action, EnableKeyRequest { name, request_id, ..Default::default() }).await?;
+            context.call(EnableKeyRequest { name, request_id, ..Default::default() }).await?;
             Ok(format!("Enabled key {short}."))
         }
     }

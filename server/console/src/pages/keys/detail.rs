@@ -2,8 +2,7 @@
 
 use axum::response::Response;
 use proto::kms::v1::{
-    Derivation, GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeyVersionsResponse, MaskingTemplate,
-    VersionState,
+    Derivation, GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, MaskingTemplate, VersionState,
 };
 use types::Action;
 
@@ -19,7 +18,7 @@ const CHART_VERSIONS: usize = 6;
 
 pub(crate) async fn show(context: Context) -> Response {
     let (namespace, title, name) = (context.param("ns"), context.param("key"), requested_name(&context));
-    let key: Key = match context.call(Action::GetKey, GetKeyRequest { name: name.clone() }).await {
+    let key = match context.call(GetKeyRequest { name: name.clone() }).await {
         Ok(key) => key,
         Err(failure) => return Page::failed(KEYS, title, &failure).render(&context),
     };
@@ -104,7 +103,7 @@ fn details(key: &Key) -> Vec<Part> {
 async fn usage_and_versions(context: &Context, parent: String) -> (Vec<Part>, Option<Vec<Part>>) {
     let page_token = context.param("page").to_owned();
     let request = ListKeyVersionsRequest { parent, page_size: PAGE_SIZE, page_token, filter: String::new() };
-    let list: ListKeyVersionsResponse = match context.call(Action::ListKeyVersions, request).await {
+    let list = match context.call(request).await {
         Ok(list) => list,
         Err(failure) => return (failure.parts(), None),
     };

@@ -5,7 +5,7 @@ pub(crate) mod detail;
 pub(crate) mod trial;
 
 use axum::response::Response;
-use proto::kms::v1::{Algorithm, Key, ListKeysRequest, ListKeysResponse, VersionState};
+use proto::kms::v1::{Algorithm, Key, ListKeysRequest, VersionState};
 use types::{Action, KeyName};
 
 use super::context::{Context, url};
@@ -21,7 +21,7 @@ pub(crate) async fn list(context: Context) -> Response {
         let filter = search_filter("name", &format!("namespaces/{namespace}/keys/"), search);
         let request = ListKeysRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
         async move {
-            let list: ListKeysResponse = context.call(Action::ListKeys, request).await?;
+            let list = context.call(request).await?;
             Ok(Listing { items: list.keys, next: list.next_page_token })
         }
     });

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use proto::kms::v1::{
     DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, GetKeyRequest, Key, Purpose, SignRequest,
-    SignResponse, VerifyRequest, VerifyResponse,
+    SignResponse, VerifyRequest,
 };
 use types::Action;
 
@@ -30,7 +30,7 @@ struct Values {
 
 pub(crate) async fn show(context: Context) -> Response {
     let (title, name) = (format!("Try key {}", context.param("key")), requested_name(&context));
-    let key: Key = match context.call(Action::GetKey, GetKeyRequest { name: name.clone() }).await {
+    let key = match context.call(GetKeyRequest { name: name.clone() }).await {
         Ok(key) => key,
         Err(failure) => return Page::failed(KEYS, &title, &failure).render(&context),
     };
@@ -104,7 +104,7 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
         Action::Encrypt => {
             let plaintext = std::mem::take(&mut values.plaintext).into_bytes();
             let request = EncryptRequest { name, plaintext, ..Default::default() };
-            let EncryptResponse { ciphertext, version, .. } = context.call(action, request).await?;
+            let EncryptResponse { ciphertext, version, .. } = context.call(request).await?;
             values.ciphertext = STANDARD.encode(ciphertext);
             vec![done("Encrypted", version, "The ciphertext is now in the Decrypt form.")]
         }
@@ -112,7 +112,7 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
             let ciphertext = decode(&values.ciphertext).map_err(|_| invalid("this is not a ciphertext"))?;
             let request =
                 DecryptRequest { parent: parent(context.param("ns")), name, ciphertext, ..Default::default() };
-            let DecryptResponse { plaintext, version, .. } = context.call(action, request).await?;
+            let DecryptResponse { plaintext, version, .. } = context.call(request).await?;
             match String::from_utf8(plaintext) {
                 Ok(text) => vec![done("Decrypted", version, "The plaintext is:"), Part::Command(text)],
                 Err(_) => vec![done("Decrypted", version, "The plaintext is not text. Use the command to get it.")],
@@ -120,7 +120,7 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
         }
         Action::Sign => {
             let request = SignRequest { name, message, ..Default::default() };
-            let SignResponse { signature, version, .. } = context.call(action, request).await?;
+            let SignResponse { signature, version, .. } = context.call(request).await?;
             (values.signature, values.version) = (STANDARD.encode(signature), version.to_string());
             vec![done("Signed", version, "The signature is now in the Verify form.")]
         }
@@ -128,7 +128,7 @@ async fn execute(context: &Context, action: Action, values: &mut Values) -> Resu
             let signature = decode(&values.signature).map_err(|_| invalid("the signature is not base64"))?;
             let version = values.version.trim().parse().map_err(|_| invalid("the key version is not a number"))?;
             let request = VerifyRequest { name, version, message, signature, ..Default::default() };
-            context.call::<VerifyResponse>(action, request).await?;
+            context.call(request).await?;
             vec![done("Verified", version, "The signature is valid.")]
         }
     })

@@ -4,11 +4,9 @@
 
 use futures::future::join_all;
 use prost_types::Timestamp;
-use proto::ca::v1::{ApiTls, GetApiTlsRequest, ListAgentsRequest, ListAgentsResponse};
-use proto::cluster::v1::{
-    ClusterStatus, ListNamespacesRequest, ListNamespacesResponse, ListOperatorsRequest, ListOperatorsResponse,
-};
-use proto::kms::v1::{ListKeysRequest, ListKeysResponse};
+use proto::ca::v1::{GetApiTlsRequest, ListAgentsRequest};
+use proto::cluster::v1::{ClusterStatus, ListNamespacesRequest, ListOperatorsRequest};
+use proto::kms::v1::ListKeysRequest;
 use types::{Action, Millis, Time};
 
 use super::NAMESPACES_MAX;
@@ -102,7 +100,7 @@ async fn all_keys(context: &Context, horizon: Time) -> Result<Deadlines, Failure
     let mut has_more = context.access.allows(Action::ListKeys, "");
     if has_more && context.access.allows(Action::ListNamespaces, "") {
         let request = ListNamespacesRequest { filter: "key_count > 0".to_owned(), ..Default::default() };
-        let list: ListNamespacesResponse = context.call(Action::ListNamespaces, request).await?;
+        let list = context.call(request).await?;
         namespaces = list.namespaces.iter().map(|namespace| short_name(&namespace.name).to_owned()).collect();
         has_more = !list.next_page_token.is_empty();
     } else if has_more && namespaces.is_empty() {
@@ -125,7 +123,7 @@ async fn all_keys(context: &Context, horizon: Time) -> Result<Deadlines, Failure
 async fn namespace_keys(context: &Context, namespace: &str, horizon: Time) -> Result<Deadlines, Failure> {
     let filter = format!("next_rotation_time < {horizon} OR scheduled_destroy_time < {horizon}");
     let request = ListKeysRequest { parent: parent(namespace), filter, ..Default::default() };
-    let list: ListKeysResponse = context.call(Action::ListKeys, request).await?;
+    let list = context.call(request).await?;
     let mut deadlines = Deadlines::of_page(&format!("the keys of {namespace}"), &list.next_page_token);
     for key in list.keys {
         let subject = || Cell::name(&key.name).link(keys::href(&key.name));
@@ -140,7 +138,7 @@ async fn operators(context: &Context, horizon: Time) -> Result<Deadlines, Failur
         return Ok(Deadlines::default());
     }
     let request = ListOperatorsRequest { filter: credential_filter(context, horizon), ..Default::default() };
-    let list: ListOperatorsResponse = context.call(Action::ListOperators, request).await?;
+    let list = context.call(request).await?;
     let mut deadlines = Deadlines::of_page("the operators", &list.next_page_token);
     for operator in list.operators {
         deadlines.add(operator.expire_time, "Operator's credential expires", Cell::name(operator.name));
@@ -153,7 +151,7 @@ async fn agents(context: &Context, horizon: Time) -> Result<Deadlines, Failure> 
         return Ok(Deadlines::default());
     }
     let request = ListAgentsRequest { filter: credential_filter(context, horizon), ..Default::default() };
-    let list: ListAgentsResponse = context.call(Action::ListAgents, request).await?;
+    let list = context.call(request).await?;
     let mut deadlines = Deadlines::of_page("the agents", &list.next_page_token);
     for agent in list.agents {
         deadlines.add(agent.expire_time, "Agent's enrollment expires", Cell::name(agent.name));
@@ -165,7 +163,7 @@ async fn api_root(context: &Context) -> Result<Deadlines, Failure> {
     let mut deadlines = Deadlines::default();
     // Every user may read the root, but it concerns only those who operate the cluster.
     if context.access.allows(Action::GetClusterStatus, "") {
-        let tls: ApiTls = context.call(Action::GetApiTls, GetApiTlsRequest {}).await?;
+        let tls = context.call(GetApiTlsRequest {}).await?;
         let root = tls.active_root.unwrap_or_default();
         deadlines.add(root.expire_time, "API root expires", Cell::name(root.id.chars().take(16).collect::<String>()));
     }

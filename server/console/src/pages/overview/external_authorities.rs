@@ -12,7 +12,7 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
     if context.is_refresh || !context.access.allows(action, "") {
         return None;
     }
-    let parts = match context.call::<ExternalAuthorities>(action, GetExternalAuthoritiesRequest {}).await {
+    let parts = match context.call(GetExternalAuthoritiesRequest {}).await {
         Err(failure) => failure.parts(),
         Ok(external) if external.etag.is_empty() => return None,
         Ok(external) => parts(&external),

@@ -1,6 +1,6 @@
 //! What the overview suggests while the cluster has no keys and no workloads.
 
-use proto::cluster::v1::{ListNamespacesRequest, ListNamespacesResponse};
+use proto::cluster::v1::ListNamespacesRequest;
 use types::Action;
 
 use crate::pages::certificates::issue;
@@ -24,7 +24,7 @@ pub(super) async fn section(context: &Context) -> Option<Section> {
     }
     let filter = "key_count > 0 OR entry_count > 0".to_owned();
     let request = ListNamespacesRequest { filter, page_size: 1, ..Default::default() };
-    let used: ListNamespacesResponse = context.call(Action::ListNamespaces, request).await.ok()?;
+    let used = context.call(request).await.ok()?;
     (used.namespaces.is_empty() && used.next_page_token.is_empty()).then(|| {
         let steps = STEPS.map(|(goal, form, path, note)| (goal, Cell::text(form).link(path.to_owned()).note(note)));
         Section::new("Get started", vec![Part::facts(steps)]).description("This cluster has no keys or workloads yet.")

@@ -20,7 +20,7 @@ pub(super) async fn sections(context: &Context) -> Sections {
     if !context.access.allows(Action::GetSecurityStatus, "") {
         return Sections { summary: None, details: None };
     }
-    let status = context.call::<SecurityStatus>(Action::GetSecurityStatus, GetSecurityStatusRequest {}).await;
+    let status = context.call(GetSecurityStatusRequest {}).await;
     let (summary, details) = match status {
         Ok(status) => (summary(&status), details(&status)),
         Err(failure) => (failure.parts(), vec![Part::Text("The metrics cannot be loaded.".to_owned())]),

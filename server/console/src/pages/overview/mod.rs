@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use axum::response::Response;
 use futures::future::join_all;
 use proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeStatus};
-use proto::security::v1::{Finding, ListFindingsRequest, ListFindingsResponse};
+use proto::security::v1::{Finding, ListFindingsRequest};
 use types::Action;
 
 use super::context::{Context, url};
@@ -55,7 +55,7 @@ async fn cluster_status(context: &Context) -> Option<Result<ClusterStatus, Failu
     if !context.access.allows(Action::GetClusterStatus, "") {
         return None;
     }
-    Some(context.call(Action::GetClusterStatus, GetStatusRequest {}).await)
+    Some(context.call(GetStatusRequest {}).await)
 }
 
 fn health(status: &Result<ClusterStatus, Failure>) -> Section {
@@ -133,7 +133,7 @@ async fn open_findings(context: &Context) -> Option<Section> {
     for namespace in namespaces.iter().take(NAMESPACES_MAX) {
         let filter = "state = open".to_owned();
         let request = ListFindingsRequest { parent: parent(namespace), filter, ..Default::default() };
-        calls.push(context.call::<ListFindingsResponse>(Action::ListFindings, request));
+        calls.push(context.call(request));
     }
     let (mut open, mut parts) = (Vec::<Finding>::new(), Vec::<Part>::new());
     let mut has_more = namespaces.len() > NAMESPACES_MAX;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chancery_client::Address;
-use chancery_client::join_token::JoinToken;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use transport::join_token::JoinToken;
 use types::{AttestorName, ClusterId, Millis, SpiffeId, SpkiHash};
 
 use crate::common::cache_file::Cache;

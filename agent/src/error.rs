@@ -4,10 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use chancery_client::credentials::CredentialsError;
-use chancery_client::join_token::TokenError;
-use chancery_client::private_file::FileError;
-use chancery_client::tls::TlsIdentityError;
+use transport::credentials::CredentialsError;
+use transport::join_token::TokenError;
+use transport::private_file::FileError;
+use transport::tls::TlsIdentityError;
 use types::{AttestorName, ClusterId, SpkiHash};
 
 /// An error that stops the agent or prevents it from starting.

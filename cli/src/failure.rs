@@ -3,14 +3,14 @@
 
 use std::path::Path;
 
-use chancery_client::credentials::{CredentialsError, KeyFileError};
 use chancery_client::envelope::EnvelopeError;
-use chancery_client::pki_file::LoadError;
-use chancery_client::private_file::FileError;
 use chancery_client::trust::TrustError;
 use chancery_client::workload::WorkloadError;
 use prost_types::FieldMask;
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
+use transport::credentials::{CredentialsError, KeyFileError};
+use transport::pki_file::LoadError;
+use transport::private_file::FileError;
 use types::Reason;
 
 use crate::exit::Exit;

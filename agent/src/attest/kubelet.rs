@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ca::Selector;
-use chancery_client::https;
-use chancery_client::https::GetRequest;
 use parking_lot::MutexGuard;
 use serde::Deserialize;
 use tokio::sync::{Mutex, watch};
+use transport::https;
+use transport::https::GetRequest;
 use types::limits::PODS_BYTES_MAX;
 use zeroize::Zeroizing;
 

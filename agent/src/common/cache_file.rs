@@ -7,9 +7,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chancery_client::private_file;
 use crypto::{Secret, SecretBytes, kdf, wrap};
 use parking_lot::{Mutex, MutexGuard};
+use transport::private_file;
 use types::limits::AGENT_CACHE_BYTES_MAX;
 
 const PURPOSE: &[u8] = b"chancery agent cache v1";

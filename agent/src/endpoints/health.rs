@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use chancery_client::Error;
 use chancery_client::workload::WorkloadError;
-use chancery_client::{Error, tls};
 use proto::workload::spiffe_workload_api_server::SERVICE_NAME as WORKLOAD_API_SERVICE;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -13,6 +13,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus as ReportedStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::server::HealthReporter;
+use transport::tls;
 
 use crate::manager::view::View;
 

@@ -7,15 +7,15 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::credentials::{CredentialsDir, Profile, Protection};
-use chancery_client::join_token::{JoinToken, TokenKind};
-use chancery_client::tls::{Identity, KeepAlive};
-use chancery_client::{Address, Client, Config as ClientConfig, Error};
+use chancery_client::{Address, Client, Config as ClientConfig, Error, KeepAlive};
 use crypto::SecretBytes;
 use parking_lot::Mutex;
 use proto::ca::v1::RedeemTokenRequest;
 use proto::cluster::v1::WhoAmIRequest;
 use rustix::fs::FlockOperation;
+use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::join_token::{JoinToken, TokenKind};
+use transport::tls::Identity;
 use types::{AgentName, ClusterId, Reason, SpkiHash};
 
 use crate::common::backoff::Backoff;
@@ -321,13 +321,12 @@ async fn connect(
     endpoints: Vec<Address>,
 ) -> Result<Client, Error> {
     let config = ClientConfig {
-        endpoints,
-        identity: identity.clone(),
-        cluster_key_hash: profile.cluster_key_hash,
         trust_cache: Some(dir.trust_cache()),
         timeout: CALL_TIMEOUT,
+        keep_alive: KeepAlive::Probes,
+        ..ClientConfig::new(endpoints, identity.clone(), profile.cluster_key_hash)
     };
-    Client::connect_with(config, KeepAlive::Probes).await
+    Client::connect(config).await
 }
 
 async fn redeem(client: &Client, token: &JoinToken, name: &str) -> Result<(), AgentError> {

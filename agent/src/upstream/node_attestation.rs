@@ -5,11 +5,11 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ca::attest::proof_bytes;
-use chancery_client::pki_file::{self, PkiFile};
 use hyper::{Request, StatusCode};
 use proto::ca::v1::{AttestRequest, AwsInstance, X509Pop};
 use rustls::SignatureScheme as S;
 use tokio::net::TcpStream;
+use transport::pki_file::{self, PkiFile};
 use types::SpkiHash;
 
 use crate::common::local_http;
@@ -147,7 +147,7 @@ mod tests {
         };
         let attest_with = |signer: &P256Signer| {
             let text = pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose()));
-            chancery_client::private_file::write(&key, text.as_bytes()).expect("writes");
+            transport::private_file::write(&key, text.as_bytes()).expect("writes");
             let proof = futures::executor::block_on(build_request(&attestation, spki))
                 .expect("reads")
                 .x509_pop

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::attestor::TrustSource;
 use chancery_client::proto::ca::v1::{
     Attestor, AwsSigners, DeleteAttestorRequest, KubernetesTokens, ListAttestorsRequest, SetAttestorRequest,
@@ -10,6 +9,7 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
+use transport::pki_file::PkiFile;
 use types::{AttestorName, NamespaceName, Reason};
 
 use crate::context::Context;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use chancery_client::credentials::CredentialsDir;
 use clap::Subcommand;
 use serde::Serialize;
+use transport::credentials::CredentialsDir;
 
 use crate::context::Context;
 use crate::context::named::{self, NamedContext, NamedContexts};

@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
-use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::access::v1::{
     CreateScimTokenRequest, DeleteIssuerRequest, Issuer, ListIssuersRequest, SetIssuerRequest,
 };
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use transport::pki_file::PkiFile;
 use types::{IssuerName, Millis, Reason};
 
 use super::token::print_created;

@@ -5,7 +5,8 @@
 
 use std::path::PathBuf;
 
-use chancery_client::{Error, private_file};
+use chancery_client::Error;
+use transport::private_file;
 use types::Reason;
 
 use crate::failure::Failure;

@@ -1,11 +1,11 @@
 //! `chancery context pin`: changes the cluster key that a credentials directory trusts, after a compromise recovery has
 //! replaced that key (docs/spec/membership.md, pinning).
 
-use chancery_client::tls::Identity;
 use chancery_client::{Client, Config, Error};
 use clap::Subcommand;
 use crypto::sign::P256Signer;
 use serde_json::json;
+use transport::tls::Identity;
 
 use crate::context::Context;
 use crate::exit::Exit;

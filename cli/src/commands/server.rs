@@ -5,12 +5,11 @@ use std::io::IsTerminal as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use chancery_client::join_token::JoinToken;
+use chancery_client::Error;
 use chancery_client::proto::cluster::v1::UnsealRequest;
-use chancery_client::proto::rpc::RpcChannel as _;
-use chancery_client::{Error, private_file};
 use clap::{Args, ValueEnum};
 use crypto::SecretBytes;
+use proto::rpc::RpcChannel as _;
 use server::config::{
     CompatSettings, Config, ConfigError, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind,
     SealSettings, Settings, TlsSettings, WebSettings,
@@ -19,6 +18,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use transport::join_token::JoinToken;
+use transport::private_file;
 use zeroize::Zeroizing;
 
 use super::init::new_node::BACKUP_KEY_FILE;

@@ -3,12 +3,12 @@
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
-use chancery_client::credentials::{CredentialsDir, Profile};
-use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
-use chancery_client::{BearerToken, Config};
+use chancery_client::{BearerToken, Config, Identity};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
+use transport::credentials::{CredentialsDir, Profile};
+use transport::tls;
 
 use super::Context;
 use crate::exit::Exit;
@@ -116,7 +116,7 @@ impl Context {
                 ));
             }
         };
-        Ok(Config { endpoints, identity, cluster_key_hash, trust_cache, timeout: self.timeout() })
+        Ok(Config { trust_cache, timeout: self.timeout(), ..Config::new(endpoints, identity, cluster_key_hash) })
     }
 
     /// Returns the token or SVID that the options select, and rejects conflicting options.
@@ -160,12 +160,12 @@ impl Context {
         let (dir, profile) = &saved;
         if dir.has_key() {
             let signer = dir.read_key(&|| self.key_passphrase())?;
-            let identity = Identity::self_signed(&signer, &profile.name, values::now())
+            let identity = tls::Identity::self_signed(&signer, &profile.name, values::now())
                 .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-            let config = self.config(identity, Some(&saved))?;
+            let config = self.config(identity.into(), Some(&saved))?;
             return Ok(Credential { config, signer: Some(signer), rejection_hint: None });
         }
-        let Some(token) = dir.read_login()? else {
+        let Some(token) = dir.read_login(BearerToken::new)? else {
             let message = format!("you are not logged in: `{}` holds no login and no key", path.display());
             return Err(Failure::new(Exit::Denied, message).hint("chancery auth login"));
         };

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use chancery_client::Address;
-use chancery_client::freshness::IndexToken;
+use chancery_client::{Address, IndexToken};
 use clap::Args;
 use types::{Millis, NamespaceName, SpkiHash};
 

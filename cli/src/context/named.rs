@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use chancery_client::private_file::{self, FileError};
 use etcetera::BaseStrategy as _;
 use serde::{Deserialize, Serialize};
+use transport::private_file::{self, FileError};
 use types::NamespaceName;
 
 use crate::exit::Exit;

@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chancery_client::credentials::{CredentialsDir, Profile};
 use chancery_client::proto::ca::v1::GetApiTlsRequest;
-use chancery_client::tls::Identity;
-use chancery_client::{Address, Client, Config, SpkiHash, private_file};
+use chancery_client::{Address, Client, Config, SpkiHash};
+use transport::credentials::{CredentialsDir, Profile};
+use transport::private_file;
+use transport::tls::Identity;
 
 use super::layout::{Layout, NODE_CONFIG_FILE, SavedState};
 use super::ports::{Ports, unsaved_addresses};
@@ -96,8 +97,7 @@ impl DevCluster {
 
     /// Returns an operator client that uses only the given node.
     pub(crate) fn node_client(&self, node: &Node) -> Result<Client, StepError> {
-        let address = node.api_address()?;
-        self.client()?.for_endpoint(&address).ok_or_else(|| StepError::new(format!("{} has no address", node.name)))
+        Ok(self.client()?.for_address(&node.api_address()?)?)
     }
 
     /// Returns a client for the first node, for reads that each node serves from its local state.
@@ -152,13 +152,12 @@ impl DevCluster {
             || StepError::new(format!("`{}` does not contain enrolled credentials", dir.path().display()));
         let profile: Profile = dir.profile()?.ok_or_else(not_enrolled)?;
         let signer = dir.read_key(&|| Err("`chancery dev` does not support encrypted keys".to_owned()))?;
+        let identity = Identity::self_signed(&signer, &profile.name, values::now())?;
         let config = Config {
-            endpoints,
-            identity: Identity::self_signed(&signer, &profile.name, values::now())?,
-            cluster_key_hash: profile.cluster_key_hash,
             // Only the agent itself may write the agent's trust cache.
             trust_cache: matches!(principal, DevPrincipal::Operator).then(|| dir.trust_cache()),
             timeout: REQUEST_TIMEOUT,
+            ..Config::new(endpoints, identity, profile.cluster_key_hash)
         };
         Ok(Client::connect(config).await?)
     }

@@ -1,9 +1,9 @@
 //! The instructions for using a running development cluster from another terminal.
 
-use chancery_client::credentials::CredentialsDir;
-use chancery_client::private_file;
 use chancery_client::proto::access::v1::{CreateAccessTokenRequest, CreateAwsCredentialsRequest};
-use chancery_client::tls::Identity;
+use transport::credentials::CredentialsDir;
+use transport::private_file;
+use transport::tls::Identity;
 use types::limits::ACCESS_TOKEN_TTL_MAX;
 use types::shell::shell_quote;
 use zeroize::Zeroizing;

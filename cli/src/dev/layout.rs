@@ -12,9 +12,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use chancery_client::private_file::{self, FileLock};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use transport::private_file::{self, FileLock};
 
 use super::ports::Ports;
 use crate::exit::Exit;

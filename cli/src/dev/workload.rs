@@ -7,13 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_client::mtls::{self, MtlsConnection};
-use chancery_client::proto::envoy_auth;
 use chancery_client::proto::kms::v1::{DecryptRequest, EncryptRequest};
-use chancery_client::proto::rpc::RpcChannel as _;
-use chancery_client::tls::Identity;
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
-use chancery_client::{Address, Client, Config, Error, SpkiHash};
+use chancery_client::{Address, Client, Config, Error, Identity, SpkiHash};
 use clap::{Args, Subcommand};
+use proto::envoy_auth;
+use proto::rpc::RpcChannel as _;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -199,7 +198,7 @@ pub(super) async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEven
         .replace('+', "%20");
     let source = Some(envoy_auth::Peer { certificate, ..Default::default() });
     let attributes = Some(envoy_auth::AttributeContext { source, ..Default::default() });
-    let agent = chancery_client::tls::unix_channel(socket).await;
+    let agent = transport::tls::unix_channel(socket).await;
     let agent = agent.map_err(|error| StepError::new(format!("cannot connect to the agent: {error}")))?;
     let response = agent.unary(envoy_auth::CheckRequest { attributes }).await;
     let response = response.map_err(|status| StepError::new(status.message()))?.into_inner();

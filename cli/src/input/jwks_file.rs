@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use chancery_client::pki_file::PkiFile;
 use serde_json::Value;
+use transport::pki_file::PkiFile;
 
 use crate::failure::Failure;
 

@@ -6,8 +6,8 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use chancery_client::private_file;
 use crypto::SecretBytes;
+use transport::private_file;
 
 /// Maximum length of a passphrase in a file.
 const PASSPHRASE_BYTES_MAX: usize = 1_024;

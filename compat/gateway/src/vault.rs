@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use ca::pki::{Chain, Profile};
-use chancery_client::vault_role;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};

@@ -7,7 +7,6 @@
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_to_file, encrypt_to_file};
 use chancery_client::{Client, Config};
 use tokio::fs::File;
@@ -16,7 +15,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let dir = CredentialsDir::open(std::env::var("CHANCERY_IDENTITY")?)?;
+    let dir = std::env::var("CHANCERY_IDENTITY")?;
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;
     let client = Client::connect(config).await?;
     let (key, file) = (std::env::args().nth(1), std::env::args().nth(2));

@@ -9,9 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::{
     AssociatedData, KmsKeyProvider, decrypt, decrypt_value, encrypt, encrypt_value, rewrap_value,
 };
-use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
-use chancery_client::{Address, Client, Config, SpkiHash};
+use chancery_client::{Address, Client, Config, Identity, SpkiHash};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 

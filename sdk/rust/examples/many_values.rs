@@ -7,7 +7,6 @@
 
 use std::time::{Duration, Instant};
 
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::envelope::{
     AssociatedData, CacheLimits, CachingKeyProvider, KmsKeyProvider, decrypt_value, encrypt_value,
 };
@@ -17,7 +16,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let dir = CredentialsDir::open(std::env::var("CHANCERY_IDENTITY")?)?;
+    let dir = std::env::var("CHANCERY_IDENTITY")?;
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;
     let client = Client::connect(config).await?;
     run(client, &std::env::args().nth(1).ok_or("missing key name, for example namespaces/default/keys/orders")?).await

@@ -6,7 +6,6 @@
 //! ```
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
 use chancery_client::{Client, Config, Reason};
 
@@ -14,7 +13,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let dir = CredentialsDir::open(std::env::var("CHANCERY_IDENTITY")?)?;
+    let dir = std::env::var("CHANCERY_IDENTITY")?;
     // Services start unattended, so their key is stored unencrypted in a private directory. An interactive program
     // would prompt for the passphrase here.
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;

@@ -10,9 +10,8 @@
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
-use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
-use chancery_client::{Address, Client, Config, SpkiHash};
+use chancery_client::{Address, Client, Config, Identity, SpkiHash};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -10,14 +10,15 @@ use std::time::Duration;
 use proto::cluster::v1::GetTrustDocumentRequest;
 use proto::rpc::RpcChannel as _;
 use tokio::time::timeout;
+use transport::Address;
+use transport::tls::{self, Connector, DangerousRecordingVerifier};
+use transport::trust::{TrustDocument, TrustError};
 use types::SpkiHash;
 
-use crate::Address;
 use crate::config::Config;
 use crate::error::{Error, NodeFailure};
+use crate::identity::Identity;
 use crate::retry_policy::{RetryDecision, classify, timed_out};
-use crate::tls::{self, Connector, DangerousRecordingVerifier, Identity};
-use crate::trust::{TrustDocument, TrustError};
 
 /// Result of trying every endpoint once.
 pub(crate) enum FetchOutcome {

@@ -16,19 +16,22 @@ use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Extensions, Request, Status};
-use types::Reason;
+use tonic::{Code, Extensions, Request, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+use transport::Address;
+use transport::checksums::Checksummed;
+use transport::status::ERROR_DOMAIN;
+use transport::tls::{self, Connector, PinSet, PinnedServerVerifier};
+use transport::trust::TrustDocument;
+use types::{Reason, Refusal};
 
-use crate::Address;
 use crate::bootstrap::{self, FetchOutcome};
-use crate::checksums::{Checksummed, verify_response};
 use crate::config::Config;
 use crate::error::{Error, NodeFailure};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
+use crate::identity::Identity;
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
-use crate::tls::{self, Connector, Identity, KeepAlive, PinSet, PinnedServerVerifier};
-use crate::trust::TrustDocument;
 
 /// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
 /// call's full timeout would not help.
@@ -56,7 +59,6 @@ struct Shared {
     config: Config,
     pins: PinSet,
     tls: Arc<rustls::ClientConfig>,
-    keep_alive: KeepAlive,
     trust: Mutex<TrustDocument>,
     /// Serializes trust refreshes, because many calls fail at once when a node is replaced.
     refresh_lock: tokio::sync::Mutex<()>,
@@ -105,18 +107,10 @@ impl Client {
     /// # Errors
     /// Fails if there are no endpoints, or if no trust document can be loaded or fetched.
     pub fn connect(config: Config) -> ResponseFuture<'static, Self> {
-        Self::connect_with(config, KeepAlive::default())
+        Box::pin(Self::new(config))
     }
 
-    /// Like [`Client::connect`], with a choice of how connections notice that a node is gone.
-    ///
-    /// # Errors
-    /// The same as for [`Client::connect`].
-    pub fn connect_with(config: Config, keep_alive: KeepAlive) -> ResponseFuture<'static, Self> {
-        Box::pin(Self::new(config, keep_alive))
-    }
-
-    async fn new(config: Config, keep_alive: KeepAlive) -> Result<Self, Error> {
+    async fn new(config: Config) -> Result<Self, Error> {
         if config.endpoints.is_empty() {
             return Err(Error::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
         }
@@ -135,7 +129,7 @@ impl Client {
         let nodes = config
             .endpoints
             .iter()
-            .map(|address| NodeConnection::new(address, &tls, keep_alive, &config.identity))
+            .map(|address| NodeConnection::new(address, &tls, &config))
             .collect::<Result<Vec<_>, Error>>()?;
         let refresh_lock = tokio::sync::Mutex::new(());
         let (read_policy, mutation_policy, batch_policy) =
@@ -145,7 +139,6 @@ impl Client {
             config,
             pins,
             tls,
-            keep_alive,
             trust: Mutex::new(document),
             refresh_lock,
             read_policy,
@@ -167,16 +160,8 @@ impl Client {
         self.nodes.iter().map(|node| &node.address)
     }
 
-    /// Returns a client that calls only `address`, or `None` if that is not one of this client's endpoints. Use it for
-    /// node-specific operations such as unsealing.
-    #[must_use]
-    pub fn for_endpoint(&self, address: &Address) -> Option<Self> {
-        let node = self.nodes.iter().find(|node| node.address == *address)?;
-        Some(self.with_nodes([Arc::clone(node)].into()))
-    }
-
-    /// Returns a client that calls only `address`, which need not be a configured endpoint. Use it for nodes that
-    /// joined later. The node's key must still be in the trust document.
+    /// Returns a client that calls only `address`. Use it for node-specific operations such as unsealing. The address
+    /// need not be a configured endpoint, but the node's key must be in the trust document.
     ///
     /// # Errors
     /// Fails if a channel cannot be created for the address.
@@ -190,10 +175,10 @@ impl Client {
     /// # Errors
     /// Fails if a channel cannot be created for an address.
     pub fn for_addresses(&self, addresses: &[Address]) -> Result<Self, Error> {
-        let Shared { tls, keep_alive, config, .. } = &*self.shared;
+        let Shared { tls, config, .. } = &*self.shared;
         let nodes = addresses.iter().map(|address| match self.nodes.iter().find(|node| node.address == *address) {
             Some(node) => Ok(Arc::clone(node)),
-            None => NodeConnection::new(address, tls, *keep_alive, &config.identity),
+            None => NodeConnection::new(address, tls, config),
         });
         Ok(self.with_nodes(nodes.collect::<Result<_, _>>()?))
     }
@@ -211,7 +196,7 @@ impl Client {
             self.call(Hedging::Never, WhoAmIRequest {}).await.ok()?;
             // With an outdated trust document, the node may be one that was removed.
             (!self.is_trust_outdated()).then_some(())?;
-            let candidate = self.for_endpoint(address)?.with_min_index(self.last_index()?);
+            let candidate = self.with_nodes([Arc::clone(node)].into()).with_min_index(self.last_index()?);
             candidate.with_timeout(MIN_ATTEMPT_TIMEOUT).call(Hedging::Never, WhoAmIRequest {}).await.ok()?;
             Some(index)
         };
@@ -584,15 +569,10 @@ impl std::fmt::Debug for Client {
 }
 
 impl NodeConnection {
-    fn new(
-        address: &Address,
-        tls: &Arc<rustls::ClientConfig>,
-        keep_alive: KeepAlive,
-        identity: &Identity,
-    ) -> Result<Arc<Self>, Error> {
-        let connector = Connector::new(address.clone(), Arc::clone(tls)).with_keep_alive(keep_alive);
+    fn new(address: &Address, tls: &Arc<rustls::ClientConfig>, config: &Config) -> Result<Arc<Self>, Error> {
+        let connector = Connector::new(address.clone(), Arc::clone(tls)).with_keep_alive(config.keep_alive);
         let channel = tls::channel(connector.clone()).map_err(|error| Error::Setup(error.to_string()))?;
-        let channel = Mutex::new((channel, identity.certified_key()));
+        let channel = Mutex::new((channel, config.identity.certified_key()));
         Ok(Arc::new(Self { address: address.clone(), connector, channel }))
     }
 
@@ -694,6 +674,17 @@ impl<A: Message + Default> ResponseStream<A> {
     }
 }
 
+/// Verifies a response's checksums. A mismatch becomes a retryable status, so that the client tries another node.
+fn verify_response<A: Checksummed>(response: A) -> Result<A, Status> {
+    match response.verify_checksums() {
+        Ok(()) => Ok(response),
+        Err(Refusal { reason, message }) => {
+            let details = ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []);
+            Err(Status::with_error_details(Code::Aborted, message, details))
+        }
+    }
+}
+
 fn stream_error(status: &Status) -> Error {
     match classify(status, None) {
         RetryDecision::Retry { refusal: None, message, .. } => Error::Interrupted(message),
@@ -726,6 +717,16 @@ async fn fetch_trust_document(config: &Config, last_known: Option<&TrustDocument
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn corrupted_response_is_retried_on_another_node() {
+        let mut response = proto::kms::v1::DecryptResponse { plaintext: b"as it was".to_vec(), ..Default::default() };
+        response.add_checksums();
+        assert!(verify_response(response.clone()).is_ok());
+        response.plaintext.clear();
+        let status = verify_response(response).expect_err("the response was corrupted");
+        assert!(matches!(classify(&status, None), RetryDecision::Retry { .. }), "{status:?}");
+    }
 
     #[test]
     fn lost_connection_interrupts_stream() {

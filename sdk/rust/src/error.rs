@@ -2,13 +2,10 @@
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
+use transport::Address;
+use transport::status::{ERROR_DOMAIN, reason_from_code};
+use transport::trust::TrustError;
 use types::{Reason, Refusal};
-
-use crate::Address;
-use crate::trust::TrustError;
-
-/// The `domain` of every `google.rpc.ErrorInfo` that Chancery returns.
-pub const ERROR_DOMAIN: &str = "chancery";
 
 /// An error from a client call. [`Error::Refused`] is the service's decision; the other variants mean that no node
 /// could serve the call.
@@ -98,24 +95,6 @@ impl Error {
 pub(crate) fn reason_from_details(status: &Status) -> Option<Reason> {
     let info = status.get_details_error_info()?;
     if info.domain == ERROR_DOMAIN { Reason::parse(&info.reason) } else { None }
-}
-
-pub(crate) fn reason_from_code(code: Code) -> Reason {
-    match code {
-        Code::NotFound => Reason::NotFound,
-        Code::PermissionDenied => Reason::PermissionDenied,
-        Code::AlreadyExists => Reason::AlreadyExists,
-        Code::InvalidArgument | Code::OutOfRange => Reason::InvalidArgument,
-        Code::Aborted => Reason::Conflict,
-        Code::FailedPrecondition => Reason::PreconditionFailed,
-        Code::ResourceExhausted => Reason::LimitExceeded,
-        Code::Unauthenticated => Reason::CredentialRejected,
-        Code::Unavailable => Reason::NoQuorum,
-        Code::Unimplemented => Reason::Unimplemented,
-        Code::Ok | Code::Cancelled | Code::Unknown | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
-            Reason::Internal
-        }
-    }
 }
 
 impl std::fmt::Display for Error {

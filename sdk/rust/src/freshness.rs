@@ -5,24 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tonic::metadata::{MetadataMap, MetadataValue};
-
-use crate::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
-
-/// Request header. The value [`CONSISTENCY_STALE`] lets a node serve a read from its applied state without contacting
-/// the leader.
-pub const CONSISTENCY_HEADER: &str = "x-chancery-consistency";
-/// The only non-default value of [`CONSISTENCY_HEADER`].
-pub const CONSISTENCY_STALE: &str = "stale";
-/// Header with an [`IndexToken`]. In a request, it is the minimum index that the node must have applied. In a response,
-/// it is the index of the change that was made, or of the state that was read.
-pub const INDEX_HEADER: &str = "x-chancery-index";
-/// Response header of a stale read. The read saw every change acknowledged at least this many milliseconds ago.
-pub const AGE_MS_HEADER: &str = "x-chancery-age-ms";
-/// Response header with the sequence number of the serving node's current trust document.
-pub const TRUST_SEQUENCE_HEADER: &str = "x-chancery-trust";
-/// Response header with the expiry of the calling operator's credential, in Unix milliseconds. Sent only in its last 30
-/// days.
-pub const CREDENTIAL_EXPIRY_HEADER: &str = "x-chancery-credential-expiry";
+use transport::headers::{
+    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, JOURNAL_HEADER,
+    JOURNAL_NONE, TRUST_SEQUENCE_HEADER,
+};
 
 /// A position in the cluster's history: generation · 2^40 + Raft log index, where the generation increases with each
 /// restore from backup. Pass it to [`crate::Client::with_min_index`] to read state that is at least this new from any

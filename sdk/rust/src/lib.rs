@@ -1,54 +1,45 @@
 //! The Rust SDK for Chancery. It connects to a cluster, fails over between nodes, retries requests idempotently, and
 //! encrypts data of any size with envelope encryption. Start with `docs/sdk.md` and the programs in `examples/`.
 //!
-//! The crate also contains code that clients, agents and nodes share: TLS identities, key-pinning verifiers, join
-//! tokens, the trust document and credentials directories. It makes no authorization decisions; the server does.
-//!
-//! | Area | Modules |
+//! | To | Use |
 //! |---|---|
-//! | Calls | [`api`] declares the methods; `client` has the retry and failover loop, over encoded messages |
-//! | | `retry_policy` classifies errors; `hedge` also asks another node if one is slow |
-//! | Trust | `bootstrap` fetches the trust document; [`trust`] verifies it and rejects rollbacks; [`tls`] pins keys |
-//! | Credentials | [`credentials`] (the directory, key file encryption), `bearer` and [`join_token`] |
-//! | Secret files | [`private_file`] has the permission rules for the CLI, the node and the agent |
-//! | Data | [`envelope`] encrypts files and caches data keys; [`signing`] hashes messages; [`checksums`] adds CRC32C |
-//! | Workloads | [`workload`] calls the Workload API; `svid_auth` logs in with an SVID; [`mtls`] connects workloads |
+//! | Connect | [`Client::connect`], with a [`Config`] and an [`Identity`] |
+//! | Encrypt values, streams and files | [`envelope`] |
+//! | Sign messages of any length | [`signing`] |
+//! | Call any RPC | [`api`], with the messages in [`proto`]; also see [`batch`] and [`recipient`] |
+//! | Get SVIDs, and connect workloads | [`workload`], [`mtls`] |
+//!
+//! Export only what an application needs. Code that is shared with nodes and agents belongs in `chancery-transport`.
 
 pub mod api;
-pub mod batch;
-pub mod checksums;
-pub mod credentials;
 pub mod envelope;
-pub mod freshness;
-pub mod https;
 pub mod mtls;
-pub mod pki_file;
-pub mod private_file;
 pub mod recipient;
-pub mod seal_shares;
 pub mod signing;
-pub mod tls;
-pub mod trust;
-pub mod vault_role;
 pub mod workload;
 
-mod address;
 mod bearer;
 mod bootstrap;
 mod client;
 mod clock;
 mod config;
 mod error;
+mod freshness;
 mod hedge;
-pub mod join_token;
-pub mod journal_header;
+mod identity;
 mod retry_policy;
 mod svid_auth;
 
 /// Request and response messages for the methods in [`api`].
-pub use proto;
+pub mod proto {
+    pub use ::proto::{access, audit, ca, cluster, compat, compliance, kms, security};
+}
 
-pub use address::{API_PORT, Address, AddressError};
+/// The cluster's signed list of nodes and authorities; see [`Client::trust_document`].
+pub mod trust {
+    pub use transport::trust::{TrustCache, TrustDocument, TrustError, TrustStatement, TrustedNode};
+}
+
 pub use bearer::BearerToken;
 pub use ca::certificate_request;
 /// Generates the key and the certificate request for an ordinary certificate.
@@ -59,6 +50,11 @@ pub use config::Config;
 pub use crypto::SecretBytes;
 /// Wraps keys for import and unwraps exported keys.
 pub use crypto::key_wrap;
-pub use error::{ERROR_DOMAIN, Error, NodeFailure};
+pub use error::{Error, NodeFailure};
+pub use freshness::IndexToken;
+pub use identity::Identity;
+pub use transport::credentials::PassphraseSource;
+pub use transport::tls::KeepAlive;
+pub use transport::{Address, AddressError, batch};
 /// Name, identifier and error types used in the public API.
 pub use types::{NamespaceName, Reason, Refusal, SpiffeId, SpkiHash};

@@ -9,12 +9,13 @@ use std::path::Path;
 use crypto::pki_file;
 use proto::kms::v1 as wire;
 use tonic::Code;
+use transport::pki_file::PkiFile;
 use types::{Reason, Refusal};
 
 pub use kms::{RecipientKey, RecipientPublicKey};
+pub use transport::pki_file::LoadError;
 
 use crate::Error;
-use crate::pki_file::{LoadError, PkiFile};
 
 /// Loads a recipient's private key from a PEM or DER file.
 ///

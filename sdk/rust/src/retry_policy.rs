@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
+use transport::tls::{ConnectFailure, ConnectFailureKind};
 use types::Reason;
 
 use crate::error::{Error, reason_from_details};
-use crate::tls::ConnectFailureKind;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -38,13 +38,16 @@ pub(crate) enum RetryDecision {
 }
 
 /// Classifies a failed attempt from its status and the connector's last failure.
-pub(crate) fn classify(status: &Status, connect_failure: Option<(ConnectFailureKind, String)>) -> RetryDecision {
+pub(crate) fn classify(status: &Status, connect_failure: Option<ConnectFailure>) -> RetryDecision {
     if let Some(reason) = reason_from_details(status) {
         return classify_refusal(reason, status);
     }
     // A status without a Chancery reason came from the transport.
     match (status.code(), connect_failure) {
-        (Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled, Some((kind, message))) => match kind {
+        (
+            Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled,
+            Some(ConnectFailure { kind, message }),
+        ) => match kind {
             ConnectFailureKind::UntrustedKey => RetryDecision::UntrustedKey,
             ConnectFailureKind::Unreachable => retry(message, None, true),
             ConnectFailureKind::Handshake => retry(message, None, false),
@@ -130,9 +133,9 @@ fn describe_transport_error(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use tonic_types::ErrorDetails;
+    use transport::status::ERROR_DOMAIN;
 
     use super::*;
-    use crate::error::ERROR_DOMAIN;
 
     fn refusal(code: Code, reason: Reason) -> Status {
         Status::with_error_details(code, "no", ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []))
@@ -177,8 +180,9 @@ mod tests {
 
     #[test]
     fn transport_errors_are_retried() {
-        let refused = Some((ConnectFailureKind::Unreachable, "connection refused".to_owned()));
-        let untrusted = Some((ConnectFailureKind::UntrustedKey, "its key".to_owned()));
+        let failure = |kind| Some(ConnectFailure { kind, message: String::new() });
+        let refused = failure(ConnectFailureKind::Unreachable);
+        let untrusted = failure(ConnectFailureKind::UntrustedKey);
         assert_eq!(name(&classify(&Status::unavailable("transport error"), refused)), "unreachable");
         assert_eq!(name(&classify(&Status::unavailable("transport error"), untrusted)), "untrusted");
         for status in [Status::unavailable(""), Status::unknown(""), Status::cancelled(""), Status::aborted("")] {

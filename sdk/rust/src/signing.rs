@@ -99,8 +99,7 @@ pub async fn verify_with(
 }
 
 /// Returns the hash function of a signature algorithm, or `None` if the algorithm cannot sign digests.
-#[must_use]
-pub fn hash_function(algorithm: Algorithm) -> Option<HashFunction> {
+fn hash_function(algorithm: Algorithm) -> Option<HashFunction> {
     to_kms_algorithm(algorithm)?.signature_scheme().ok()?.hash()
 }
 

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use tokio::sync::watch;
+use transport::tls;
 use types::{Reason, SpiffeId};
 
+use crate::identity::Identity;
 use crate::retry_policy::backoff;
-use crate::tls::{Credential, Identity};
 use crate::workload::{WorkloadError, X509SvidStream, watch_x509};
 
 impl Identity {
@@ -48,7 +49,7 @@ struct SvidSource {
 }
 
 impl SvidSource {
-    async fn watch_renewals(&mut self, renewals: &watch::Sender<Credential>, refusals: &watch::Sender<bool>) {
+    async fn watch_renewals(&mut self, renewals: &watch::Sender<tls::Identity>, refusals: &watch::Sender<bool>) {
         let mut failures = 0_u32;
         loop {
             let update = self.next().await;
@@ -75,7 +76,7 @@ impl SvidSource {
     }
 
     /// Waits for the next update from the agent, connecting first if necessary.
-    async fn next(&mut self) -> Result<Credential, WorkloadError> {
+    async fn next(&mut self) -> Result<tls::Identity, WorkloadError> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => watch_x509(&self.socket).await?,
@@ -88,7 +89,8 @@ impl SvidSource {
             return Err(WorkloadError::SvidNotFound(self.id.as_deref().unwrap_or("any identity").to_owned()));
         };
         self.id = Some(svid.spiffe_id);
-        Credential::new(svid.key.expose(), svid.chain).map_err(|error| WorkloadError::Malformed(error.to_string()))
+        tls::Identity::from_chain(svid.key.expose(), svid.chain)
+            .map_err(|error| WorkloadError::Malformed(error.to_string()))
     }
 }
 

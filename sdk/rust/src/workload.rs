@@ -10,9 +10,10 @@ use proto::rpc::{RpcChannel as _, Streaming};
 use proto::workload::{Jwtsvid, JwtsvidRequest, ValidateJwtsvidRequest, X509svid, X509svidRequest, X509svidResponse};
 use tonic::Request;
 use tonic::transport::Channel;
+use transport::tls;
 use types::Time;
 
-use crate::{Error, tls};
+use crate::Error;
 
 /// Header that agents require, to prevent request forgery (SPIFFE Workload API §3).
 const SECURITY_HEADER: &str = "workload.spiffe.io";

@@ -10,7 +10,6 @@ use access_service::mesh_agents::MeshAgents;
 use audit::{Detail, Event, Text};
 use ca_service::connected_agents::ConnectedAgents;
 use ca_service::node_svid;
-use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use cluster_service::key_transfer::StagedKeyTransfer;
 use cluster_service::lifecycle::{decommission, peer_unseal};
 use cluster_service::seal::SealStore;
@@ -37,6 +36,7 @@ use state::{
 };
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
+use transport::headers::{JOURNAL_HEADER, JOURNAL_NONE};
 use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId, limits};
 
 /// A node must fetch the root key within this time after admission, or join again.

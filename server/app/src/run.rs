@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::tls::Identity;
 use cluster_service::leadership::transfer_leadership;
 use cluster_service::lifecycle::boot::{initial_phase, join_and_unseal, unseals_automatically};
 use cluster_service::seal;
@@ -20,6 +19,7 @@ use kernel::node::{Node, NodeParts, Phase};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use transport::tls::Identity;
 use types::Refusal;
 use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::tls::{Connector, PinSet, PinnedServerVerifier};
-use chancery_client::{Address, tls};
+use chancery_client::Address;
 use kernel::common::errors::log_internal;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
@@ -12,6 +11,8 @@ use proto::member::v1::{DecommissionRequest, HelloRequest, HelloResponse};
 use raft::Member;
 use tonic::transport::Channel;
 use tonic::{Request, Response};
+use transport::tls;
+use transport::tls::{Connector, PinSet, PinnedServerVerifier};
 use types::{NodeId, Reason, Refusal, limits};
 
 use crate::status::hello_response;

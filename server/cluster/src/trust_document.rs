@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use chancery_client::Address;
-use chancery_client::trust::{self, TrustStatement, TrustedNode};
 use crypto::sign::P256Signer;
 use kernel::common::data_dir::DataDir;
 use kernel::keystore::key_sets::ClusterKeys;
@@ -18,6 +17,7 @@ use prost::Message as _;
 use proto::cluster::v1::TrustDocument;
 use state::State;
 use state::rows::PreviousClusterKey;
+use transport::trust::{self, TrustStatement, TrustedNode};
 use types::{Reason, Refusal, SpkiHash};
 
 /// The file to which a restore writes the trust document. No client knows a restored node's key yet, so without this

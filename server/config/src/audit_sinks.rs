@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
-use chancery_client::Address;
 use serde::Deserialize;
+use transport::Address;
 use types::detection::Severity;
 use types::limits::{AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
 use url::Url;

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chancery_client::{pki_file, private_file};
 use crypto::SecretBytes;
+use transport::{pki_file, private_file};
 
 use crate::journal::PATH_CHECK_TIMEOUT;
 use crate::{ArchiveLocation, Config, ConfigError, PollCredentials, SinkTarget, SinkTls};

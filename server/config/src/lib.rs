@@ -629,7 +629,7 @@ pub fn is_host_and_port(text: &str) -> bool {
         host.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified())
             || ca::DnsName::parse(host.trim_end_matches('.')).is_ok()
     };
-    chancery_client::Address::parse(text)
+    transport::Address::parse(text)
         .is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text) && fits_certificate(&address.host()))
 }
 

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 use chancery_client::{Address, Client};
 use crypto::sign::P256Signer;
 use launcher::{Node, NodeConfig, WAIT_TIMEOUT, now};
 use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemTokenRequest};
 use proto::cluster::v1 as wire;
 use tonic::transport::Channel;
+use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 use types::{SpkiHash, limits};
 
 use crate::BoxError;

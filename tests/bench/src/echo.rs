@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use chancery_client::tls::{CertificateSlot, Identity, PinSet, PinnedClientVerifier, server_config};
 use crypto::sign::P256Signer;
 use launcher::now;
 use proto::kms::v1 as wire;
@@ -28,6 +27,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
+use transport::tls::{CertificateSlot, Identity, PinSet, PinnedClientVerifier, server_config};
 use types::{SpkiHash, limits};
 
 use crate::{BoxError, child};

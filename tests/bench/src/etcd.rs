@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Address;
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyIdMethod, SanType, SerialNumber};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
+use transport::tls::Identity;
 
 use crate::BoxError;
 use crate::cluster::pinned_channel;

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use agent::FileDelivery;
-use chancery_client::join_token::JoinToken;
 use chancery_client::workload::{X509SvidStream, watch_x509};
 use crypto::sign::P256Signer;
 use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, QuarantineIdentityRequest, ReleaseIdentityRequest};
@@ -14,6 +13,7 @@ use proto::kms::v1::{CreateKeyRequest, EncryptRequest};
 use proto::rpc::RpcChannel as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use transport::join_token::JoinToken;
 
 use crate::child::{self, Child};
 use crate::cluster::{Cluster, NAMESPACE, TRUST_DOMAIN, create_entry};

@@ -11,9 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use chancery_client::tls::{
-    CertificateSlot, Identity, PinSet, PinnedClientVerifier, PinnedServerVerifier, client_config, server_config,
-};
 use crypto::aead::Key;
 use crypto::sign::P256Signer;
 use launcher::now;
@@ -25,6 +22,9 @@ use state::{
     State,
 };
 use tokio::net::TcpListener;
+use transport::tls::{
+    CertificateSlot, Identity, PinSet, PinnedClientVerifier, PinnedServerVerifier, client_config, server_config,
+};
 use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 use types::{
     ClusterId, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, SpkiHash, Time, TrustDomain,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::{Address, Client, Config, SecretBytes, workload};
 use crypto::entropy;
 use proto::kms::v1::{DecryptRequest, EncryptRequest};
@@ -46,7 +45,7 @@ pub(crate) struct TrafficArguments {
 /// Encrypts and decrypts with a new context each time, without retries. Prints the successful calls as JSON.
 pub(crate) async fn use_key(arguments: &TrafficArguments) -> Result<(), BoxError> {
     let no_passphrase = || -> Result<SecretBytes, String> { Err("the key must not be encrypted".to_owned()) };
-    let mut config = Config::from_credentials_dir(&CredentialsDir::open(&arguments.identity)?, &no_passphrase)?;
+    let mut config = Config::from_credentials_dir(&arguments.identity, &no_passphrase)?;
     config.endpoints = Address::parse_list(&arguments.addr)?;
     let trust = Client::connect(config.clone()).await?.trust_document();
     let connect = |address: &Address| pinned_channel(&config.identity, address.clone(), trust.pins());

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use chancery_client::tls::unix_channel;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as wire;
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
+use transport::tls::unix_channel;
 
 use crate::cluster::{Cluster, NAMESPACE};
 use crate::load::RoundRobin;

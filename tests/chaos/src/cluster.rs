@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 use chancery_client::{Address, Client};
 use launcher::{Node, NodeConfig, WAIT_TIMEOUT, status, wait_for, wait_until};
 use proto::ca::v1 as ca;
 use proto::kms::v1 as kms;
 use tonic::transport::Channel;
+use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 
 use crate::BoxError;
 

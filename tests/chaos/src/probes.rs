@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Error;
-use chancery_client::tls::Identity;
 use chaos::check::svid_expiry::ExpiryCheck;
 use crypto::sign::P256Signer;
 use launcher::{now, wait_until};
@@ -18,6 +17,7 @@ use proto::rpc::RpcChannel as _;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
+use transport::tls::Identity;
 use types::Time;
 
 use crate::BoxError;

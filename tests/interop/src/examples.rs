@@ -2,14 +2,12 @@
 
 use std::path::Path;
 
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::envelope::{
     AssociatedData, CacheLimits, CachingKeyProvider, EnvelopeError, KmsKeyProvider, decrypt_value, encrypt_value,
 };
 use chancery_client::proto::kms::v1::{CreateKeyRequest, DecryptStreamStart, DisableKeyRequest, EncryptStreamStart};
-use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
-use chancery_client::{Client, Config, Reason, SpiffeId};
+use chancery_client::{Client, Config, Identity, Reason, SpiffeId};
 
 use crate::dev::DevCluster;
 use agent_tests::eventually;
@@ -32,10 +30,9 @@ examples! {
 
 /// Runs all examples, either as the admin or as the workload `id` that this process is registered as.
 pub async fn run_all(dev: &DevCluster, files: &Path, id: &str) {
-    let credentials_dir =
-        CredentialsDir::open(dev.admin_key().parent().expect("admin key should have a parent directory"))
-            .expect("opens");
-    let config = Config::from_credentials_dir(&credentials_dir, &|| Err("dev keys are not encrypted".to_owned()))
+    let admin_key = dev.admin_key();
+    let credentials_dir = admin_key.parent().expect("admin key should have a parent directory");
+    let config = Config::from_credentials_dir(credentials_dir, &|| Err("dev keys are not encrypted".to_owned()))
         .expect("admin credentials should be complete");
     let cluster_key = config.cluster_key_hash.to_hex();
     let client = Client::connect(config).await.expect("connects");

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use chancery_client::tls::{Identity, unix_channel};
 use chancery_client::{Address, Client, Config};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
 use proto::rpc::RpcChannel as _;
+use transport::tls::{Identity, unix_channel};
 use types::{ClusterId, SpkiHash};
 
 use crate::{BoxError, Node, WAIT_TIMEOUT, now, wait_for, wait_until};
@@ -110,7 +110,7 @@ async fn connect(
     let mut last_error = String::new();
     let client = wait_for("a connection", async || {
         let (endpoints, identity) = (endpoints.to_vec(), identity.clone());
-        let config = Config { endpoints, identity, cluster_key_hash, trust_cache: None, timeout };
+        let config = Config { timeout, ..Config::new(endpoints, identity, cluster_key_hash) };
         Client::connect(config).await.inspect_err(|error| last_error = error.to_string()).ok()
     })
     .await;

@@ -16,7 +16,7 @@ const BELOW_FEATURES: &[&str] = &[
     "state",
     "raft",
     "daemon",
-    "client",
+    "transport",
     "proto",
     "policy",
     "audit",
@@ -42,8 +42,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("daemon", &[]),
     ("base2histogram", &[]),
     ("raft", &["daemon", "proto", "types"]),
-    ("client", &["proto", "kms", "ca", "crypto", "types"]),
-    ("config", &["state", "client", "ca", "crypto", "types"]),
+    ("transport", &["proto", "ca", "crypto", "types"]),
+    ("vault-role", &["proto", "kms", "crypto", "types"]),
+    ("client", &["transport", "proto", "kms", "ca", "crypto", "types"]),
+    ("config", &["state", "transport", "ca", "crypto", "types"]),
     ("audit-store", &["daemon", "audit", "crypto", "types"]),
     ("kernel", BELOW_FEATURES),
     ("kms-service", BELOW_FEATURES),
@@ -51,12 +53,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("access-service", BELOW_FEATURES),
     ("audit-service", BELOW_FEATURES),
     ("gateway", BELOW_FEATURES),
+    ("gateway", &["vault-role"]),
     ("vault-api", BELOW_FEATURES),
-    ("vault-api", &["gateway"]),
+    ("vault-api", &["gateway", "vault-role"]),
     ("aws-api", &["gateway", "kernel", "proto", "kms", "crypto", "types"]),
     ("security-service", BELOW_FEATURES),
     ("security-service", &["detect", "compliance"]),
     ("cluster-service", BELOW_FEATURES),
+    ("cluster-service", &["client"]),
     ("server", BELOW_FEATURES),
     (
         "server",
@@ -73,14 +77,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "console",
         ],
     ),
-    ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
+    ("agent", &["daemon", "client", "transport", "proto", "policy", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
-    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "state"]),
-    ("cli", &["daemon", "client", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
+    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "state", "vault-role"]),
+    ("cli", &["daemon", "client", "transport", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.
-const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), ("server", &["compliance"])];
+const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), ("server", &["compliance", "client"])];
 
 /// Third-party crates, each with the only workspace crate that may depend on it directly.
 const RESTRICTED_CRATES: &[(&str, &str)] = &[

@@ -8,7 +8,6 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chancery_client::{https, private_file};
 use config::{PollConfig, PollCredentials};
 use http::HeaderMap;
 use kernel::common::clock;
@@ -25,6 +24,7 @@ use reqwest::{Client, RequestBuilder, redirect};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
+use transport::{https, private_file};
 use types::limits::SECURITY_EVENT_BYTES_MAX;
 use types::{FrontEnd, Reason};
 use zeroize::Zeroizing;

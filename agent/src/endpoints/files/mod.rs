@@ -14,8 +14,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use chancery_client::private_file;
 use crypto::pki_file::Keystore;
+use transport::private_file;
 use zeroize::Zeroizing;
 
 use self::account::Account;

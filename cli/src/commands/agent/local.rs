@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::credentials::CredentialsDir;
 use clap::{Args, Subcommand};
 use serde_json::json;
+use transport::credentials::CredentialsDir;
 
 use super::settings::Settings;
 use crate::commands::server;

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use audit::LogName;
+use chancery_client::Client;
 use chancery_client::proto::audit::v1::GetHeadsRequest;
-use chancery_client::{Client, private_file};
 use clap::Args;
 use serde_json::json;
+use transport::private_file;
 
 use super::signed::Heads;
 use super::{parse_log, warn_unreachable};

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_client::proto::audit::v1::{TailRequest, TailResponse};
-use chancery_client::{Client, ResponseStream, private_file};
+use chancery_client::{Client, ResponseStream};
 use clap::Args;
+use transport::private_file;
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
 use super::search::FilterArgs;

@@ -6,11 +6,11 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use chancery_client::private_file;
 use chancery_client::proto::access::v1::{AwsCredentials, CreateAwsCredentialsRequest};
 use clap::Subcommand;
 use futures::FutureExt as _;
 use serde_json::{Value, json};
+use transport::private_file;
 use types::Millis;
 
 use self::endpoint::Endpoint;

@@ -7,7 +7,6 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use ::audit::JournalError;
-use chancery_client::private_file;
 use chancery_client::proto::cluster::v1::{CreateBackupRequest, ListBackupsRequest};
 use clap::{Args, Subcommand};
 use crypto::SecretBytes;
@@ -15,6 +14,7 @@ use crypto::recipients::Identity;
 use serde::Serialize;
 use server::backup::{self, BackupError};
 use tokio::io::AsyncReadExt as _;
+use transport::private_file;
 use types::Time;
 
 use super::backup::restore::RestoreArgs;

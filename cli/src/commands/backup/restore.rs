@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use chancery_client::credentials::CredentialsDir;
 use clap::Args;
 use serde::Serialize;
 use server::backup::{PendingReview, Reconciliation};
 use server::config::{Config, Settings};
 use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
+use transport::credentials::CredentialsDir;
 use types::Generation;
 
 use super::{DecryptionArgs, SignerArgs, run_blocking};

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use chancery_client::pki_file::{self, PkiFile};
-use chancery_client::private_file;
 use chancery_client::proto::ca::v1::{CertificateProfile, GetBundleRequest, IssueCertificateRequest};
 use clap::{Args, ValueEnum};
 use crypto::SecretBytes;
 use serde::Serialize;
+use transport::pki_file::{self, PkiFile};
+use transport::private_file;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
 

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use chancery_client::private_file;
 use chancery_client::proto::cluster::v1::{
     CreateJoinTokenRequest, JoinToken, JoinTokenKind, ListJoinTokensRequest, RevokeJoinTokenRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
+use transport::private_file;
 use types::{AgentName, Millis, NamespaceName, NodeId, Reason};
 use zeroize::Zeroizing;
 

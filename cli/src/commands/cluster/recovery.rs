@@ -6,9 +6,9 @@ use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{
     CompromiseRecovery, FinishRecoveryRequest, GetPinsRequest, GetRecoveryRequest, Pins, StartRecoveryRequest,
 };
-use chancery_client::proto::rpc::RpcChannel as _;
 use clap::Subcommand;
 use pem::{EncodeConfig, LineEnding, Pem};
+use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 
 use crate::commands::init::admin_channel;

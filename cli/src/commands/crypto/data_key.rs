@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::private_file;
 use chancery_client::proto::kms::v1::GenerateDataKeyRequest;
 use chancery_client::recipient::load_public_key;
 use clap::Args;
 use crypto::SecretBytes;
 use serde::Serialize;
+use transport::private_file;
 use types::limits::DATA_KEY_BYTES_MAX;
 
 use super::sign::add_key_hints;

@@ -8,11 +8,11 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::{
     AssociatedData, EncryptSummary, EnvelopeError, KmsKeyProvider, encrypt, encrypt_to_file,
 };
-use chancery_client::private_file;
 use chancery_client::proto::kms::v1::{EncryptRequest, EncryptResponse};
 use clap::Args;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use transport::private_file;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use zeroize::Zeroizing;

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::private_file;
 use chancery_client::proto::kms::v1::{GenerateMacRequest, VerifyMacRequest};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
+use transport::private_file;
 use types::limits;
 
 use super::encrypt::{open_file, read_failure};

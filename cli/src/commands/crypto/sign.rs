@@ -8,11 +8,12 @@ use chancery_client::proto::kms::v1::{
     Algorithm, GetKeyRequest, HashFunction, RsaPadding, SignRequest, SignResponse, SignatureFormat, SignatureOptions,
     VerifyRequest, VerifyResponse,
 };
+use chancery_client::signing;
 use chancery_client::signing::SigningError;
-use chancery_client::{private_file, signing};
 use clap::Args;
 use serde::Serialize;
 use tokio::io::AsyncRead;
+use transport::private_file;
 use types::Reason;
 
 use super::encrypt::{open_file, read_failure};

@@ -7,11 +7,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use chancery_client::private_file::{self, FileError};
 use futures::future::join_all;
 use server::Config;
 use server::config::SealKind;
 use tokio::net::{TcpStream, UnixStream};
+use transport::private_file::{self, FileError};
 
 use super::Report;
 use crate::exit::Exit;

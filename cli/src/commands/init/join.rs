@@ -68,7 +68,7 @@ pub(crate) async fn send_token(socket: &Path, token: &[u8]) -> Result<(), Failur
 
 fn read_token(file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if file != Path::new("-") {
-        return Ok(Zeroizing::new(chancery_client::private_file::read_secret(file)?));
+        return Ok(Zeroizing::new(transport::private_file::read_secret(file)?));
     }
     let mut token = Zeroizing::new(Vec::with_capacity(TOKEN_BYTES_MAX));
     match std::io::stdin().take(TOKEN_BYTES_MAX as u64).read_to_end(&mut token) {

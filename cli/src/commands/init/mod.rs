@@ -12,21 +12,21 @@ mod questions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::credentials::{CredentialsDir, Profile, Protection};
-use chancery_client::private_file;
 use chancery_client::proto::cluster::v1::{
     GetTrustDocumentRequest, InitRequest, InitResponse, SealServiceGetStatusRequest, SealStatus,
 };
-use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::trust::TrustDocument;
-use chancery_client::{API_PORT, Address, Error, tls};
+use chancery_client::{Address, Error};
 use clap::{ArgGroup, Args};
 use crypto::SecretBytes;
 use crypto::password::Params;
 use crypto::sign::P256Signer;
+use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
+use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::{API_PORT, private_file, tls};
 use types::{ClusterId, OperatorName, Reason, SpkiHash, TrustDomain};
 
 use self::created::Created;

@@ -9,17 +9,18 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::credentials::{CredentialsDir, Protection};
+use chancery_client::Address;
 use chancery_client::proto::cluster::v1::InitRequest;
-use chancery_client::proto::rpc::RpcChannel as _;
-use chancery_client::{Address, private_file};
 use crypto::SecretBytes;
 use crypto::password::Params;
 use etcetera::BaseStrategy as _;
+use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 use server::config::{Config, Settings, is_host_and_port};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
+use transport::credentials::{CredentialsDir, Protection};
+use transport::private_file;
 use types::TrustDomain;
 
 use super::created::{Created, is_missing_or_empty};

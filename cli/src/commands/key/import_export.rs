@@ -7,15 +7,16 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::pki_file::PkiFile;
+use chancery_client::key_wrap;
 use chancery_client::proto::kms::v1::{
     Algorithm, ExportKeyVersionRequest, GetKeyRequest, GetPublicKeyRequest, ImportKeyRequest, ImportKeyVersionRequest,
     KeyFormat, PublicKey, WrappedKey,
 };
-use chancery_client::{key_wrap, private_file};
 use clap::Args;
 use crypto::{SecretBytes, pki_file};
 use serde::Serialize;
+use transport::pki_file::PkiFile;
+use transport::private_file;
 use types::Reason;
 use types::limits::WRAPPED_KEY_BYTES_MAX;
 

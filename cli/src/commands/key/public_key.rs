@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::private_file;
 use chancery_client::proto::kms::v1::{GetPublicKeyRequest, PublicKey};
 use clap::Args;
 use serde::Serialize;
+use transport::private_file;
 use types::Reason;
 
 use crate::context::Context;

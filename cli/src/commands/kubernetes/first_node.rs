@@ -1,14 +1,14 @@
 //! The first step of `kubernetes init`: initializes the cluster in a pod, and saves the first operator's credentials.
 
-use chancery_client::credentials::{CredentialsDir, Profile};
 use chancery_client::proto::cluster::v1::{self as wire, InitRequest, InitResponse};
-use chancery_client::tls::Identity;
 use chancery_client::trust::TrustDocument;
 use chancery_client::{Config, Error};
 use clap::Args;
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use prost::Message as _;
+use transport::credentials::{CredentialsDir, Profile};
+use transport::tls::Identity;
 use types::{OperatorName, SpkiHash, TrustDomain};
 
 use super::kubectl::{Kubectl, decode};

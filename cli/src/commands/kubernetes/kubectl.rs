@@ -83,7 +83,7 @@ impl Kubectl {
 
     /// Starts forwarding a free loopback port to a pod's API port.
     pub(super) async fn forward(&self, pod: &str) -> Result<PortForward, Failure> {
-        let port = format!(":{}", chancery_client::API_PORT);
+        let port = format!(":{}", transport::API_PORT);
         let mut process = self.spawn(&["port-forward", "--address=127.0.0.1", pod, &port])?;
         let mut lines = process.stdout.take().map(|stdout| BufReader::new(stdout).lines());
         let first = match &mut lines {

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest, SealServiceGetStatusRequest};
-use chancery_client::proto::rpc::RpcChannel as _;
 use clap::{Args, ValueEnum};
 use prost::Message as _;
+use proto::rpc::RpcChannel as _;
 use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 

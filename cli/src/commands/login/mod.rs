@@ -3,13 +3,12 @@
 mod callback;
 mod oidc;
 
-use chancery_client::credentials::{CredentialsDir, Profile};
 use chancery_client::proto::access::v1::{GetLoginOptionsRequest, LoginOption, LogoutRequest};
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
-use chancery_client::tls::Identity;
-use chancery_client::{BearerToken, Client, Config, Error};
+use chancery_client::{BearerToken, Client, Config, Error, Identity};
 use clap::Args;
 use serde_json::json;
+use transport::credentials::{CredentialsDir, Profile};
 use types::{IssuerName, Reason};
 use zeroize::Zeroizing;
 
@@ -70,7 +69,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let token = Zeroizing::new(login.token);
 
     // A login without a profile is for an unknown cluster, so do not send it. A damaged one is just replaced.
-    let previous = saved.as_ref().and_then(|_| dir.read_login().ok().flatten());
+    let previous = saved.as_ref().and_then(|_| dir.read_login(BearerToken::new).ok().flatten());
     let trust = anonymous.trust_document();
     dir.trust_cache().store(&trust, config.cluster_key_hash).map_err(Error::from)?;
     dir.write_profile(&Profile {
@@ -106,7 +105,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
 pub(crate) async fn logout(context: &Context) -> Result<(), Failure> {
     context.require_saved_credential("auth logout")?;
     let saved = context.saved_cluster()?;
-    let token = saved.as_ref().map(|(dir, _)| dir.read_login()).transpose()?.flatten();
+    let token = saved.as_ref().map(|(dir, _)| dir.read_login(BearerToken::new)).transpose()?.flatten();
     let (Some((dir, profile)), Some(token)) = (&saved, token) else {
         return context.print_as(&json!({ "principal": null }), "not logged in");
     };

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chancery_client::https::{self, GetRequest, HttpsError};
 use chancery_client::proto::access::v1::{LoginOption, LoginRequest};
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
@@ -21,6 +20,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use transport::https::{self, GetRequest, HttpsError};
 use types::SpkiHash;
 use url::Url;
 

@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::proto::cluster::v1::{
     EnrollOperatorRequest, GrantRoleRequest, ListOperatorsRequest, Operator, RenewOperatorRequest,
     ResumeOperatorRequest, RevokeOperatorRequest, SuspendOperatorRequest, WhoAmIRequest,
 };
-use chancery_client::tls::Identity;
 use chancery_client::{Client, Config};
 use clap::{Args, Subcommand};
 use crypto::password::Params;
 use crypto::sign::P256Signer;
 use serde::Serialize;
 use serde_json::json;
+use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::tls::Identity;
 use types::{ClusterId, Millis, OperatorName, Reason, Role, SpkiHash};
 
 use super::init::KeyProtectionArgs;
@@ -224,8 +224,8 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
     // it.
     let identity = Identity::self_signed(&P256Signer::generate(), &name, now())
         .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    let (trust_cache, deadline) = (Some(credentials_dir.trust_cache()), context.timeout());
-    let config = Config { endpoints, identity, cluster_key_hash, trust_cache, timeout: deadline };
+    let (trust_cache, timeout) = (Some(credentials_dir.trust_cache()), context.timeout());
+    let config = Config { trust_cache, timeout, ..Config::new(endpoints, identity, cluster_key_hash) };
     match Client::connect(config).await {
         // Ignore errors: a cached document also works, although it may lack the newest nodes.
         Ok(client) => drop(client.refresh_trust().await),
@@ -384,7 +384,7 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
 
 /// Reads an operator's public key from a file or stdin, and returns its DER SubjectPublicKeyInfo.
 pub(super) fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
-    let file = chancery_client::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
+    let file = transport::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
     let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
         Some(file.parse(crypto::pki_file::public_key)?)
     } else {

@@ -5,11 +5,11 @@
 use std::path::PathBuf;
 
 use chancery_client::Error;
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::proto::cluster::v1::{RecoverOperatorRequest, SealServiceGetStatusRequest, SealStatus};
-use chancery_client::proto::rpc::RpcChannel as _;
 use clap::Args;
 use crypto::SecretBytes;
+use proto::rpc::RpcChannel as _;
+use transport::credentials::CredentialsDir;
 use types::{Millis, OperatorName, Reason};
 
 use crate::commands::init::{Enrollment, KeyProtectionArgs, admin_channel, save_profile};

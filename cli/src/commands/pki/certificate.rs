@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use chancery_client::api::Pki;
-use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::{
     Certificate, GetCertificateRequest, ListCertificatesRequest, RevocationReason, RevokeCertificateRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use transport::pki_file::PkiFile;
 use types::{Millis, Reason};
 
 use super::files::{print_or_write, to_pem};

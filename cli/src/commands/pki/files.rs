@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use chancery_client::private_file;
 use serde_json::json;
+use transport::private_file;
 
 use crate::context::Context;
 use crate::exit::Exit;

@@ -7,11 +7,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use chancery_client::api::Pki;
-use chancery_client::pki_file::{self, PkiFile};
 use chancery_client::proto::ca::v1::{Certificate, CreateCertificateRequest};
-use chancery_client::{CertificateKey, CertificateKeyType, private_file};
+use chancery_client::{CertificateKey, CertificateKeyType};
 use clap::{ArgGroup, Args};
 use serde::Serialize;
+use transport::pki_file::{self, PkiFile};
+use transport::private_file;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
 

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use chancery_client::api::Pki;
-use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::{
     CertificateIssuer, CertificateIssuerVersion, CertificateIssuerVersionState as VersionState,
     CreateCertificateIssuerRequest, DeleteCertificateIssuerRequest, GetCertificateIssuerRequest,
@@ -11,6 +10,7 @@ use chancery_client::proto::ca::v1::{
     UpdateCertificateIssuerRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use transport::pki_file::PkiFile;
 use types::{CertificateIssuerName, Millis, Reason};
 
 use super::files::{check_output, print_or_write, to_pem, write_public};

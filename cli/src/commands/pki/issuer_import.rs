@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::{ImportedCa, IssuerKeyType};
 use chancery_client::proto::kms::v1::{GetPublicKeyRequest, KeyFormat, WrappedKey};
 use chancery_client::{CertificateKeyType, key_wrap};
 use clap::Args;
+use transport::pki_file::PkiFile;
 use types::Reason;
 
 use super::issue::detect_key_type;

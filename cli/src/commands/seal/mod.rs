@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use chancery_client::proto::cluster::v1::{
     SealRequest, SealServiceGetStatusRequest, SealSlot, SealStatus, UnsealRequest,
 };
-use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::{Address, Client, Error};
 use clap::{Args, Subcommand};
+use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 use types::{NodeId, Reason};
 

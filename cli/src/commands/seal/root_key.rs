@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use chancery_client::Client;
 use chancery_client::proto::cluster::v1::{
     CancelRootKeyRotationRequest, GetRootKeyRequest, RootKey, RotateRootKeyRequest, ShamirSeal,
 };
-use chancery_client::seal_shares;
-use chancery_client::{Client, private_file};
 use clap::Args;
 use crypto::SecretBytes;
 use prost::Message as _;
 use serde::Serialize;
+use transport::{private_file, seal_shares};
 use types::{ClusterId, Millis, Reason};
 
 use crate::commands::pending_approval::PendingFile;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chancery_client::api::Subjects;
-use chancery_client::private_file;
 use chancery_client::proto::kms::v1::{EraseSubjectsRequest, GetErasureReceiptRequest, Subject};
 use clap::Args;
 use serde::Serialize;
+use transport::private_file;
 use types::Millis;
 use types::limits::BATCH_ITEMS_MAX;
 

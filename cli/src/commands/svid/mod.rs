@@ -6,13 +6,14 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use chancery_client::Error;
 use chancery_client::workload::{
     WorkloadError, X509Svid, X509SvidStream, fetch_jwt, socket_path, validate_jwt, watch_x509,
 };
-use chancery_client::{Error, private_file};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tonic::Code;
+use transport::private_file;
 use types::limits::JWT_BYTES_MAX;
 use types::{Reason, SpiffeId, Time};
 use zeroize::Zeroizing;

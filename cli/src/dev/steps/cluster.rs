@@ -4,11 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::proto::ca::v1::ListAgentsRequest;
 use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, InitRequest, JoinTokenKind};
-use chancery_client::proto::rpc::RpcChannel as _;
-use chancery_client::{Address, Error, private_file, tls};
+use chancery_client::{Address, Error};
+use proto::rpc::RpcChannel as _;
+use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::{private_file, tls};
 use types::{ClusterId, SpkiHash};
 
 use super::super::dev_cluster::{DevCluster, DevPrincipal};

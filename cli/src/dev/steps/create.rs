@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use chancery_client::private_file;
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace, UpdateNamespaceRequest};
 use chancery_client::proto::kms::v1::{
     Algorithm, CreateKeyRequest, DecryptRequest, EncryptRequest, GetKeyRequest, Key, UpdateKeyRequest,
 };
 use prost_types::Duration;
+use transport::private_file;
 use types::Reason;
 
 use super::super::dev_cluster::DevCluster;

@@ -3,11 +3,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::https::{self, GetRequest};
 use chancery_client::proto::access::v1::CreateAccessTokenRequest;
 use chancery_client::proto::compat::v1::{CreateMountRequest, Mount, MountType};
 use chancery_client::proto::kms::v1::{DecryptRequest, ListKeysRequest};
 use serde_json::{Value, json};
+use transport::https::{self, GetRequest};
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;

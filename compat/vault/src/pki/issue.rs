@@ -1,7 +1,6 @@
 //! `issue/ROLE` and `sign/ROLE`. Each is one call to `CreateCertificate`, which enforces the role's profile.
 
 use ca::pki::{CertificateName, CertificateRequest, LeafKeyType, Profile};
-use chancery_client::vault_role::Role;
 use gateway::Failure;
 use gateway::vault::{PkiRole, RoleProfile};
 use kernel::common::clock;
@@ -9,6 +8,7 @@ use kernel::wire::time;
 use proto::ca::v1 as wire;
 use serde_json::{Map, Value};
 use types::{Millis, Reason, Refusal};
+use vault_role::Role;
 
 use super::{Engine, to_pem, with_colons};
 use crate::call::Call;

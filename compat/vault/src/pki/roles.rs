@@ -1,13 +1,13 @@
-//! Roles, which are certificate profiles. `chancery_client::vault_role` translates their options.
+//! Roles, which are certificate profiles. `vault_role` translates their options.
 
 use std::collections::BTreeMap;
 
-use chancery_client::vault_role::{self, Destination, Role};
 use gateway::Failure;
 use gateway::vault::{PkiRole, RoleProfile};
 use proto::ca::v1 as wire;
 use serde_json::Value;
 use types::{Reason, Refusal};
+use vault_role::{Destination, Role};
 
 use super::Engine;
 use crate::call::Call;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use chancery_client::batch::ItemResult as _;
 use gateway::vault::TransitKey;
 use gateway::{Failure, KeyKind, KeyRequest};
 use http::StatusCode;
@@ -10,6 +9,7 @@ use prost::Message;
 use proto::kms::v1 as wire;
 use proto::rpc::Rpc;
 use serde_json::{Value, json};
+use transport::batch::ItemResult as _;
 use types::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, VAULT_BATCH_ITEMS_MAX};
 use types::{Reason, Refusal};
 

@@ -5,13 +5,13 @@
 //!   zeroized, so drop messages promptly.
 //! - Each item of a batch has its own result, which [`crate::batch`] converts to a `Result`.
 //! - Calls of [`Seal`], [`Backups`] and [`Audit`] apply to the node that responds. Select one with
-//!   [`crate::Client::for_endpoint`].
+//!   [`crate::Client::for_address`].
 //! - [`crate::key_wrap`] wraps material for [`Keys::import`], and [`crate::signing`] signs long messages.
 //!
 //! `make proto` generates the clients. The `send` field in a feature's `actions.toml` says how a method is sent:
 //!
 //! - `read`: hedged to a second node if the first is slow.
-//! - `checksummed`: a `read` with checksums on the request and the response (see [`crate::checksums`]).
+//! - `checksummed`: a `read` with CRC32C checksums on the request and the response.
 //! - `batch`: like `checksummed`, but hedged later, because its latency depends on its size.
 //! - `plaintext` and `plaintext_batch`: like `checksummed` and `batch`, for a request that can have a recipient. If it
 //!   has one, a response with plaintext is an error (see [`crate::recipient`]).

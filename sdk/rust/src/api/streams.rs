@@ -10,10 +10,10 @@ use proto::kms::v1::{
 };
 use proto::rpc::{BidiStreaming, Rpc};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use transport::checksums::Checksummed;
 use types::limits::SEGMENT_BYTES;
 
 use super::Crypto;
-use crate::checksums::Checksummed;
 use crate::envelope::{DecryptSummary, EncryptSummary, EnvelopeError, read_up_to, write_error};
 use crate::{Error, ResponseStream};
 

@@ -8,14 +8,13 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncWriteExt};
-
-use crate::Client;
-use crate::private_file::{self, parent_dir};
+use transport::private_file::{self, parent_dir};
 
 use super::{
     AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, RewrapSummary, decrypt,
     encrypt, rewrap,
 };
+use crate::Client;
 
 /// Like [`encrypt`], but writes atomically to the file `output`. An existing regular file is replaced; any other file
 /// type is rejected.

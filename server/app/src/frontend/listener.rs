@@ -124,7 +124,7 @@ async fn handshake(
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = Arc::new(PeerCertificates::new(certificates.iter().map(|der| der.clone().into_owned())));
-            let spki = chancery_client::tls::peer_spki_hash(stream.get_ref().1);
+            let spki = transport::tls::peer_spki_hash(stream.get_ref().1);
             let connection = ApiConnection { source, certificates, spki, slot };
             // Time out a client that never sends the preface, or it would hold its slot forever.
             let preface_deadline = Some(Box::pin(tokio::time::sleep(limits::HANDSHAKE_TIMEOUT.to_std())));
@@ -145,7 +145,7 @@ async fn handshake(
 impl ApiStream {
     /// Returns whether the client negotiated HTTP/2. All other clients get HTTP/1.1.
     pub(super) fn is_http2(&self) -> bool {
-        self.stream.get_ref().1.alpn_protocol() == Some(chancery_client::tls::ALPN)
+        self.stream.get_ref().1.alpn_protocol() == Some(transport::tls::ALPN)
     }
 
     /// Closes the connection once `lifetime` has passed.
@@ -216,16 +216,16 @@ mod tests {
 
     /// Returns both ends of a connection that has completed its handshake.
     async fn connected() -> (tokio_rustls::client::TlsStream<TcpStream>, ApiStream) {
-        use chancery_client::tls::{
+        use tokio_stream::StreamExt as _;
+        use transport::tls::{
             Identity, PinSet, PinnedClientVerifier, PinnedServerVerifier, client_config, server_config,
         };
-        use tokio_stream::StreamExt as _;
 
         crypto::tls::install_provider();
         let identity = Identity::self_signed(&crypto::sign::P256Signer::generate(), "a", kernel::common::clock::now());
         let identity = identity.expect("self-signed identity");
         let pins = PinSet::new([identity.spki()]);
-        let slot = chancery_client::tls::CertificateSlot::new(&identity);
+        let slot = transport::tls::CertificateSlot::new(&identity);
         let tls = server_config(slot, PinnedClientVerifier::new(pins.clone())).expect("server config");
         let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
         let address = listener.local_addr().expect("bound");

@@ -14,7 +14,6 @@ pub(crate) mod web;
 use std::io;
 use std::sync::Arc;
 
-use chancery_client::tls::{AnyKeyClientVerifier, server_config};
 use futures::StreamExt as _;
 use futures::future::OptionFuture;
 use gateway::{Gateway, ReadCrl};
@@ -23,6 +22,7 @@ use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
+use transport::tls::{AnyKeyClientVerifier, server_config};
 use types::FrontEnd;
 
 use self::grpc::Router;

@@ -21,7 +21,7 @@ const HTTP_1: &[u8] = b"http/1.1";
 /// Fails if TLS cannot be set up or the listener fails.
 pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> io::Result<()> {
     let slot = Arc::clone(&node.web_certificate);
-    let tls = chancery_client::https::server_config(slot);
+    let tls = transport::https::server_config(slot);
     let mut tls = tls.map_err(|error| io::Error::other(error.to_string()))?;
     tls.alpn_protocols = vec![HTTP_1.to_vec()];
     let address = listener.local_addr()?;

@@ -10,7 +10,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use ca::acme::{AccountKey, ProblemType};
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use hickory_resolver::proto::op::Message;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
@@ -21,6 +20,7 @@ use server::config::AcmeSettings;
 use tokio::net::{TcpListener, UdpSocket};
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::support::json_client::{JsonClient, text};

@@ -2,12 +2,12 @@
 //! running node.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::support::{Cluster, PASSPHRASE, now, wait_until};

@@ -3,13 +3,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chancery_client::tls::Identity;
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as wire;
 use serde_json::{Value, json};
 use server::config::WebSettings;
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::federation::{own_bundle, start_cluster, start_web_server_at};

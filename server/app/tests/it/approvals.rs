@@ -3,12 +3,12 @@
 
 use chancery_client::Client;
 use chancery_client::api::request_id;
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use prost::Message as _;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use transport::tls::Identity;
 use types::approvals::{ApprovalKind, signed_bytes};
 use types::{Reason, Revision};
 

@@ -96,7 +96,7 @@ async fn metric(cluster: &Cluster, name: &str, sink: &str) -> Option<u64> {
 async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let [file, ca_file, headers] = ["audit.jsonl", "ca.pem", "headers"].map(|name| dir.path().join(name));
-    chancery_client::private_file::write(&headers, b"Authorization: Bearer token\n").expect("writes");
+    transport::private_file::write(&headers, b"Authorization: Bearer token\n").expect("writes");
     // The cluster issues no certificate for the address of a node.
     let bind = async || TcpListener::bind("127.0.0.9:0").await.expect("binds");
     let (syslog, otlp, hung) = (bind().await, bind().await, bind().await);

@@ -23,11 +23,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use futures::StreamExt as _;
 use prost_reflect::MethodDescriptor;
 use serde_json::{Value, json};
+use transport::tls::Identity;
 use types::{Limit, Reason, Refusal};
 
 use crate::support::issuer::{CLIENT_ID, TestIssuer};

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use chancery_client::batch::ItemResult;
-use chancery_client::checksums::Checksummed as _;
 use chancery_client::{Client, Error};
 use crypto::asymmetric::oaep_encrypt;
 use prost::Message as _;
@@ -13,6 +12,7 @@ use proto::audit::v1 as audit;
 use proto::kms::v1 as kms;
 use proto::kms::v1::Algorithm;
 use proto::rpc::RpcChannel as _;
+use transport::checksums::Checksummed as _;
 use types::{Reason, Refusal, limits};
 
 use crate::support::keys::{disable, rotate};

@@ -2,8 +2,6 @@
 //! secrets. Each attack is also shown to succeed against what the recovery replaced.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use chancery_client::tls::unix_channel;
-use chancery_client::trust::{self, TrustDocument, TrustStatement};
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
 use kms::wrapping::{MaterialWrapContext, unwrap_material};
@@ -16,6 +14,8 @@ use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use serde_json::json;
 use state::State;
+use transport::tls::unix_channel;
+use transport::trust::{self, TrustDocument, TrustStatement};
 use types::{KeyName, Millis, NamespaceName, NodeId, Reason, SpkiHash};
 
 use crate::support::json_client::JsonClient;

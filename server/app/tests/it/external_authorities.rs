@@ -4,10 +4,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ca::{Bundle, JwtKey};
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use serde_json::json;
 use server::config::WebSettings;
+use transport::tls::Identity;
 use types::{Reason, TrustDomain};
 
 use crate::federation::{fetch_json, own_bundle, start_cluster, tls_trusting};

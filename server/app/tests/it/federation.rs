@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use chancery_client::Client;
-use chancery_client::https::{self, GetRequest};
 use proto::ca::v1 as ca;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -13,6 +12,7 @@ use server::config::WebSettings;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use transport::https::{self, GetRequest};
 use types::TrustDomain;
 
 use crate::registration_entries::{enroll_agent, entry};

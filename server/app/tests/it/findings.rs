@@ -54,7 +54,7 @@ async fn findings_reach_their_readers_and_the_sinks() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let [file, secret] = ["audit.jsonl", "secret"].map(|name| dir.path().join(name));
     let content = format!("whsec_{}\n", STANDARD.encode(SECRET));
-    chancery_client::private_file::write(&secret, content.as_bytes()).expect("writes");
+    transport::private_file::write(&secret, content.as_bytes()).expect("writes");
     let (listener, bodies) = (TcpListener::bind("127.0.0.1:0").await.expect("binds"), Bodies::default());
     let url = format!("http://{}/hook", listener.local_addr().expect("bound"));
     tokio::spawn(serve_webhook(listener, Arc::clone(&bodies)));

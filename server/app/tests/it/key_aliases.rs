@@ -2,7 +2,6 @@
 //! call, and a missing alias is indistinguishable from a missing key.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use chancery_client::tls::Identity;
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
 use proto::audit::v1 as audit;
@@ -10,6 +9,7 @@ use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::kms::v1::Algorithm;
 use proto::rpc::RpcChannel as _;
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::support::keys::{create_key_with, encrypt_request};

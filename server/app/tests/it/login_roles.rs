@@ -1,7 +1,7 @@
 //! Tests for logging in with a login role, and for renewable and child tokens.
 
-use chancery_client::tls::Identity;
 use serde_json::{Value, json};
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::support::issuer::TestIssuer;

@@ -45,7 +45,7 @@ async fn revocation_lists_remaining_access_and_revokes_known_secrets() {
         .await;
     mallory.grant("operators/second", "admin", "cluster").await;
     let identity =
-        chancery_client::tls::Identity::self_signed(&key, "second", crate::support::now()).expect("build identity");
+        transport::tls::Identity::self_signed(&key, "second", crate::support::now()).expect("build identity");
     let request = access::SetIssuerRequest { issuer, ..Default::default() };
     cluster.client_as(identity).await.issuers().set(request).await.expect("sets the issuer");
     mallory.must("GroupService.CreateGroup", &json!({"groupId": "own", "members": ["issuers/own/groups/all"]})).await;

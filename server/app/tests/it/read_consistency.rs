@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::support::keys::create_key;
 use crate::support::{Cluster, WAIT_TIMEOUT};
-use chancery_client::Client;
-use chancery_client::freshness::{INDEX_HEADER, IndexToken};
+use chancery_client::{Client, IndexToken};
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
+use transport::headers::INDEX_HEADER;
 use types::Reason;
 
 const PARENT: &str = "namespaces/default";

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use chancery_client::tls::Identity;
 use chancery_client::{Client, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use serde_json::json;
+use transport::tls::Identity;
 use types::Reason;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX};
 

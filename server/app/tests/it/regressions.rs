@@ -7,12 +7,12 @@ use std::time::Duration;
 use crate::key_aliases::enroll_operator;
 use crate::support::keys::create_request;
 use crate::support::{Cluster, WAIT_TIMEOUT, wait_until};
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::audit::v1::TailRequest;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
+use transport::tls::Identity;
 use types::Reason;
 
 const KEY: &str = "namespaces/default/keys/orders";

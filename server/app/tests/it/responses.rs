@@ -3,13 +3,13 @@
 
 use ::ca::mesh::MeshChange;
 use chancery_client::Client;
-use chancery_client::tls::Identity;
 use proto::access::v1 as access;
 use proto::ca::v1 as ca;
 use proto::cluster::v1::WhoAmIRequest;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use proto::security::v1 as security;
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::registration_entries::{enroll_agent, entry};

@@ -253,7 +253,7 @@ async fn new_shares_unseal_and_old_shares_fail() {
     let ciphertext = encrypt(&client).await;
     let id = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status").cluster_id;
     let id = ClusterId::from_hex(&id).expect("parse cluster ID");
-    let (quorum, texts) = chancery_client::seal_shares::generate(id, 2, 3).expect("generate shares");
+    let (quorum, texts) = transport::seal_shares::generate(id, 2, 3).expect("generate shares");
     let new: Vec<String> = texts.iter().map(|text| String::from_utf8_lossy(text.expose()).into_owned()).collect();
     let request = wire::RotateRootKeyRequest { shamir: Some(quorum), ..Default::default() };
     assert!(

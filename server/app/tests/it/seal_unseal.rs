@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use crate::support::keys::{create_key, decrypt_request};
 use crate::support::{Cluster, PASSPHRASE, wait_until};
-use chancery_client::tls::{Identity, unix_channel};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
 use tokio_util::sync::CancellationToken;
+use transport::tls::{Identity, unix_channel};
 use types::Reason;
 
 const KEY: &str = "namespaces/default/keys/orders";

@@ -1,7 +1,6 @@
 //! Tests that one tenant gets only a share of what a node's tenants have in common, and that the others are still served.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
@@ -9,6 +8,7 @@ use proto::rpc::RpcChannel as _;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
+use transport::tls::Identity;
 use types::{Reason, Refusal};
 
 use crate::support::json_client::{JsonClient, entry_request};

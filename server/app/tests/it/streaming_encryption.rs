@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use chancery_client::checksums::Checksummed as _;
 use chancery_client::{Client, Error};
 use proto::audit::v1 as audit;
 use proto::kms::v1 as kms;
@@ -14,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use transport::checksums::Checksummed as _;
 use types::Reason;
 
 use crate::support::keys::create_request;

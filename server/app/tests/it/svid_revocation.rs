@@ -4,9 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use chancery_client::freshness::IndexToken;
-use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
-use chancery_client::{Client, Error, ResponseStream};
+use chancery_client::{Client, Error, IndexToken, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1::{
@@ -14,6 +12,7 @@ use proto::cluster::v1::{
 };
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
+use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 use types::{Profile, Reason};
 
 use crate::key_aliases::enroll_operator;

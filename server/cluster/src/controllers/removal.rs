@@ -73,11 +73,8 @@ async fn is_removed_per_peers(node: &Node, unsealed: &UnsealedNode) -> bool {
         return false;
     }
     let config = ClientConfig {
-        endpoints,
-        identity: node.identity.clone(),
-        cluster_key_hash: ca::spki_hash(&row.spki),
-        trust_cache: None,
         timeout: REMOVAL_CHECK_TIMEOUT,
+        ..ClientConfig::new(endpoints, node.identity.clone(), ca::spki_hash(&row.spki))
     };
     let Ok(client) = Client::connect(config).await else { return false };
     let trust = client.trust_document();

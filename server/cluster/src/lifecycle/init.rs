@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use chancery_client::private_file::FileError;
 use config::SealKind;
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
@@ -18,6 +17,7 @@ use kernel::wire::time;
 use proto::cluster::v1::{InitRequest, InitResponse};
 use raft::{Member, Members};
 use state::{ClusterCommand, Command, NewCluster, NodeInfo, Proposal};
+use transport::private_file::FileError;
 use types::{
     ClusterId, KeyId, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Time, TrustDomain, limits,
 };

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::join_token::{JoinToken, TokenKind};
 use chancery_client::{Client, Config as ClientConfig};
 use config::{Config, SealKind};
 use kernel::common::errors::log_internal;
@@ -15,6 +14,7 @@ use proto::cluster::v1::RedeemNodeTokenRequest;
 use proto::member::v1::FetchInitialRootKeyRequest;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use raft::{Member, Members};
+use transport::join_token::{JoinToken, TokenKind};
 use types::{NodeId, Reason, Refusal, RootId, SpkiHash, limits};
 
 use crate::key_transfer::TransferRecipient;
@@ -59,11 +59,8 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
         return Err(Refusal::new(Reason::TokenRejected, text));
     }
     let config = ClientConfig {
-        endpoints: parsed.endpoints.clone(),
-        identity: node.identity.clone(),
-        cluster_key_hash: parsed.cluster_key_hash,
-        trust_cache: None,
         timeout: JOIN_TIMEOUT,
+        ..ClientConfig::new(parsed.endpoints.clone(), node.identity.clone(), parsed.cluster_key_hash)
     };
     let client = Client::connect(config).await.map_err(|error| client_refusal(&error))?;
     let request = RedeemNodeTokenRequest {

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use audit::{Head, LogName};
 use audit_store::AuditStore;
-use chancery_client::tls::Identity;
 use config::Config;
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
@@ -28,6 +27,7 @@ use proto::member::v1::member_service_client::MemberServiceClient;
 use raft::{Machine as _, Member, PeerHeaders};
 use state::{AuditLeaf, NodeInfo, SealKind, State};
 use tokio::runtime::Handle;
+use transport::tls::Identity;
 use types::{Generation, NodeId, Reason, Refusal, Time, limits};
 
 use super::restore::{AuditLogWriter, failed};

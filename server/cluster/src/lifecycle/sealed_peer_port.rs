@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use chancery_client::tls::{self, CertificateSlot, PinnedClientVerifier};
 use kernel::common::node_file::read_members;
 use kernel::node::Node;
+use transport::tls::{self, CertificateSlot, PinnedClientVerifier};
 
 use crate::lifecycle::startup::{StartupError, peer_key_hash};
 use crate::phase_control::PhaseControl;

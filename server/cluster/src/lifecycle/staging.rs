@@ -8,9 +8,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use chancery_client::private_file::FileError;
 use kernel::common::data_dir::{DataDir, DataDirError};
 use kernel::common::node_file::{Membership, NODE_FILE};
+use transport::private_file::FileError;
 
 /// The directory with files that are still being written. A node ignores it, and the next attempt clears it.
 pub(crate) const INCOMPLETE: &str = ".restoring";

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use audit::{Head, LogName};
 use audit_store::AuditStore;
 use axum::response::IntoResponse;
-use chancery_client::tls::{self, PinSet, PinnedClientVerifier, PinnedServerVerifier};
 use kernel::common::locals::Locals;
 use kernel::common::node_file::{Membership, read_members};
 use kernel::controllers::audit_recorder::AuditRecorder;
@@ -20,6 +19,7 @@ use kernel::node::unsealed::{UnsealedNode, UnsealedParts};
 use raft::{Config, Members, PeerPortConfig, RaftHandle};
 use rustls::pki_types::CertificateDer;
 use tokio_util::task::AbortOnDropHandle;
+use transport::tls::{self, PinSet, PinnedClientVerifier, PinnedServerVerifier};
 use types::{NodeId, SpkiHash};
 
 use crate::peer_discovery::DiscoveredPeers;
@@ -239,7 +239,7 @@ fn peering(
     discovered_peers: Arc<DiscoveredPeers>,
     authenticator: Arc<RootKeyAuthenticator>,
 ) -> Result<PeerPortConfig, StartupError> {
-    let slot = chancery_client::tls::CertificateSlot::new(&node.identity);
+    let slot = transport::tls::CertificateSlot::new(&node.identity);
     let server_tls = tls::server_config(slot, PinnedClientVerifier::new(node.pins.clone()))?;
     let (identity, pins) = (node.identity.clone(), node.pins.clone());
     // Each peer gets a TLS configuration that pins its key. `fallback` accepts no key and should never be needed: if it

@@ -53,7 +53,7 @@ pub enum SealError {
     PassphraseTooShort,
     /// A submitted share is not valid for this seal.
     #[error(transparent)]
-    Share(#[from] chancery_client::seal_shares::ShareError),
+    Share(#[from] transport::seal_shares::ShareError),
     /// No HSM is configured.
     #[error("the pkcs11 seal needs an HSM: add `[seal.pkcs11]` to this node's configuration")]
     HsmNotConfigured,
@@ -211,7 +211,7 @@ pub(crate) fn read(dir: &DataDir) -> Result<Option<SealRecord>, SealError> {
 /// # Errors
 /// Returns `UNSEAL_FAILED` if the file cannot be read or is accessible to other users.
 pub(crate) fn read_passphrase(path: &Path) -> Result<SecretBytes, Refusal> {
-    let content = chancery_client::private_file::read_secret(path);
+    let content = transport::private_file::read_secret(path);
     let content = content.map_err(|error| Refusal::new(Reason::UnsealFailed, error.to_string()))?;
     let content = SecretBytes::from_vec(content);
     Ok(SecretBytes::from_vec(content.expose().trim_ascii_end().to_vec()))

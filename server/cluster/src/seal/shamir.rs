@@ -4,11 +4,11 @@
 //! The shared secret is an X25519 key, and the root key is encrypted to it in a sealed box. Sealing a joining node or a
 //! new root key therefore needs only the public key, and no shares.
 
-use chancery_client::seal_shares::{self, ShareError};
 use crypto::shamir::{self, ShamirError, Share};
 use crypto::{Secret, SecretBytes, sealed_box};
 use proto::cluster::v1 as wire;
 use serde::{Deserialize, Serialize};
+use transport::seal_shares::{self, ShareError};
 use types::{ClusterId, Reason, Refusal, limits};
 
 use super::SealError;

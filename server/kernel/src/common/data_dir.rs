@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chancery_client::private_file::{self, FileError, FileLock};
+use transport::private_file::{self, FileError, FileLock};
 
 /// A node's data directory, locked by this process.
 #[derive(Debug)]

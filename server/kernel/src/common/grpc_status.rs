@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chancery_client::ERROR_DOMAIN;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
+use transport::status::ERROR_DOMAIN;
 use types::{Reason, Refusal};
 
 /// Converts a refusal to a status, adding `RetryInfo` if the error is transient.

@@ -71,7 +71,7 @@ impl Membership {
             && (membership.version != 1 || ClusterId::from_hex(&membership.cluster).is_none())
         {
             let path = dir.join(NODE_FILE);
-            return Err(chancery_client::private_file::FileError::damaged(
+            return Err(transport::private_file::FileError::damaged(
                 &path,
                 "its version is not 1, or its cluster ID is invalid",
             )

@@ -1,11 +1,11 @@
 //! Error responses in the format of AIP-193.
 
 use axum::response::{IntoResponse, Response};
-use chancery_client::ERROR_DOMAIN;
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::json;
 use tonic::Code;
+use transport::status::ERROR_DOMAIN;
 use types::{Reason, Refusal};
 
 use super::JSON;

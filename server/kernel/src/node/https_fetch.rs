@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use ca::federation::parse_bundle;
 use ca::{AcceptedPeers, Bundles, Endpoint, EndpointProfile, SpiffeVerifier};
-use chancery_client::https::{self, GetRequest, HttpResponse};
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use serde_json::{Map, Value};
 use state::{Command, State};
+use transport::https::{self, GetRequest, HttpResponse};
 use types::limits::{BUNDLE_REDIRECTS_MAX, FEDERATED_BUNDLE_BYTES_MAX, FETCH_ERROR_BYTES_MAX};
 use url::{Host, Url};
 

@@ -32,7 +32,6 @@ pub mod unsealed;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chancery_client::tls::{CertificateSlot, Identity, PinSet};
 use config::Config;
 use crypto::sign::P256Signer;
 use daemon::Supervisor;
@@ -43,6 +42,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use transport::tls::{CertificateSlot, Identity, PinSet};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::common::clock::ClockReading;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use chancery_client::freshness::{
-    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, TRUST_SEQUENCE_HEADER,
-};
 use http::{HeaderMap, HeaderName};
 use state::State;
+use transport::headers::{
+    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, TRUST_SEQUENCE_HEADER,
+};
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{Principal, Reason, Refusal, Revision};
 

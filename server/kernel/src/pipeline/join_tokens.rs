@@ -1,6 +1,6 @@
 //! Authenticates a new node or agent by its join token.
 
-use chancery_client::join_token::JoinToken;
+use transport::join_token::JoinToken;
 use types::{Principal, Reason, Refusal};
 
 use super::authn::{Caller, Credentials, join_token_caller};

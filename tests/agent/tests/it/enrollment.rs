@@ -4,13 +4,13 @@ use std::path::Path;
 
 use agent::{AgentError, Config};
 use agent_tests::{Cluster, eventually, own_uid, soon};
-use chancery_client::join_token::JoinToken;
-use chancery_client::tls::Identity;
+use chancery_client::Identity;
 use proto::rpc::RpcChannel as _;
 use proto::workload::{X509svid, X509svidRequest};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::Request;
+use transport::join_token::JoinToken;
 
 use crate::channel;
 use crate::fake_node::Node;

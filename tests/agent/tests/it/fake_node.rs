@@ -11,9 +11,6 @@ use agent::Upstream;
 use agent::upstream::{BundleProgress, Workload};
 use agent_tests::{Cluster, now};
 use chancery_client::Address;
-use chancery_client::join_token::{JoinToken, TokenKind};
-use chancery_client::tls::{AnyKeyClientVerifier, CertificateSlot, Identity, peer_spki_hash, server_config};
-use chancery_client::trust::{TrustStatement, TrustedNode, sign};
 use crypto::jws::PublicKey;
 use crypto::sign::P256Signer;
 use futures::StreamExt;
@@ -33,6 +30,10 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
+use transport::join_token::{JoinToken, TokenKind};
+use transport::tls::{AnyKeyClientVerifier, CertificateSlot, Identity, peer_spki_hash, server_config};
+use transport::trust::sign;
+use transport::trust::{TrustStatement, TrustedNode};
 use types::{AgentName, ClusterId, NodeId, SpkiHash, TokenId};
 
 /// The fake node. Clones share state.

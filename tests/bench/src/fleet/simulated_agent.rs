@@ -14,8 +14,8 @@ use std::time::Duration;
 use agent::Backoff;
 use agent::upstream::{heartbeat_timeout, mesh_request};
 use ca::mesh::MeshChange;
+use chancery_client::KeepAlive;
 use chancery_client::api::request_id;
-use chancery_client::tls::{Identity, KeepAlive, PinSet, PinnedServerVerifier, client_config};
 use crypto::sign::P256Signer;
 use hyper_util::rt::TokioIo;
 use launcher::now;
@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::transport::{Channel, Endpoint, Uri};
+use transport::tls::{Identity, PinSet, PinnedServerVerifier, client_config};
 use types::limits::{CALL_TIMEOUT, HANDSHAKE_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use types::{Scope, SpkiHash};
 

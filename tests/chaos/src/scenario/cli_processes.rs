@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use launcher::wait_until;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as wire;
+use transport::credentials::{CredentialsDir, Profile, Protection};
 
 use crate::BoxError;
 use crate::cluster::Cluster;
@@ -84,7 +84,7 @@ impl Agent {
         let data_dir = cluster.dir().join(format!("agent-{name}"));
         let token = launcher::create_join_token(&cluster.clients.all, Some(name)).await?;
         let file = data_dir.with_extension("token");
-        chancery_client::private_file::write(&file, token.as_bytes())?;
+        transport::private_file::write(&file, token.as_bytes())?;
         let mut agent = Self { data_dir, child: None };
         agent.start_with("", &["--join".as_ref(), file.as_os_str()])?;
         let entries = cluster.clients.all.entries();

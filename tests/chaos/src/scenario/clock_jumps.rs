@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chancery_client::https::{self, GetRequest, HttpsError};
 use launcher::{now, status, wait_until};
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
+use transport::https::{self, GetRequest, HttpsError};
 use types::Time;
 use types::limits::CLOCK_SKEW_MAX;
 

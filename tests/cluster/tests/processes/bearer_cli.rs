@@ -2,10 +2,9 @@
 
 use std::process::{Output, Stdio};
 
-use chancery_client::credentials::{CredentialsDir, Profile};
-use chancery_client::tls::Identity;
-use chancery_client::{BearerToken, Client, Config};
+use chancery_client::{BearerToken, Client, Config, Identity};
 use proto::kms::v1::EncryptStreamStart;
+use transport::credentials::{CredentialsDir, Profile};
 
 use crate::backup_restore::parse_json;
 use crate::support::{Cluster, ClusterSpec, command, create_key, write_private_file};

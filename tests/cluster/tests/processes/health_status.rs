@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use chancery_client::tls::{self, Connector, DangerousRecordingVerifier};
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca_wire;
 use proto::kms::v1 as kms;
@@ -14,6 +13,7 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use transport::tls::{self, Connector, DangerousRecordingVerifier};
 
 use crate::backup_restore::{parse_json, path_str};
 use crate::support::{Cluster, ClusterSpec, Operator, create_join_token, create_key, wait_until, write_private_file};

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::tls::{Identity, PinSet, PinnedServerVerifier, client_config};
 use crypto::sign::P256Signer;
 use rustix::process::{Pid, Resource, Rlimit, Signal, geteuid, getrlimit, kill_process, prlimit, setrlimit};
+use transport::tls::{Identity, PinSet, PinnedServerVerifier, client_config};
 use types::Time;
 
 use crate::backup_restore::path_str;

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use chancery_client::tls::unix_channel;
 use chancery_client::{Client, api::request_id};
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
+use transport::tls::unix_channel;
 
 use crate::support::softhsm::SoftHsm;
 use crate::support::{Cluster, ClusterSpec, create_key, wait_until};

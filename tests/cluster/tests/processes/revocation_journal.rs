@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chancery_client::tls::Identity;
-use chancery_client::{BearerToken, Client, Config};
+use chancery_client::{BearerToken, Client, Config, Identity};
 use crypto::sign::P256Signer;
 use proto::access::v1 as access;
 use proto::cluster::v1 as wire;
@@ -207,11 +206,8 @@ async fn scim_client(fixture: &BackupFixture) -> Client {
     let created = parse_json(&fixture.cli(&["auth", "issuer", "create-scim-token", "corp", "-o", "json"]));
     let token = BearerToken::new(created["token"].as_str().expect("a token").as_bytes()).expect("valid token");
     let config = Config {
-        endpoints: vec![fixture.cluster.nodes[0].api_address()],
-        identity: Identity::bearer(token),
-        cluster_key_hash: fixture.cluster.key_hash,
-        trust_cache: None,
         timeout: WAIT_TIMEOUT,
+        ..Config::new(vec![fixture.cluster.nodes[0].api_address()], Identity::bearer(token), fixture.cluster.key_hash)
     };
     Client::connect(config).await.expect("connects")
 }

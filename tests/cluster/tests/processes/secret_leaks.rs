@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use chancery_client::join_token::JoinToken;
 use chancery_client::{Client, key_wrap};
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca;
 use proto::kms::v1 as kms;
+use transport::join_token::JoinToken;
 use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 
 use crate::key_import::{create_wrapping_key, import_request, wrap_material};
@@ -229,7 +229,7 @@ async fn use_command_line(cluster: &Cluster, scanner: &mut SecretScanner) {
     let content = "canary of a file c8d2 ".repeat(8_000);
     scanner.add("the file contents", &content.as_bytes()[..64]);
     let dir = cluster.scratch_dir().join("files");
-    chancery_client::private_file::create_dir(&dir).expect("should create the directory");
+    transport::private_file::create_dir(&dir).expect("should create the directory");
     let plaintext_file = write_private_file(dir.join("clear"), &content);
     let path = |name: &str| dir.join(name).to_str().expect("text").to_owned();
     let run = |arguments: &[&str]| {

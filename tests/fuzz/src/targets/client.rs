@@ -4,12 +4,11 @@ use ::crypto::{Secret, SecretBytes};
 use ::types::{ClusterId, NodeId, SpkiHash, Time, TokenId, TrustDomain};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chancery_client::Address;
-use chancery_client::credentials::{Protection, decode_key, encode_key};
-use chancery_client::freshness::IndexToken;
-use chancery_client::join_token::{JoinToken, TokenKind};
-use chancery_client::trust::{self, TrustDocument, TrustStatement, TrustedNode};
+use chancery_client::{Address, IndexToken};
 use prost::Message as _;
+use transport::credentials::{Protection, decode_key, encode_key};
+use transport::join_token::{JoinToken, TokenKind};
+use transport::trust::{self, TrustDocument, TrustStatement, TrustedNode};
 
 use super::{test_signer, text, text_seeds};
 use crate::Target;

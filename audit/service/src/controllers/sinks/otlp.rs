@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::ocsf::{OcsfEvent, Severity};
-use chancery_client::{https, private_file};
 use config::SinkTls;
 use kernel::common::clock;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
@@ -14,6 +13,7 @@ use reqwest::{Client, Response, StatusCode, Url, redirect};
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
+use transport::{https, private_file};
 use types::Time;
 use zeroize::Zeroizing;
 

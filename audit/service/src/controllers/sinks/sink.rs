@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use audit::Gap;
 use audit::ocsf::{OcsfError, OcsfEvent};
-use chancery_client::{https, pki_file};
 use config::{SinkTarget, SinkTls, SyslogFraming};
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::Semaphore;
+use transport::{https, pki_file};
 use types::detection::Severity;
 use types::{ClusterId, Time};
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::ocsf::{OcsfEvent, Severity};
-use chancery_client::Address;
 use config::SyslogFraming;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -18,6 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use transport::Address;
 
 /// The facility "log audit" (RFC 5424 §6.2.1).
 const FACILITY: u8 = 13;

@@ -7,13 +7,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::https::tls_from_verifier;
 use config::AcmeConfig;
 use reqwest::header::LOCATION;
 use reqwest::{Client, Response, redirect};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
+use transport::https::tls_from_verifier;
 use url::{Host, Url};
 
 use super::Failure;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use ca::acme::is_challenge_certificate;
 use ca::pki::CertificateName;
-use chancery_client::https::tls_from_verifier;
 use config::AcmeConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use transport::https::tls_from_verifier;
 use url::Host;
 
 use super::Failure;

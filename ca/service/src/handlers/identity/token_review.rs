@@ -1,8 +1,8 @@
 //! Asks the Kubernetes API server whether a service account token is valid (`docs/spec/attestation.md`).
 
 use ca::attest::KubernetesTokens;
-use chancery_client::https::{self, GetRequest};
 use config::KubernetesConfig;
+use transport::https::{self, GetRequest};
 use types::limits::TOKEN_REVIEW_BYTES_MAX;
 use zeroize::Zeroizing;
 

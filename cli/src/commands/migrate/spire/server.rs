@@ -144,7 +144,7 @@ struct Page {
 
 impl SpireServer {
     pub(super) async fn connect(socket: &Path, timeout: Duration) -> Result<Self, Failure> {
-        let channel = chancery_client::tls::unix_channel(socket).await.map_err(|error| {
+        let channel = transport::tls::unix_channel(socket).await.map_err(|error| {
             Failure::new(Exit::Unavailable, format!("cannot connect to SPIRE at `{}`: {error}", socket.display()))
                 .hint("run this on a SPIRE server's host, as a user that can open the server's `socket_path`")
         })?;

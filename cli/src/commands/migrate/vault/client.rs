@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::https;
 use crypto::SecretBytes;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Method, redirect};
 use serde::Deserialize;
 use serde_json::Value;
+use transport::https;
 use url::{Host, Url};
 use zeroize::Zeroizing;
 

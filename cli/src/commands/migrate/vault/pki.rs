@@ -8,7 +8,7 @@ use chancery_client::proto::ca::v1::{
 };
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace, UpdateNamespaceRequest};
 use chancery_client::proto::compat::v1::Mount;
-use chancery_client::vault_role::{Destination, Role, profile_name};
+use vault_role::{Destination, Role, profile_name};
 
 use super::Migration;
 use super::plan::{Engine, Plan, action_for, mask, optional};

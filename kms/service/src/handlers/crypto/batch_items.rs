@@ -7,11 +7,11 @@
 use std::time::{Duration, Instant};
 
 use audit::{BatchItem, BatchSummary, Detail, DetailValue};
-use chancery_client::batch::ItemResult;
-use chancery_client::checksums::Checksummed;
 use kernel::common::grpc_status;
 use kernel::pipeline::query::QueryContext;
 use proto::kms::v1 as wire;
+use transport::batch::ItemResult;
+use transport::checksums::Checksummed;
 use types::{Action, Reason, Refusal, limits};
 
 use super::key_usage::required_purpose;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use ::kms::{Binding, Ciphertext, CiphertextKind, EncryptionContext, Key, KeyMaterial, UnaryCipher, vault};
 use audit::{BatchItem, Detail};
-use chancery_client::checksums::Checksummed;
 use crypto::{SecretBytes, entropy};
 use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
@@ -14,6 +13,7 @@ use kernel::pipeline::pseudonym::{context_pseudonym, fingerprinter};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use transport::checksums::Checksummed;
 use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal, limits};
 
 use super::batch_items::{

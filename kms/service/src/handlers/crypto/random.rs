@@ -1,13 +1,13 @@
 //! The `GenerateRandom` method of `CryptoService`.
 
 use audit::Detail;
-use chancery_client::checksums::Checksummed;
 use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use transport::checksums::Checksummed;
 use types::{Action, Reason, Refusal, limits};
 
 use crate::KmsFeature;

@@ -3,7 +3,6 @@
 use ::kms::vault::{Derivation, derive_key_pair};
 use ::kms::{Key, KeyMaterial, MessageOrDigest, SignatureFormat, SignatureOptions};
 use audit::{BatchItem, Detail};
-use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
 use crypto::any_hash::AnyHash;
 use crypto::asymmetric::PssSalt;
@@ -15,6 +14,7 @@ use kernel::pipeline::pseudonym::pseudonym;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use transport::checksums::Checksummed;
 use types::limits::CONTEXT_TEXT_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal};
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use ::kms::{Ciphertext, CiphertextKind, HEADER_BYTES, StreamDecryptor, StreamEncryptor, Usage};
 use audit::{Detail, DetailValue, Outcome};
-use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kernel::common::clock::ClockReading;
@@ -29,6 +28,7 @@ use proto::kms::v1 as wire;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use transport::checksums::Checksummed;
 use types::{Action, KeyName, NamespaceName, Reason, Refusal, limits};
 
 use super::encryption::{

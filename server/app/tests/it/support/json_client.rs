@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use chancery_client::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
 use chancery_client::{Address, Error};
 use crypto::sign::P256Signer;
 use http::uri::PathAndQuery;
@@ -18,6 +17,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
+use transport::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
 use types::{Reason, Refusal, SpkiHash};
 
 use super::{Cluster, WAIT_TIMEOUT, now};

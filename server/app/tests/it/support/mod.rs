@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chancery_client::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier, unix_channel};
 use chancery_client::trust::TrustCache;
 use chancery_client::{Address, Client, Config as ClientConfig};
 use crypto::sign::P256Signer;
@@ -25,6 +24,7 @@ use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Sin
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use transport::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier, unix_channel};
 use types::{ClusterId, LimitValues, NodeId, Reason, SpkiHash, Time};
 
 use self::node::Node;
@@ -245,11 +245,8 @@ impl Cluster {
     /// Returns whether a new client that pins [`Self::key_hash`] can connect to a node.
     pub(crate) async fn accepts_pin(&self, index: usize) -> bool {
         let config = ClientConfig {
-            endpoints: vec![self.api_endpoint(index).0],
-            identity: self.operator.clone(),
-            cluster_key_hash: self.cluster_key_hash,
-            trust_cache: None,
             timeout: Duration::from_secs(3),
+            ..ClientConfig::new(vec![self.api_endpoint(index).0], self.operator.clone(), self.cluster_key_hash)
         };
         Client::connect(config).await.is_ok()
     }
@@ -521,11 +518,13 @@ impl Cluster {
     ) -> Client {
         let endpoint = |index: &usize| Address::parse(&format!("127.0.0.1:{}", self.nodes[*index].ports[0]));
         let config = || ClientConfig {
-            endpoints: nodes.iter().map(|index| endpoint(index).expect("parse address")).collect(),
-            identity: identity.clone(),
-            cluster_key_hash: self.cluster_key_hash,
             trust_cache: trust_cache.clone(),
             timeout: deadline,
+            ..ClientConfig::new(
+                nodes.iter().map(|index| endpoint(index).expect("parse address")).collect(),
+                identity.clone(),
+                self.cluster_key_hash,
+            )
         };
         // A client gives up after two seconds if no node listens yet.
         let started = Instant::now();

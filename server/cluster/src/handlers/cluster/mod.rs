@@ -10,7 +10,6 @@ pub(crate) mod settings;
 
 use audit::Detail;
 use chancery_client::Address;
-use chancery_client::join_token::{JoinToken, TokenKind};
 use futures::future::join_all;
 use kernel::common::resource_name;
 use kernel::node::unsealed::{StateView, effective_time};
@@ -26,6 +25,7 @@ use proto::cluster::v1 as wire;
 use proto::member::v1 as member;
 use state::rows::Node as Row;
 use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
+use transport::join_token::{JoinToken, TokenKind};
 use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
 use super::cluster::join_tokens::choose_seal;

@@ -10,12 +10,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ca::{Authority, AuthorityState, DnsName, SPIFFE_SERVER_NAME};
-use chancery_client::Address;
-use chancery_client::tls::{ALPN_PINNED, Identity};
 use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use state::State;
+use transport::Address;
+use transport::tls::{ALPN_PINNED, Identity};
 use types::limits::SVID_BACKDATE;
 use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 

@@ -67,7 +67,7 @@ impl Port {
             Self::Api => node.config.api_certificate.as_ref(),
             Self::Web => node.config.web.certificate.as_ref().filter(|_| node.config.web.listen.is_some()),
         };
-        let read = files.map(|(certificate, key)| chancery_client::pki_file::certified_key(certificate, key));
+        let read = files.map(|(certificate, key)| transport::pki_file::certified_key(certificate, key));
         read.transpose().map_err(|reason| self.error(reason))
     }
 

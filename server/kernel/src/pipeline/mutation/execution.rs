@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use audit::Detail;
-use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use http::HeaderValue;
 use state::IdempotencyKey;
 use tonic::Request;
+use transport::headers::{JOURNAL_HEADER, JOURNAL_NONE};
 use types::approvals::change_bytes;
 use types::{Reason, Refusal, RequestId, limits};
 

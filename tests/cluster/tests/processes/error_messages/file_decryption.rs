@@ -15,7 +15,7 @@ async fn corrupt_file_produces_no_output() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     create_key(&cluster.client().await, "orders").await;
     let dir = cluster.scratch_dir().join("files");
-    chancery_client::private_file::create_dir(&dir).expect("should create the directory");
+    transport::private_file::create_dir(&dir).expect("should create the directory");
     let plaintext = "all of it or nothing\n".repeat(10_000);
     write_private_file(dir.join("clear"), &plaintext);
     let [plaintext_path, encrypted_path, decrypted_path] =

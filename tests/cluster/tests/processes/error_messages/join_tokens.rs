@@ -1,9 +1,9 @@
 //! Tests the errors for invalid join tokens.
 
-use chancery_client::join_token::JoinToken;
 use expect_test::expect;
 use proto::ca::v1::RedeemTokenRequest;
 use proto::cluster::v1 as cluster;
+use transport::join_token::JoinToken;
 use types::Time;
 
 use super::ErrorTranscript;

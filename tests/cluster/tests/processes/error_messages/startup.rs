@@ -234,11 +234,8 @@ async fn uninitialized_node_returns_not_initialized() {
     let address: Address = node.api_address();
     let operator = crate::support::Operator::new(&dir.path().join("operator"), "operators/root");
     let config = chancery_client::Config {
-        endpoints: vec![address],
-        identity: operator.identity(),
-        cluster_key_hash: types::SpkiHash([7; 32]),
-        trust_cache: None,
         timeout: std::time::Duration::from_secs(5),
+        ..chancery_client::Config::new(vec![address], operator.identity(), types::SpkiHash([7; 32]))
     };
     wait_until("the node to report that it is not initialized", async || {
         let result = chancery_client::Client::connect(config.clone()).await;

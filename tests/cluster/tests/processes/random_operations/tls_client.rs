@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use chancery_client::Address;
-use chancery_client::tls::{self, DangerousRecordingVerifier, Identity};
 use hyper_util::rt::TokioIo;
 use proto::ca::v1 as ca_wire;
 use proto::kms::v1 as kms;
@@ -20,6 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use transport::tls::{self, DangerousRecordingVerifier, Identity};
 use types::TrustDomain;
 
 use crate::support::{WAIT_TIMEOUT, now};

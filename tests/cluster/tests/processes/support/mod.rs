@@ -250,6 +250,6 @@ pub(crate) const fn seconds(seconds: i64) -> prost_types::Duration {
 
 /// Writes a file that only its owner can read, as required for secrets, and returns its path.
 pub(crate) fn write_private_file(path: PathBuf, content: &str) -> PathBuf {
-    chancery_client::private_file::write(&path, content.as_bytes()).expect("writes");
+    transport::private_file::write(&path, content.as_bytes()).expect("writes");
     path
 }

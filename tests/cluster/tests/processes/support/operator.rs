@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::credentials::{CredentialsDir, Profile, Protection};
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
+use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::tls::Identity;
 use types::{ClusterId, SpkiHash};
 
 use super::{Node, now};

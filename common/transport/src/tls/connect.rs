@@ -77,6 +77,15 @@ pub enum ConnectFailureKind {
     Handshake,
 }
 
+/// A failed connection attempt.
+#[derive(Clone, Debug)]
+pub struct ConnectFailure {
+    /// The step that failed.
+    pub kind: ConnectFailureKind,
+    /// A description for the user.
+    pub message: String,
+}
+
 /// Opens TLS connections to one address. Clones share the record of the last failure.
 #[derive(Clone)]
 pub struct Connector {
@@ -84,7 +93,7 @@ pub struct Connector {
     server_name: ServerName<'static>,
     config: Arc<ClientConfig>,
     keep_alive: KeepAlive,
-    last_failure: Arc<Mutex<Option<(ConnectFailureKind, String)>>>,
+    last_failure: Arc<Mutex<Option<ConnectFailure>>>,
 }
 
 impl Connector {
@@ -101,9 +110,9 @@ impl Connector {
         Self { keep_alive, ..self }
     }
 
-    /// Returns the kind and description of the last failure. A successful connection clears it.
+    /// Returns the last failure. A successful connection clears it.
     #[must_use]
-    pub fn last_failure(&self) -> Option<(ConnectFailureKind, String)> {
+    pub fn last_failure(&self) -> Option<ConnectFailure> {
         self.last_failure.lock().clone()
     }
 
@@ -118,7 +127,7 @@ impl Connector {
         });
         let (failure, outcome) = match outcome {
             Ok(stream) => (None, Ok(stream)),
-            Err((kind, error)) => (Some((kind, describe(kind, &error))), Err(error)),
+            Err((kind, error)) => (Some(ConnectFailure { kind, message: describe(kind, &error) }), Err(error)),
         };
         *self.last_failure.lock() = failure;
         outcome

@@ -12,7 +12,6 @@
 //! The directory has mode 0700 and the files 0600; wider permissions are rejected. The key is generated locally and is
 //! never sent anywhere.
 
-mod config;
 mod dir;
 mod key_file;
 

@@ -146,7 +146,7 @@ pub async fn get_direct(request: GetRequest<'_>) -> Result<HttpResponse, HttpsEr
 /// # Errors
 /// Fails in the same cases as [`get`].
 pub async fn post_form(request: GetRequest<'_>, form: Vec<u8>) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new(), request, Some((FORM, form))).await
+    send(ClientBuilder::new(), request, Some(Content { media_type: FORM, body: form })).await
 }
 
 /// Like [`post_form`], but connects like [`get_at`].
@@ -159,7 +159,12 @@ pub async fn post_form_at(
     host: &str,
     addresses: &[std::net::SocketAddr],
 ) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, Some((FORM, form))).await
+    send(
+        ClientBuilder::new().resolve_to_addrs(host, addresses),
+        request,
+        Some(Content { media_type: FORM, body: form }),
+    )
+    .await
 }
 
 /// Like [`get_direct`], but posts `json`.
@@ -167,14 +172,20 @@ pub async fn post_form_at(
 /// # Errors
 /// Fails in the same cases as [`get`].
 pub async fn post_json_direct(request: GetRequest<'_>, json: Vec<u8>) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new().no_proxy(), request, Some(("application/json", json))).await
+    send(ClientBuilder::new().no_proxy(), request, Some(Content { media_type: "application/json", body: json })).await
+}
+
+/// The body of a POST request.
+struct Content {
+    media_type: &'static str,
+    body: Vec<u8>,
 }
 
 /// Boxed, so that the HTTP client is not compiled in every crate that awaits a request.
 fn send<'a>(
     client: ClientBuilder,
     GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'a>,
-    content: Option<(&'static str, Vec<u8>)>,
+    content: Option<Content>,
 ) -> BoxFuture<'a, Result<HttpResponse, HttpsError>> {
     Box::pin(async move {
         let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
@@ -187,7 +198,7 @@ fn send<'a>(
             .build()
             .map_err(classify)?;
         let request = match content {
-            Some((media_type, body)) => client.post(url).header(header::CONTENT_TYPE, media_type).body(body),
+            Some(Content { media_type, body }) => client.post(url).header(header::CONTENT_TYPE, media_type).body(body),
             None => client.get(url),
         };
         let mut request = request.header(header::ACCEPT, "application/json");

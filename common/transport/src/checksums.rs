@@ -4,11 +4,7 @@
 //! checksums detect corruption inside a process or a proxy.
 
 use proto::kms::v1 as wire;
-use tonic::{Code, Status};
-use tonic_types::{ErrorDetails, StatusExt as _};
 use types::{Reason, Refusal};
-
-use crate::error::ERROR_DOMAIN;
 
 /// A message whose data fields have checksums.
 pub trait Checksummed {
@@ -122,17 +118,6 @@ checksummed! {
     DecryptForSubjectResponse {}
 }
 
-/// Verifies a response's checksums. A mismatch becomes a retryable status, so that the client tries another node.
-pub(crate) fn verify_response<A: Checksummed>(response: A) -> Result<A, Status> {
-    match response.verify_checksums() {
-        Ok(()) => Ok(response),
-        Err(Refusal { reason, message }) => {
-            let details = ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []);
-            Err(Status::with_error_details(Code::Aborted, message, details))
-        }
-    }
-}
-
 fn compare(field: &str, data: Option<&[u8]>, checksum: Option<u32>) -> Result<(), Refusal> {
     match (checksum, data) {
         (None, _) => Ok(()),
@@ -174,19 +159,6 @@ mod tests {
             assert_eq!(refusal.reason, Reason::ChecksumMismatch);
             assert!(refusal.message.starts_with("`digest` does not match"), "{refusal}");
         }
-    }
-
-    #[test]
-    fn corrupted_response_is_retried_on_another_node() {
-        let mut response = wire::DecryptResponse { plaintext: b"as it was".to_vec(), ..Default::default() };
-        response.add_checksums();
-        assert!(verify_response(response.clone()).is_ok());
-        response.plaintext.clear();
-        let status = verify_response(response).expect_err("the response was corrupted");
-        assert!(
-            matches!(crate::retry_policy::classify(&status, None), crate::retry_policy::RetryDecision::Retry { .. }),
-            "{status:?}"
-        );
     }
 
     /// Keeping the caller's checksum detects corruption that happened before the data reached the SDK.

@@ -1,5 +1,6 @@
 //! Reads and writes a credentials directory.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use crypto::sign::P256Signer;
@@ -9,9 +10,9 @@ use types::{ClusterId, SpkiHash};
 
 use super::CredentialsError;
 use super::key_file::{PassphraseSource, Protection, decode_key, encode_key};
+use crate::Address;
 use crate::private_file::{self, FileError};
 use crate::trust::{TrustCache, TrustDocument, TrustError};
-use crate::{Address, BearerToken};
 
 const KEY_FILE: &str = "operator.key";
 const LOGIN_FILE: &str = "login.token";
@@ -123,18 +124,18 @@ impl CredentialsDir {
         self.0.join(LOGIN_FILE).exists()
     }
 
-    /// Reads the saved login, if there is one.
+    /// Reads the token of the saved login, if there is one, and converts it with `parse`.
     ///
     /// # Errors
     /// Fails if the file is corrupt or accessible to other users.
-    pub fn read_login(&self) -> Result<Option<BearerToken>, FileError> {
+    pub fn read_login<T, E: Display>(&self, parse: fn(&[u8]) -> Result<T, E>) -> Result<Option<T>, FileError> {
         let path = self.0.join(LOGIN_FILE);
         let token = match private_file::read(&path) {
             Ok(token) => zeroize::Zeroizing::new(token),
             Err(error) if error.is_missing() => return Ok(None),
             Err(error) => return Err(error),
         };
-        BearerToken::new(&token).map(Some).map_err(|error| FileError::damaged(&path, error))
+        parse(&token).map(Some).map_err(|error| FileError::damaged(&path, error))
     }
 
     /// Saves the token of a login, replacing the previous one.
@@ -231,6 +232,22 @@ impl CredentialsDir {
         let profile = Profile { cluster_key_hash, ..profile.clone() };
         self.write_profile(&profile)?;
         Ok(profile)
+    }
+
+    /// Returns the cluster's addresses: the nodes in the cached trust document, followed by the profile's endpoints.
+    #[must_use]
+    pub fn endpoints(&self, profile: &Profile) -> Vec<Address> {
+        // Ignore a corrupt cache here. The client reports it when it loads the cache.
+        let cached = self.trust_cache().load(profile.cluster_key_hash).ok().flatten();
+        let cached_addresses =
+            cached.iter().flat_map(|document| &document.statement().nodes).map(|node| &node.api_address);
+        let mut endpoints = Vec::new();
+        for address in cached_addresses.chain(&profile.endpoints) {
+            if !endpoints.contains(address) {
+                endpoints.push(address.clone());
+            }
+        }
+        endpoints
     }
 
     /// Returns the trust document cache in this directory.

@@ -5,7 +5,7 @@ use tonic::Code;
 use types::{Reason, Refusal};
 
 use crate::checksums::Checksummed;
-use crate::error::reason_from_code;
+use crate::status::reason_from_code;
 
 /// Converts between a batch item's wire result and a Rust `Result`.
 pub trait ItemResult: Sized {

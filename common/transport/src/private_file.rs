@@ -313,7 +313,9 @@ fn sync_dir(dir: &Path) -> Result<(), FileError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(FileError::io(dir))
 }
 
-pub(crate) fn parent_dir(path: &Path) -> &Path {
+/// Returns the directory that contains `path`, which is `.` for a bare file name.
+#[must_use]
+pub fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),

@@ -41,7 +41,7 @@ async fn handshake(
     });
     let connector = Connector::new(address, Arc::new(client_config(client, server_verifier).expect("client config")));
     let client_result = async {
-        let mut stream = connector.connect().await.map_err(|_| connector.last_failure().map(|(kind, _)| kind))?;
+        let mut stream = connector.connect().await.map_err(|_| connector.last_failure().map(|failure| failure.kind))?;
         // In TLS 1.3, a client learns that its certificate was rejected only on its first read.
         let mut byte = [0; 1];
         tokio::io::AsyncReadExt::read_exact(&mut stream, &mut byte).await.map(|_| ()).map_err(|_| None)
@@ -122,7 +122,7 @@ async fn certificate_without_its_private_key_is_rejected() {
     let (server, victim, thief) = (identity("nodes/1"), identity("operators/root"), identity("thief"));
     let mut stolen = (*victim.certified_key()).clone();
     stolen.key = Arc::clone(&thief.certified_key().key);
-    let (forged, _) = Identity::renewable(Credential { certified_key: Arc::new(stolen), spki: victim.spki() });
+    let forged = Identity { certified_key: Arc::new(stolen), spki: victim.spki() };
     let outcome = handshake(
         CertificateSlot::new(&server),
         AnyKeyClientVerifier::required(),

@@ -14,8 +14,8 @@ mod server_verifier;
 
 use std::sync::Arc;
 
-use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::version::TLS13;
@@ -23,8 +23,7 @@ use rustls::{ClientConfig, CommonState, ServerConfig};
 use types::SpkiHash;
 
 pub use client_verifier::{AnyKeyClientVerifier, PinnedClientVerifier};
-pub use connect::{ConnectFailureKind, Connector, KeepAlive, channel, unix_channel};
-pub(crate) use identity::Credential;
+pub use connect::{ConnectFailure, ConnectFailureKind, Connector, KeepAlive, channel, unix_channel};
 pub use identity::{CertificateSlot, Identity, TlsIdentityError};
 pub use pins::PinSet;
 pub use server_verifier::{DangerousRecordingVerifier, PinnedServerVerifier};
@@ -66,7 +65,7 @@ pub fn server_config(
 /// # Errors
 /// Fails if the crypto provider does not support TLS 1.3.
 pub fn client_config(
-    identity: &Identity,
+    identity: &(impl ResolvesClientCert + Clone + 'static),
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<ClientConfig, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(crypto::tls::provider())

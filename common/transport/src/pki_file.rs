@@ -57,7 +57,10 @@ impl PkiFile {
     }
 
     /// Like [`open`](Self::open), but with the permission checks of [`private_file::read_secret`].
-    pub(crate) fn open_secret(path: &Path) -> Result<Self, LoadError> {
+    ///
+    /// # Errors
+    /// Also fails if other users can read the file.
+    pub fn open_secret(path: &Path) -> Result<Self, LoadError> {
         let name = format!("`{}`", path.display());
         match private_file::read_secret(path) {
             Ok(content) => Self::read(name, SecretBytes::from_vec(content).expose()),

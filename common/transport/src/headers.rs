@@ -1,0 +1,22 @@
+//! The headers of API calls. Those about read consistency are specified in docs/spec/lease.md §5.
+
+/// Request header. The value [`CONSISTENCY_STALE`] lets a node serve a read from its applied state without contacting
+/// the leader.
+pub const CONSISTENCY_HEADER: &str = "x-chancery-consistency";
+/// The only non-default value of [`CONSISTENCY_HEADER`].
+pub const CONSISTENCY_STALE: &str = "stale";
+/// Header with an index token. In a request, it is the minimum index that the node must have applied. In a response,
+/// it is the index of the change that was made, or of the state that was read.
+pub const INDEX_HEADER: &str = "x-chancery-index";
+/// Response header of a stale read. The read saw every change acknowledged at least this many milliseconds ago.
+pub const AGE_MS_HEADER: &str = "x-chancery-age-ms";
+/// Response header with the sequence number of the serving node's current trust document.
+pub const TRUST_SEQUENCE_HEADER: &str = "x-chancery-trust";
+/// Response header with the expiry of the calling operator's credential, in Unix milliseconds. Sent only in its last 30
+/// days.
+pub const CREDENTIAL_EXPIRY_HEADER: &str = "x-chancery-credential-expiry";
+/// Response header that reports whether a revocation journal recorded the change (docs/spec/revocation-journal.md §3).
+pub const JOURNAL_HEADER: &str = "x-chancery-journal";
+/// The only value of [`JOURNAL_HEADER`]. It means that the change revoked something, but the node did not write it to
+/// any revocation journal.
+pub const JOURNAL_NONE: &str = "none";

@@ -42,7 +42,7 @@ use index::Index;
 use log::Log;
 pub use log::Receipt;
 pub use maintenance::SegmentInfo;
-pub use open::PartialAuditStore;
+pub use open::{DiskSizes, PartialAuditStore};
 use parking_lot::{Mutex, RwLock};
 pub use proofs::InclusionProof;
 pub use query::{OutcomeKind, Query};

@@ -39,6 +39,15 @@ pub struct PartialAuditStore {
     copies: Vec<Log>,
 }
 
+/// The disk space of an audit store. A size that is `None` is chosen to fit the disk.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSizes {
+    /// The size of the reserve, a file that is released when the disk is full.
+    pub reserve_bytes: Option<u64>,
+    /// The most that all logs together should take.
+    pub budget_bytes: Option<u64>,
+}
+
 impl AuditStore {
     /// Opens or creates the store in `dir`. Blocks while the uncompressed segments are read.
     ///
@@ -62,24 +71,18 @@ impl AuditStore {
         configure: impl FnOnce(&mut WriterOptions),
     ) -> Result<Self, OpenError> {
         let cluster_head = latest_head(committed, LogName::Cluster);
-        PartialAuditStore::begin_with(dir, node, &cluster_head, (reserve_bytes, None), configure)?
-            .finish(committed, None)
+        let sizes = DiskSizes { reserve_bytes, budget_bytes: None };
+        PartialAuditStore::begin_with(dir, node, &cluster_head, sizes, configure)?.finish(committed, None)
     }
 }
 
 impl PartialAuditStore {
-    /// Opens or creates the cluster log in `dir`, and opens the copies of other nodes' logs. A size that is `None` is
-    /// chosen to fit the disk.
+    /// Opens or creates the cluster log in `dir`, and opens the copies of other nodes' logs.
     ///
     /// # Errors
     /// Fails if the cluster log is damaged, or a log cannot be read or written.
-    pub fn begin(
-        dir: &Path,
-        node: NodeId,
-        reserve_bytes: Option<u64>,
-        budget_bytes: Option<u64>,
-    ) -> Result<Self, OpenError> {
-        Self::begin_with(dir, node, &Head::empty(LogName::Cluster), (reserve_bytes, budget_bytes), |_| {})
+    pub fn begin(dir: &Path, node: NodeId, sizes: DiskSizes) -> Result<Self, OpenError> {
+        Self::begin_with(dir, node, &Head::empty(LogName::Cluster), sizes, |_| {})
     }
 
     /// Opens this node's own log, which must contain its latest head in `committed`. `observer` receives all later
@@ -102,7 +105,7 @@ impl PartialAuditStore {
         dir: &Path,
         node: NodeId,
         cluster_head: &Head,
-        (reserve_bytes, budget_bytes): (Option<u64>, Option<u64>),
+        DiskSizes { reserve_bytes, budget_bytes }: DiskSizes,
         configure: impl FnOnce(&mut WriterOptions),
     ) -> Result<Self, OpenError> {
         files::create_dir_durably(dir).map_err(OpenError::io(dir))?;

@@ -77,5 +77,5 @@ pub use signature_format::SignatureFormat;
 pub use stream::{StreamDecryptor, StreamEncryptor};
 pub use unary::{UnaryCipher, decrypt, encrypt};
 pub use usage::{LimitsChange, Usage, UsageChange, UsageLevel, UsageLimits, UsagePolicy, VersionUsage};
-pub use version::{KeyVersion, Origin, VersionState, WrappedMaterial};
+pub use version::{ImportedMaterial, KeyVersion, Origin, VersionState, WrappedMaterial};
 pub use wrapping::KeyUnwrapError;

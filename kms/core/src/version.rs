@@ -37,6 +37,17 @@ pub enum Origin {
     },
 }
 
+/// A version that is imported under its own number.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ImportedMaterial {
+    /// The version number.
+    pub number: u32,
+    /// When the version became the primary in the system that it comes from.
+    pub active_since: Time,
+    /// Its material, with the secret wrapped under the namespace's key.
+    pub material: WrappedMaterial,
+}
+
 /// Key material ready to be stored in the replicated state: a wrapped secret and a plaintext public key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WrappedMaterial {

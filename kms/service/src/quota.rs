@@ -341,7 +341,7 @@ fn check_within_limit(
     amount: Usage,
 ) -> Result<(), Refusal> {
     let mut version_usage = state.usage(&key.id, number).copied().unwrap_or_else(|| VersionUsage::new(state.time()));
-    key.grant_quota((number, row), &mut version_usage, (amount, 1), state.time()).map(drop)
+    key.grant_quota(number, row, &mut version_usage, amount, 1, state.time()).map(drop)
 }
 
 /// Fetches quota blocks until the node is sealed or stopped. This is a separate task so that a block is kept even if

@@ -87,9 +87,7 @@ pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
-pub use model::{
-    ExternalAuthoritiesCommand, ExternalSource, HoldCommand, ImportedMaterial, MountCommand, SubjectCommand,
-};
+pub use model::{ExternalAuthoritiesCommand, ExternalSource, HoldCommand, MountCommand, SubjectCommand};
 pub use model::{
     LoginLink, LoginRoleCommand, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange,
 };

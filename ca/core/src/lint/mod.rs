@@ -202,8 +202,7 @@ pub(crate) fn lint_node(der: Vec<u8>, expected: &ExpectedNode<'_>) -> Result<Lin
 pub(crate) fn lint_host(der: Vec<u8>, expected: &ExpectedHost<'_>) -> Result<LintedCertificate, LintFailure> {
     let ExpectedHost { purpose, dns_names, addresses, grant, spki, ttl, issuer, now } = *expected;
     let cert = parse(&der)?;
-    let (server, client) = (purpose == Purpose::Server, purpose == Purpose::Client);
-    check_leaf_with_purposes(&cert, issuer, spki, (server, client))?;
+    check_leaf_with_purposes(&cert, issuer, spki, &[purpose])?;
     check_signature(&cert, issuer)?;
     let names = names(&cert)?;
     ensure(
@@ -259,15 +258,15 @@ fn is_reserved(id: &SpiffeId) -> bool {
 
 /// Checks a leaf that is for both TLS server and client authentication, as for workloads and nodes.
 fn check_leaf(cert: &ParsedCertificate, issuer: &ParsedCertificate, spki: &[u8]) -> Result<(), LintFailure> {
-    check_leaf_with_purposes(cert, issuer, spki, (true, true))
+    check_leaf_with_purposes(cert, issuer, spki, &[Purpose::Server, Purpose::Client])
 }
 
-/// Checks the rules common to all leaves. `server_and_client` gives the two expected TLS purposes.
+/// Checks the rules common to all leaves. The leaf must have exactly the `expected` TLS purposes.
 fn check_leaf_with_purposes(
     cert: &ParsedCertificate,
     issuer: &ParsedCertificate,
     spki: &[u8],
-    server_and_client: (bool, bool),
+    expected: &[Purpose],
 ) -> Result<(), LintFailure> {
     check_encoding(cert)?;
     ensure(cert.spki == spki, "X509-SVID §2", "the certificate is for another key")?;
@@ -282,7 +281,9 @@ fn check_leaf_with_purposes(
     check_key_usage(cert, usage::DIGITAL_SIGNATURE | encipherment)?;
     let purposes = cert.purposes.as_ref().ok_or_else(|| failure("X509-SVID §4.4", "extended key usage is missing"))?;
     ensure(
-        (purposes.server, purposes.client) == server_and_client && !purposes.has_others,
+        purposes.server == expected.contains(&Purpose::Server)
+            && purposes.client == expected.contains(&Purpose::Client)
+            && !purposes.has_others,
         "X509-SVID §4.4",
         "extended key usage does not match the profile",
     )?;

@@ -233,8 +233,8 @@ impl SignatureScheme {
             Self::EcdsaP256 => ecdsa::P256.sign(private, input),
             Self::EcdsaP384 => ecdsa::P384.sign(private, input),
             Self::EcdsaP521 => ecdsa::P521.sign(private, input),
-            Self::RsaPss(hash) => rsa::sign((rsa::pss(hash).0, hash), private, input),
-            Self::RsaPkcs1(hash) => rsa::sign((rsa::pkcs1(hash).0, hash), private, input),
+            Self::RsaPss(hash) => rsa::sign(rsa::pss(hash).0, hash, private, input),
+            Self::RsaPkcs1(hash) => rsa::sign(rsa::pkcs1(hash).0, hash, private, input),
             Self::MlDsa(parameters) => parameters.sign(private, input),
         }
     }

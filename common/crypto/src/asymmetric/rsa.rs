@@ -45,7 +45,7 @@ impl PssSalt {
         private: &[u8],
         input: SignatureInput<'_>,
     ) -> Result<Vec<u8>, VerificationError> {
-        sign((&self.algorithms(hash)?.0, hash), private, input)
+        sign(&self.algorithms(hash)?.0, hash, private, input)
     }
 
     /// Like [`SignatureScheme::verify`] for PSS with this salt length.
@@ -136,7 +136,8 @@ pub(super) fn public_key(size: KeySize, private: &[u8]) -> Result<Vec<u8>, Verif
 
 /// Signs the input. `encoding` and `hash` must belong to the same scheme.
 pub(super) fn sign(
-    (encoding, hash): (&'static dyn RsaEncoding, HashFunction),
+    encoding: &'static dyn RsaEncoding,
+    hash: HashFunction,
     private: &[u8],
     input: SignatureInput<'_>,
 ) -> Result<Vec<u8>, VerificationError> {

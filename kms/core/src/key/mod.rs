@@ -433,9 +433,11 @@ impl Key {
     /// the key's usage is not counted. Also fails if [`Key::check_version_usable`] fails.
     pub fn grant_quota(
         &self,
-        (number, version): (u32, &KeyVersion),
+        number: u32,
+        version: &KeyVersion,
         used: &mut VersionUsage,
-        (min_amount, nodes): (Usage, u64),
+        min_amount: Usage,
+        nodes: u64,
         now: Time,
     ) -> Result<Usage, Refusal> {
         self.check_version_usable(number, version)?;

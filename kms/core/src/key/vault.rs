@@ -1,12 +1,13 @@
 //! The transitions and checks of a key that only Vault's clients need.
 
 use types::limits::KEY_VERSIONS_MAX;
-use types::{Reason, Refusal, Time};
+use types::{Reason, Refusal};
 
 use super::{ChangeStamp, Key};
 use crate::vault::{Derivation, RANDOM_NONCES_MAX, ROTATE_AFTER_USES, VaultName, VaultSettings};
 use crate::{
-    Algorithm, KeyVersion, Origin, Primitive, RotationCause, UsagePolicy, VersionUsage, WrappedMaterial, refusals,
+    Algorithm, ImportedMaterial, KeyVersion, Origin, Primitive, RotationCause, UsagePolicy, VersionUsage,
+    WrappedMaterial, refusals,
 };
 
 impl Key {
@@ -59,9 +60,8 @@ impl Key {
         (self.last_version, self.version_count) = (0, 0);
     }
 
-    /// Adds a version under its own number, and makes it the primary. `active_since` is when it became the primary in
-    /// the system that it comes from, from which the rotation period counts. `newest` is the highest number of a version
-    /// that the key has.
+    /// Adds a version under its own number, and makes it the primary. The rotation period counts from its
+    /// `active_since`. `newest` is the highest number of a version that the key has.
     ///
     /// A restore from backup skips numbers. While rotation is paused, the other system chooses them, so they stay free.
     ///
@@ -70,9 +70,8 @@ impl Key {
     /// has too many versions. Also fails if [`Key::check_usable`] fails.
     pub fn import_version(
         &mut self,
-        (number, newest): (u32, u32),
-        active_since: Time,
-        material: WrappedMaterial,
+        ImportedMaterial { number, active_since, material }: ImportedMaterial,
+        newest: u32,
         stamp: ChangeStamp,
     ) -> Result<KeyVersion, Refusal> {
         self.check_usable()?;

@@ -11,8 +11,8 @@ use types::{KeyId, KeyName, Millis, Reason, Time};
 use super::*;
 use crate::key::ChangeStamp;
 use crate::{
-    EncryptionContext, Key, KeyMaterial, KeySettings, MessageOrDigest, MinPeriods, Origin, SignatureFormat,
-    SignatureOptions, WrappedMaterial,
+    EncryptionContext, ImportedMaterial, Key, KeyMaterial, KeySettings, MessageOrDigest, MinPeriods, Origin,
+    SignatureFormat, SignatureOptions, WrappedMaterial,
 };
 
 const MESSAGE: &[u8] = b"message";
@@ -203,8 +203,10 @@ fn a_restore_does_not_block_the_versions_of_a_migration() {
         let mut key = Recorded::all().remove(0).key;
         key.vault = VaultSettings { rotation_paused, ..VaultSettings::default() }.into_stored();
         key.skip_lost_versions(1, Revision::NONE);
-        let mut import =
-            |number| key.import_version((number, 1), Time::EPOCH, WrappedMaterial::symmetric(vec![0]), stamp);
+        let mut import = |number| {
+            let material = WrappedMaterial::symmetric(vec![0]);
+            key.import_version(ImportedMaterial { number, active_since: Time::EPOCH, material }, 1, stamp)
+        };
         assert!(import(1).is_err());
         assert_eq!(import(2).is_ok(), rotation_paused);
         assert_eq!(key.next_version(), Ok(types::limits::KEY_VERSION_STEP));
@@ -232,6 +234,6 @@ fn random_nonces_are_limited_whatever_the_settings() {
         let granted = crate::Usage { uses, bytes: 0 };
         let mut used = crate::VersionUsage { granted, since: Time::EPOCH, last_grant_time: Time::EPOCH, blocks: 1 };
         let one = crate::Usage { uses: 1, bytes: 1 };
-        assert_eq!(key.grant_quota((1, &version), &mut used, (one, 1), Time::EPOCH).is_ok(), is_granted);
+        assert_eq!(key.grant_quota(1, &version, &mut used, one, 1, Time::EPOCH).is_ok(), is_granted);
     }
 }

@@ -54,7 +54,8 @@ pub(super) enum Scope {
 /// Reports the excess of a measurement, if it has one.
 pub(super) fn report(
     event: &Event,
-    (kind, scope): (Kind, Scope),
+    kind: Kind,
+    scope: Scope,
     measurement: &Measurement,
     steps: &'static [ResponseStep],
     chart: impl FnOnce(Excess) -> Chart,

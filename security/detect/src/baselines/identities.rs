@@ -103,14 +103,14 @@ impl Identities {
             let is_flood = measurement.distinct > NEW_KEY_ITEMS && self.keys.is_new(event, context);
             let steps = if !is_learning || is_flood { bulk_decryption::steps(excess) } else { &[] };
             let chart = |excess| volume.chart(excess, event.at);
-            bulk_decryption::report(event, (kind, Scope::Caller), &measurement, steps, chart, context);
+            bulk_decryption::report(event, kind, Scope::Caller, &measurement, steps, chart, context);
         }
         if let Some(excess) = measurement.slow_excess.take() {
             slow_exfiltration::report(event, kind, excess, false, context);
         }
         let caller = Caller { key, owner, is_learning, is_reported };
-        if let Some(pair) = self.keys.pair(event, caller, context) {
-            identity.new_keys.observe(event, pair, first_seen, context);
+        if let Some((pair, is_first)) = self.keys.pair(event, caller, context) {
+            identity.new_keys.observe(event, pair, is_first, first_seen, context);
         }
         self.keys.observe(event, kind, caller, context);
     }

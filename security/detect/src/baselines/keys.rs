@@ -185,9 +185,9 @@ impl Keys {
             let is_foreign = home.is_some_and(|home| hash(&[home]) != owner);
             if is_new_caller && !is_foreign {
                 let (scope, steps) = (Scope::NewCallerOfKey, bulk_decryption::steps(excess));
-                bulk_decryption::report(event, (kind, scope), &measurement, steps, chart, context);
+                bulk_decryption::report(event, kind, scope, &measurement, steps, chart, context);
             } else if (is_new_caller || row.largest_share.1 <= measurement.distinct / 2) && !is_explained(HOUR) {
-                bulk_decryption::report(event, (kind, Scope::Key), &measurement, &[], chart, context);
+                bulk_decryption::report(event, kind, Scope::Key, &measurement, &[], chart, context);
             }
         }
         let is_shared = key.users[1].is_some_and(|(_, used)| event.at.since(used) < DAY);

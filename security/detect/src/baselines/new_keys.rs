@@ -41,7 +41,8 @@ impl NewKeys {
     pub(super) fn observe(
         &mut self,
         event: &Event,
-        (pair, is_first): (&mut Pair, bool),
+        pair: &mut Pair,
+        is_first: bool,
         first_seen: Time,
         context: &mut Context<'_>,
     ) {

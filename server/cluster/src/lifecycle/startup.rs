@@ -206,9 +206,9 @@ fn open_ca_keys(
 /// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
 /// after writing `node.json`.
 pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (dir, reserve, budget) =
-        (node.data_dir.join("audit"), node.config.audit.reserve_bytes, node.config.audit.max_bytes);
-    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, reserve, budget)).await?)
+    let (dir, audit) = (node.data_dir.join("audit"), &node.config.audit);
+    let sizes = audit_store::DiskSizes { reserve_bytes: audit.reserve_bytes, budget_bytes: audit.max_bytes };
+    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, sizes)).await?)
 }
 
 /// Finishes opening the audit store, which must contain every record covered by the committed head in the local state.

@@ -1,6 +1,6 @@
 //! Keys and key versions.
 
-use kms::{Algorithm, RotationCause};
+use kms::{Algorithm, ImportedMaterial, RotationCause};
 use serde::{Deserialize, Serialize};
 use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
 
@@ -139,17 +139,6 @@ pub enum KeyCommand {
         /// Key name.
         name: KeyName,
     },
-}
-
-/// A version that is imported under its own number.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ImportedMaterial {
-    /// The version number.
-    pub number: u32,
-    /// When the version became the primary in the system that it comes from.
-    pub active_since: Time,
-    /// Its material, with the secret wrapped under the namespace's key.
-    pub material: kms::WrappedMaterial,
 }
 
 /// Records what one log entry destroyed and which nodes held that material, for the erasure receipt. This row is

@@ -2,9 +2,9 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests should panic if setup fails")]
 
 use kms::vault::VaultSettings;
-use kms::{Algorithm, KeyChange, KeySettings, Origin, RotationCause, WrappedMaterial};
+use kms::{Algorithm, ImportedMaterial, KeyChange, KeySettings, Origin, RotationCause, WrappedMaterial};
 use state::rows::{MountKind, MountSettings};
-use state::{ImportedMaterial, KeyCommand, MountCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
+use state::{KeyCommand, MountCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
 use types::{KeyId, Millis, NodeId, Principal, Reason, Refusal, Time};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, key, ns, proposal, refusal_reason, root, snapshot_bytes};

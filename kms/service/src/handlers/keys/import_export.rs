@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ::kms::vault::{CheckedVersion, unwrap_versions};
 use ::kms::wrapping::MaterialWrapContext;
-use ::kms::{Algorithm, Recipient};
+use ::kms::{Algorithm, ImportedMaterial, Recipient};
 use audit::{Detail, DetailValue};
 use kernel::common::clock::ClockReading;
 use kernel::common::resource_name;
@@ -24,7 +24,7 @@ use kernel::pipeline::{approval, query};
 use kernel::request_fields;
 use proto::cluster::v1::Approval;
 use proto::kms::v1 as wire;
-use state::{ApprovalCommand, Command, ImportedMaterial, KeyCommand, Reply, State};
+use state::{ApprovalCommand, Command, KeyCommand, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
 use types::limits::VAULT_IMPORT_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
@@ -213,7 +213,8 @@ fn wrap_versions(
     (namespace, key_id, algorithm): (&NamespaceName, KeyId, Algorithm),
     versions: &[CheckedVersion],
 ) -> Result<Vec<ImportedMaterial>, Refusal> {
-    let row = context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let row =
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     let wrap = |version: &CheckedVersion| {
         let binding = MaterialWrapContext { namespace, key_id, version: version.number, algorithm };
         let material =

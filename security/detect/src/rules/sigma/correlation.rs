@@ -112,7 +112,8 @@ impl Correlations {
     /// Counts the event if it `matched` one of the inputs. Returns the window if the correlation now matches.
     pub(super) fn observe(
         &mut self,
-        (rule, position): (&RuleName, usize),
+        rule: &RuleName,
+        position: usize,
         correlation: &Correlation,
         fields: &Fields<'_>,
         matched: Positions,

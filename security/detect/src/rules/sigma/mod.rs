@@ -102,7 +102,7 @@ impl SigmaFile {
                 Matcher::Detection(..) => None,
                 Matcher::Correlation(_) if matched.0 == 0 => continue,
                 Matcher::Correlation(correlation) => {
-                    let Some(window) = state.observe((&self.info.name, position), correlation, &fields, matched) else {
+                    let Some(window) = state.observe(&self.info.name, position, correlation, &fields, matched) else {
                         continue;
                     };
                     Some(window)

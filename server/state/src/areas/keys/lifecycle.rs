@@ -2,7 +2,8 @@
 
 use kms::key::ChangeStamp;
 use kms::{
-    Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsagePolicy, WrappedMaterial,
+    Algorithm, ImportedMaterial, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause,
+    UsagePolicy, WrappedMaterial,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IMPORT_VERSIONS_MAX, VERSIONS_MAX};
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
@@ -11,7 +12,7 @@ use super::activity::check_not_in_use;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
 use crate::areas::{budgets, checks};
-use crate::model::{ImportedMaterial, Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
+use crate::model::{Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
 use crate::store::indexes::memory::key_bytes;
 
 /// Parameters of a new key.
@@ -94,10 +95,10 @@ fn add_imported(
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (id, before, mut rows) = (key.id, key.last_version, Vec::new());
     let mut newest = ctx.state.all_versions(&id).next_back().map_or(0, |(number, _)| number);
-    for ImportedMaterial { number, active_since, material } in versions {
-        checks::material(key.algorithm, material)?;
-        rows.push((*number, key.import_version((*number, newest), *active_since, material.clone(), at(ctx))?));
-        newest = *number;
+    for version in versions {
+        checks::material(key.algorithm, &version.material)?;
+        rows.push((version.number, key.import_version(version.clone(), newest, at(ctx))?));
+        newest = version.number;
     }
     let last = key.last_version;
     if last / VERSION_JOURNAL_INTERVAL > before / VERSION_JOURNAL_INTERVAL {

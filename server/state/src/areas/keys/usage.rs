@@ -86,7 +86,7 @@ pub(crate) fn lease(
     let nodes = ctx.state.node_table().len() as u64;
     let before = ctx.state.usage(&key.id, version).copied();
     let mut usage = before.unwrap_or_else(|| VersionUsage::new(ctx.now));
-    let block = key.grant_quota((version, &row), &mut usage, (min_block, nodes), ctx.now)?;
+    let block = key.grant_quota(version, &row, &mut usage, min_block, nodes, ctx.now)?;
     ctx.state.put_usage((key.id, version), usage);
     let level = key.usage.level(usage.granted);
     if level != key.usage.level(before.map(|before| before.granted).unwrap_or_default()) {

@@ -43,6 +43,20 @@ $(TEST_VENV)/installed: tests/interop/requirements.txt
 	$(TEST_VENV)/bin/pip install --quiet --requirement $<
 	touch $@
 
+# Tests the Go and Python SDKs, alone and against real nodes: the `sdk` acceptance suite without its slow tests. Set
+# CHANCERY_BIN and CHANCERY_RUST_DRIVER to use existing programs. Needs OpenSSL, and installs the rest like `sdk-tools`.
+.PHONY: test-sdks sdk-tools
+test-sdks: PROFILE = dev
+test-sdks:
+	$(if $(and $(CHANCERY_BIN),$(CHANCERY_RUST_DRIVER)),,$(BUILD) --bin chancery --example json_driver)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) \
+		CHANCERY_RUST_DRIVER=$(or $(CHANCERY_RUST_DRIVER),$(BUILT)/examples/json_driver) python3 tests/acceptance/sdk_ci.py
+
+# Installs the SDKs' Go modules and Python packages under target/, and Go itself with micromamba if it is missing. Does
+# not run cargo.
+sdk-tools:
+	python3 tests/acceptance/sdk_ci.py install
+
 # Checks dependency bans, licenses and sources against deny.toml. Installs cargo-deny under target/: from conda-forge if
 # micromamba is available, otherwise from source.
 DENY_VERSION = 0.19.0

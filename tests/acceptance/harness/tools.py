@@ -17,6 +17,7 @@ TARGET = REPOSITORY / "target/acceptance"
 WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
 BASELINES = REPOSITORY / "tests/baseline"
 
+GO_VERSION = "1.26"
 GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
 OPENAPI_GENERATOR_VERSION = "7.27.0"
@@ -196,6 +197,23 @@ def buf():
 
 
 @functools.cache
+def go():
+    """The installed Go if it can download the toolchain that a module needs (since 1.21), or else conda-forge's."""
+    installed = shutil.which("go")
+    if installed and int(re.search(r"go1\.(\d+)", run(installed, "version"))[1]) >= 21:
+        return require("go")
+    directory = TARGET / f"go-{GO_VERSION}"
+    if not (directory / "bin/go").exists():
+        if not shutil.which("micromamba"):
+            raise RuntimeError("this suite needs Go 1.21 or later, or micromamba to install it: add one to PATH")
+        package = ["-c", "conda-forge", f"go-nocgo={GO_VERSION}"]
+        run("micromamba", "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
+    # Scripts such as sdk/go/generate.sh also run it.
+    os.environ["PATH"] = f"{directory / 'bin'}:{os.environ['PATH']}"
+    return directory / "bin/go"
+
+
+@functools.cache
 def go_workload():
     """The command that starts the go-spiffe workload."""
     program = TARGET / "go/workload"
@@ -221,7 +239,7 @@ def go_driver():
 
 def go_in_sdk(*arguments, **variables):
     """Runs `go` in sdk/go."""
-    _go(*arguments, module=REPOSITORY / "sdk/go", BUF=buf(), **variables)
+    _go(*arguments, module=REPOSITORY / "sdk/go", **variables)
 
 
 def rust_driver():
@@ -496,7 +514,7 @@ def _go(*arguments, module="go", **variables):
     caches = {"GOMODCACHE": TARGET / "go/mod", "GOCACHE": TARGET / "go/cache"}
     # Without -modcacherw, `cargo clean` cannot delete the module cache.
     env = caches | {"GOFLAGS": "-modcacherw -buildvcs=false", "CGO_ENABLED": 0} | variables
-    run(require("go"), *arguments, env=env, cwd=WORKLOADS / module, timeout=INSTALL_TIMEOUT)
+    run(go(), *arguments, env=env, cwd=WORKLOADS / module, timeout=INSTALL_TIMEOUT)
 
 
 def _download_maven(artifact, directory):

@@ -37,7 +37,7 @@ class GoPackage(unittest.TestCase):
 
     def test_generated_code_is_up_to_date(self):
         with tempfile.TemporaryDirectory() as directory:
-            tools.go_in_sdk("generate", "./kmsv1", OUTPUT=directory)
+            tools.go_in_sdk("generate", "./kmsv1", OUTPUT=directory, BUF=tools.buf())
             run("diff", "--recursive", "--exclude=doc.go", directory, tools.REPOSITORY / "sdk/go/kmsv1")
 
     def test_one_command_changes_the_module_path(self):

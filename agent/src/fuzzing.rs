@@ -20,7 +20,7 @@ pub fn decode_snapshot(state: WatchResponse) -> Option<usize> {
 
 /// Decodes a mesh update and returns its changes.
 #[must_use]
-pub fn decode_mesh_update(message: WatchMeshResponse) -> Option<Vec<ca::mesh::MeshChange>> {
+pub fn decode_mesh_update(message: WatchMeshResponse) -> Option<Vec<access::mesh::MeshChange>> {
     MeshUpdateBuilder::default().apply(message).ok().flatten().map(|update| update.changes)
 }
 

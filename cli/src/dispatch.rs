@@ -11,9 +11,9 @@ use crate::args::groups::{self, Agent, Auth, Backup, Ca, Cluster, Crypto, Key, P
 use crate::args::{Cli, Command, global_flags};
 use crate::commands::{
     agent, alias, approval, attestor, audit, aws, ca, cluster, completions, compliance, console, crypto, detect, entry,
-    federation, finding, group, hold, identity, init, issuer, journal, key, kubernetes, login, login_role, masking,
-    mount, namespace, operator, pin, pki, policy, response, risk, role, seal, security, subject, svid, token, user,
-    version, whoami,
+    federation, finding, group, hold, identity, identity_provider, init, journal, key, kubernetes, login, login_role,
+    masking, mount, namespace, operator, pin, pki, policy, response, risk, role, seal, security, subject, svid, token,
+    user, version, whoami,
 };
 use crate::context::Context;
 use crate::failure::Failure;
@@ -82,7 +82,7 @@ fn start(command: Command, context: &Context) -> LocalBoxFuture<'_, Result<(), F
         Command::Auth(Auth::Operator(command)) => operator::run(command, context).boxed_local(),
         Command::Auth(Auth::Group(command)) => group::run(command, context).boxed_local(),
         Command::Auth(Auth::User(command)) => user::run(command, context).boxed_local(),
-        Command::Auth(Auth::Issuer(command)) => issuer::run(command, context).boxed_local(),
+        Command::Auth(Auth::IdentityProvider(command)) => identity_provider::run(command, context).boxed_local(),
         Command::Auth(Auth::LoginRole(command)) => login_role::run(command, context).boxed_local(),
         Command::Auth(Auth::Token(command)) => token::run(command, context).boxed_local(),
         Command::Auth(Auth::Login(args)) => login::run(args, context).boxed_local(),

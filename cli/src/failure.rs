@@ -196,7 +196,8 @@ impl From<chancery_client::Error> for Failure {
         let hint = match (&error, reason) {
             (_, Some(Reason::Sealed)) => Some("chancery seal unseal"),
             (_, Some(Reason::CredentialRejected)) => Some(
-                "check `--identity`; an admin can look for it in `chancery auth operator list` and `chancery security response list`",
+                "check `--credentials`; an admin can look for it in `chancery auth operator list` and `chancery \
+                 security response list`",
             ),
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
             (_, Some(Reason::NoQuorum | Reason::NodeNotReady)) => Some(NO_QUORUM_HINT),

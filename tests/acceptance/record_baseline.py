@@ -14,7 +14,7 @@ from pathlib import Path
 
 from harness import audit, tools
 from harness.cluster import DAY, Cluster
-from harness.mesh import Issuer
+from harness.mesh import IdentityProvider
 from harness.process import run, step, wait_for
 
 AGE = 2 * 365 * DAY
@@ -72,21 +72,22 @@ def scim(node, token, method, path, body):
 
 
 def add_access_rows(cluster, node, suffix):
-    """Adds an issuer, tokens, provisioned users and groups, signals, a group, policies and a posture report."""
-    issuer, group = f"corp-{suffix}", f"team-{suffix}"
-    trust = ["--url", f"https://{issuer}.example.org", "--jwks", Issuer(cluster, issuer).jwks]
-    cluster.cli("auth", "issuer", "create", issuer, *trust, "--client-id", "chancery", "--mesh-audience", "shop")
+    """Adds an identity provider, tokens, SCIM users and groups, signals, a group, policies and a posture report."""
+    provider, group = f"corp-{suffix}", f"team-{suffix}"
+    trust = ["--url", f"https://{provider}.example.org", "--jwks", IdentityProvider(cluster, provider).jwks]
+    audiences = ["--client-id", "chancery", "--mesh-audience", "shop"]
+    cluster.cli("auth", "identity-provider", "create", provider, *trust, *audiences)
     cluster.cli("auth", "token", "create")
-    token = cluster.json("auth", "issuer", "create-scim-token", issuer)["token"]
-    alice = scim(node, token, "POST", f"{issuer}/Users", {"userName": "alice", "externalId": "1"})
-    scim(node, token, "POST", f"{issuer}/Users", {"userName": "bob", "active": False})
-    scim(node, token, "POST", f"{issuer}/Groups", {"displayName": "Engineering", "members": [{"value": alice}]})
-    cluster.cli("security", "risk", "set", f"users/{issuer}/alice", "high")
-    members = ["--member", f"issuers/{issuer}/groups/Engineering", "--member", f"users/{issuer}/carol"]
+    token = cluster.json("auth", "identity-provider", "create-scim-token", provider)["token"]
+    alice = scim(node, token, "POST", f"{provider}/Users", {"userName": "alice", "externalId": "1"})
+    scim(node, token, "POST", f"{provider}/Users", {"userName": "bob", "active": False})
+    scim(node, token, "POST", f"{provider}/Groups", {"displayName": "Engineering", "members": [{"value": alice}]})
+    cluster.cli("security", "risk", "set", f"users/{provider}/alice", "high")
+    members = ["--member", f"identityProviders/{provider}/groups/Engineering", "--member", f"users/{provider}/carol"]
     cluster.cli("auth", "group", "create", group, *members)
-    cluster.cli("auth", "group", "update", group, "--remove", f"users/{issuer}/carol")
+    cluster.cli("auth", "group", "update", group, "--remove", f"users/{provider}/carol")
     cluster.cli("role", "grant", f"groups/{group}", "key-user", "--label", "state=disabled")
-    cluster.cli("role", "grant", f"users/{issuer}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
+    cluster.cli("role", "grant", f"users/{provider}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
     cedar = f'forbid (principal in Group::"{group}", action == Action::"Decrypt", resource);\n'
     for scope in (["--cluster-wide"], ["--namespace", "default"]):
         cluster.cli("policy", "apply", cluster.write(f"rules-{suffix}.cedar", cedar), *scope)

@@ -146,7 +146,7 @@ impl Attributes {
     }
 }
 
-/// Returns the time since the user authenticated at its issuer.
+/// Returns the time since the user authenticated at its identity provider.
 pub(crate) fn login_age(context: &Context) -> Option<Millis> {
     context.authenticated_at.map(|time| age(context, time))
 }

@@ -191,7 +191,10 @@ fn advice(path: &str, text: &str) -> Option<String> {
             "write one method in capitals, such as `GET`",
         ),
         "context.path" => (text.starts_with('/') && is_normalized(text), PATH_ADVICE),
-        "context.settings.profile" | "resource.name" | "principal.issuer" | "context.user.issuer" => {
+        "context.settings.profile"
+        | "resource.name"
+        | "principal.identity_provider"
+        | "context.user.identity_provider" => {
             (is_name, "write only the name, in lowercase letters, digits and hyphens")
         }
         "resource.algorithm" => {

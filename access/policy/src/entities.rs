@@ -176,7 +176,7 @@ impl Builder {
         let parents = user.groups.iter().map(|group| Uid::new(Kind::Group, group.as_str())).collect();
         let party = Party { uid: Uid::new(Kind::EndUser, user.id.to_string()), parents };
         let attributes = present([
-            ("issuer", Some(string(user.id.issuer().as_str()))),
+            ("identity_provider", Some(string(user.id.provider().as_str()))),
             ("name", Some(string(user.id.name()))),
             ("mfa", Some(Value::new_bool(user.mfa))),
             ("risk", Some(string(user.risk.as_str()))),
@@ -227,7 +227,7 @@ fn namespace_uid(namespace: &NamespaceName) -> Uid {
 
 fn principal_attributes(principal: &Principal) -> Pairs {
     match principal {
-        Principal::User(user) => strings([("issuer", user.issuer().as_str()), ("name", user.name())]),
+        Principal::User(user) => strings([("identity_provider", user.provider().as_str()), ("name", user.name())]),
         Principal::Workload(id) => strings([
             ("id", id.to_string().as_str()),
             ("trust_domain", id.trust_domain().as_str()),

@@ -33,7 +33,7 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
     let is_known = |principal: &Principal| is_governed(principal) || matches!(principal, Principal::AcmeAccount(..));
     let principal = Principal::parse(principal).filter(is_known).ok_or_else(|| {
         format!(
-            "`{principal}` is not a principal: use operators/NAME, users/ISSUER/NAME, agents/NAME, a SPIFFE ID or \
+            "`{principal}` is not a principal: use operators/NAME, users/PROVIDER/NAME, agents/NAME, a SPIFFE ID or \
              namespaces/NS/acmeAccounts/ID"
         )
     })?;
@@ -289,7 +289,7 @@ fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result
         ("user", Some(_)) if action != Action::HttpRequest => return Err(ONLY_HTTP.to_owned()),
         ("user", Some("id")) => {
             context.user = Some(EndUser {
-                id: UserId::parse(value.strip_prefix("users/").unwrap_or(value)).ok_or("expected ISSUER/NAME")?,
+                id: UserId::parse(value.strip_prefix("users/").unwrap_or(value)).ok_or("expected PROVIDER/NAME")?,
                 groups: BTreeSet::new(),
                 claims: BTreeMap::new(),
                 mfa: false,

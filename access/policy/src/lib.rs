@@ -19,6 +19,7 @@ mod conditions;
 mod decision;
 mod document;
 mod entities;
+mod former_names;
 pub mod hypothetical;
 mod names;
 mod policy_set;

@@ -12,7 +12,7 @@ use crate::entities::{Input, Outcome, Parties};
 use crate::request::Request;
 use crate::rule::Rule;
 use crate::schema::Uid;
-use crate::{source, stack};
+use crate::{former_names, source, stack};
 
 /// The actions on a namespace that its own policies cannot affect.
 pub(crate) const NAMESPACE_LIFECYCLE: &[Action] = &[
@@ -57,7 +57,8 @@ impl PolicySet {
     /// denies every request that it could apply to.
     #[must_use]
     pub fn compile(namespace: Option<&NamespaceName>, documents: &[Document]) -> Self {
-        let set = match document::parse_all(namespace, documents) {
+        let documents: Vec<Document> = documents.iter().map(former_names::update).collect();
+        let set = match document::parse_all(namespace, &documents) {
             Ok(parsed) => Self::index(parsed.into_iter().map(|(_, _, rule)| rule)),
             Err(errors) => {
                 let name = errors.first().map(|error| document::resource_name(namespace, &error.policy));

@@ -16,9 +16,9 @@ pub struct RecordedContext {
     pub credential: CredentialKind,
     /// Whether the principal presented a created access token.
     pub is_token: bool,
-    /// Whether the user's issuer reported multi-factor authentication.
+    /// Whether the user's identity provider reported multi-factor authentication.
     pub mfa: bool,
-    /// When the user authenticated at its issuer.
+    /// When the user authenticated at its identity provider.
     pub authenticated_at: Option<Time>,
     /// The principal's risk level.
     pub risk: RiskLevel,

@@ -69,13 +69,13 @@ pub struct Context {
     pub credential: CredentialKind,
     /// Whether the principal presented a created access token.
     pub is_token: bool,
-    /// Whether the user's issuer reported multi-factor authentication.
+    /// Whether the user's identity provider reported multi-factor authentication.
     pub mfa: bool,
-    /// When the user authenticated at its issuer. Policies see the age.
+    /// When the user authenticated at its identity provider. Policies see the age.
     pub authenticated_at: Option<Time>,
     /// The principal's risk level.
     pub risk: RiskLevel,
-    /// Whether the user's device is compliant, if its issuer has reported that.
+    /// Whether the user's device is compliant, if its identity provider has reported that.
     pub device_compliant: Option<bool>,
     /// The posture of the principal's host. Policies do not see a report older than
     /// [`types::limits::POSTURE_AGE_MAX`].
@@ -134,11 +134,11 @@ pub struct EndUser {
     pub groups: BTreeSet<GroupName>,
     /// The token's claims. A single value is a set of one, and `scope` is split at spaces.
     pub claims: BTreeMap<String, BTreeSet<String>>,
-    /// Whether the issuer reported multi-factor authentication.
+    /// Whether the identity provider reported multi-factor authentication.
     pub mfa: bool,
     /// The user's risk level.
     pub risk: RiskLevel,
-    /// Whether the user's device is compliant, if its issuer has reported that.
+    /// Whether the user's device is compliant, if its identity provider has reported that.
     pub device_compliant: Option<bool>,
 }
 

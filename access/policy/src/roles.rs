@@ -55,7 +55,7 @@ pub const NODE: &[Action] = &[
     Action::PruneAgent,
     Action::LearnBundle,
     Action::LearnKeys,
-    Action::UpdateIssuerKeys,
+    Action::UpdateIdentityProviderKeys,
     Action::ReportAlert,
     Action::PruneFindings,
     Action::StartResponse,
@@ -83,8 +83,8 @@ pub const LOCAL_ADMIN: &[Action] = &[Action::Init];
 /// Actions allowed to a caller that has proven it can unseal the node.
 pub const SEAL: &[Action] = &[Action::RecoverOperator];
 
-/// Actions that a trusted issuer may perform on its own users and groups.
-pub const ISSUER: &[Action] = &[
+/// Actions that an identity provider may perform on its own users and groups.
+pub const IDENTITY_PROVIDER: &[Action] = &[
     Action::PutUser,
     Action::DeleteUser,
     Action::ListUsers,

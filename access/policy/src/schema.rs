@@ -170,7 +170,9 @@ impl Model {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::roles::{ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL};
+    use crate::roles::{
+        ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, IDENTITY_PROVIDER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL,
+    };
 
     #[test]
     fn every_action_is_in_the_schema_or_a_fixed_table() {
@@ -185,8 +187,18 @@ mod tests {
             Action::Unseal,
             Action::GetSealStatus,
         ];
-        let tables =
-            [ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
+        let tables = [
+            ACME_ACCOUNT,
+            AGENT,
+            ANY_AUTHENTICATED,
+            IDENTITY_PROVIDER,
+            JOIN_TOKEN,
+            LOCAL_ADMIN,
+            NODE,
+            SEAL,
+            exceptions,
+        ]
+        .concat();
         let model = Model::get().expect("valid schema");
         for &action in Action::ALL {
             let is_declared = model.actions.contains_key(&canonical_action(action));

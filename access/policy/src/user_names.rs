@@ -1,5 +1,5 @@
-//! Finds user names that no request can have, because the user's issuer converts names to lowercase. A `forbid` with
-//! such a name would match no user.
+//! Finds user names that no request can have, because the user's identity provider converts names to lowercase. A
+//! `forbid` with such a name would match no user.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use crate::source::{Problem, tokenize};
 /// A token and its offset.
 type Token<'a> = (usize, &'a str);
 
-/// Checks that policies name users in lowercase where their issuer ignores case. `ignores_case` has that setting for
-/// each issuer's name.
+/// Checks that policies name users in lowercase where their identity provider ignores case. `ignores_case` has that
+/// setting for each provider's name.
 ///
 /// # Errors
-/// Returns the first name with a capital letter that is, or may be, of such an issuer's user.
+/// Returns the first name with a capital letter that is, or may be, of such a provider's user.
 pub fn check_user_names(documents: &[Document], ignores_case: &BTreeMap<&str, bool>) -> Result<(), Diagnostic> {
     if !ignores_case.values().any(|ignores| *ignores) {
         return Ok(());
@@ -32,31 +32,33 @@ pub fn check_user_names(documents: &[Document], ignores_case: &BTreeMap<&str, bo
 fn in_entity(statement: &[Token<'_>], ignores_case: &BTreeMap<&str, bool>) -> Option<Problem> {
     statement.windows(4).find_map(|window| {
         let [(_, "User" | "EndUser"), (_, ":"), (_, ":"), (offset, id)] = window else { return None };
-        let (issuer, name) = id.trim_matches('"').split_once('/')?;
-        (ignores_case.get(issuer) == Some(&true) && has_capital(name)).then(|| {
+        let (provider, name) = id.trim_matches('"').split_once('/')?;
+        (ignores_case.get(provider) == Some(&true) && has_capital(name)).then(|| {
             Problem::new(
                 *offset,
-                format!("{id} can never match, because issuer `{issuer}` ignores case: write it in lowercase"),
+                format!(
+                    "{id} can never match, because identity provider `{provider}` ignores case: write it in lowercase"
+                ),
             )
         })
     })
 }
 
-/// Looks at the strings in conditions such as `principal.name == "Eve"`, unless the statement is about an issuer that
-/// keeps case.
+/// Looks at the strings in conditions such as `principal.name == "Eve"`, unless the statement is about an identity
+/// provider that keeps case.
 fn in_comparison(statement: &[Token<'_>], ignores_case: &BTreeMap<&str, bool>) -> Option<Problem> {
     let conditions = || statement.split(|(_, token)| matches!(*token, "&" | "|" | "{" | "}" | "then" | "else"));
     let is_operand = |attribute: &'static str| conditions().filter(move |condition| reads(condition, attribute));
-    let mut issuers =
-        is_operand("issuer").filter(|condition| condition.iter().all(|(_, token)| *token != "!")).flatten();
-    if issuers.any(|(_, token)| token.starts_with('"') && ignores_case.get(token.trim_matches('"')) == Some(&false)) {
+    let mut providers =
+        is_operand("identity_provider").filter(|condition| condition.iter().all(|(_, token)| *token != "!")).flatten();
+    if providers.any(|(_, token)| token.starts_with('"') && ignores_case.get(token.trim_matches('"')) == Some(&false)) {
         return None;
     }
     let (offset, text) =
         is_operand("name").flatten().find(|(_, token)| token.starts_with('"') && has_capital(token))?;
     let message = format!(
-        "{text} can never match the name of a user whose issuer ignores case: write it in lowercase, or also compare \
-         the user's `issuer` with one that keeps case"
+        "{text} can never match the name of a user whose identity provider ignores case: write it in lowercase, or \
+         also compare the user's `identity_provider` with one that keeps case"
     );
     Some(Problem::new(*offset, message))
 }
@@ -80,7 +82,7 @@ mod tests {
 
     #[test]
     fn capitals_are_refused_only_where_they_can_never_match() {
-        let issuers = BTreeMap::from([("corp", true), ("github", false)]);
+        let providers = BTreeMap::from([("corp", true), ("github", false)]);
         for (condition, is_valid) in [
             (r#"principal == User::"corp/eve""#, true),
             (r#"principal == User::"corp/Eve""#, false),
@@ -89,12 +91,12 @@ mod tests {
             (r#"principal.name like "*@Corp.example""#, false),
             (r#"["adam", "Eve"].contains(context.user["name"])"#, false),
             (r#"principal.name == "eve" && context.path == "/Admin""#, true),
-            (r#"principal.issuer == "github" && principal.name like "repo:Acme/*""#, true),
-            (r#"principal.issuer != "github" && principal.name == "Eve""#, false),
+            (r#"principal.identity_provider == "github" && principal.name like "repo:Acme/*""#, true),
+            (r#"principal.identity_provider != "github" && principal.name == "Eve""#, false),
         ] {
             let text = format!("forbid (principal, action, resource) when {{ {condition} }};");
             let document = Document { name: PolicyName::parse("p").expect("valid name"), text, forbid_only: false };
-            assert_eq!(check_user_names(&[document], &issuers).is_ok(), is_valid, "{condition}");
+            assert_eq!(check_user_names(&[document], &providers).is_ok(), is_valid, "{condition}");
         }
     }
 }

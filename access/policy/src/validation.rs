@@ -212,7 +212,7 @@ fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
             }),
             "write `NAMESPACE/ID`",
         ),
-        Kind::User | Kind::EndUser => (UserId::parse(id).is_some(), "write `ISSUER/NAME`"),
+        Kind::User | Kind::EndUser => (UserId::parse(id).is_some(), "write `PROVIDER/NAME`"),
         Kind::Workload | Kind::Service => (
             SpiffeId::parse(id).is_ok_and(|parsed| parsed.to_string() == id),
             "write one SPIFFE ID, with a lowercase trust domain and no wildcard",

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use ca::mesh::AgentEnforcement;
+use access::mesh::AgentEnforcement;
 use futures::future::join_all;
 use kernel::node::unsealed::UnsealedNode;
 use parking_lot::Mutex;

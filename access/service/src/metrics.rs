@@ -54,9 +54,9 @@ impl AccessMetrics {
         self.mesh_decisions.get_or_create(&[("outcome", outcome)]).inc_by(count.min(u32::MAX.into()));
     }
 
-    /// Returns the metrics of one issuer's polls.
-    pub(crate) fn signal_poll(&self, issuer: &str) -> PollMetrics {
-        let labels = [("issuer", issuer.to_owned())];
+    /// Returns the metrics of one identity provider's polls.
+    pub(crate) fn signal_poll(&self, provider: &str) -> PollMetrics {
+        let labels = [("identity_provider", provider.to_owned())];
         let last_success = self.poll_successes.get_or_create(&labels).clone();
         let failures = self.poll_failures.get_or_create(&labels).clone();
         let refused = self.poll_refused.get_or_create(&labels).clone();
@@ -64,7 +64,7 @@ impl AccessMetrics {
     }
 }
 
-/// The metrics of polling one issuer for security events.
+/// The metrics of polling one identity provider for security events.
 #[derive(Debug)]
 pub(crate) struct PollMetrics {
     pub(crate) last_success: Gauge,

@@ -41,11 +41,13 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<_, access::GetGroupRequest>().http("GET /v1/{name=groups/*}"),
     mutation::<_, access::UpdateGroupRequest>().http("PATCH /v1/{name=groups/*}"),
     mutation::<_, access::DeleteGroupRequest>().http("DELETE /v1/{name=groups/*}"),
-    // Issuers, logins and access tokens
-    mutation::<_, access::SetIssuerRequest>().http("PUT /v1/{issuer.name=issuers/*} body=issuer"),
-    mutation::<_, access::DeleteIssuerRequest>().http("DELETE /v1/{name=issuers/*}"),
-    query::<_, access::ListIssuersRequest>().http("GET /v1/issuers"),
-    mutation::<_, access::CreateScimTokenRequest>().http("POST /v1/{issuer=issuers/*}:createScimToken"),
+    // Identity providers, logins and access tokens
+    mutation::<_, access::SetIdentityProviderRequest>()
+        .http("PUT /v1/{identity_provider.name=identityProviders/*} body=identity_provider"),
+    mutation::<_, access::DeleteIdentityProviderRequest>().http("DELETE /v1/{name=identityProviders/*}"),
+    query::<_, access::ListIdentityProvidersRequest>().http("GET /v1/identityProviders"),
+    mutation::<_, access::CreateScimTokenRequest>()
+        .http("POST /v1/{identity_provider=identityProviders/*}:createScimToken"),
     custom::<_, access::GetLoginOptionsRequest>().http("GET /v1/loginOptions"),
     mutation::<_, access::LoginRequest>().http("POST /v1/login"),
     mutation::<_, access::LogoutRequest>().http("POST /v1/logout"),
@@ -63,13 +65,14 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<_, access::CreateLoginSecretRequest>().http("POST /v1/{name=loginRoles/*}:createSecret"),
     mutation::<_, access::LoginWithRoleRequest>().http("POST /v1/loginRoles:login"),
     // SCIM and security events
-    mutation::<_, access::PutUserRequest>().http("POST /v1/{parent=issuers/*}/users:put"),
-    mutation::<_, access::DeleteUserRequest>().http("DELETE /v1/{name=issuers/*/users/*}"),
-    query::<_, access::ListUsersRequest>().http("GET /v1/{parent=issuers/*}/users"),
-    mutation::<_, access::PutScimGroupRequest>().http("POST /v1/{parent=issuers/*}/groups:put"),
-    mutation::<_, access::DeleteScimGroupRequest>().http("DELETE /v1/{name=issuers/*/groups/*}"),
-    query::<_, access::ListScimGroupsRequest>().http("GET /v1/{parent=issuers/*}/groups"),
-    mutation::<_, access::ReceiveSecurityEventRequest>().http("POST /v1/{issuer=issuers/*}:receiveSecurityEvent"),
+    mutation::<_, access::PutUserRequest>().http("POST /v1/{parent=identityProviders/*}/users:put"),
+    mutation::<_, access::DeleteUserRequest>().http("DELETE /v1/{name=identityProviders/*/users/*}"),
+    query::<_, access::ListUsersRequest>().http("GET /v1/{parent=identityProviders/*}/users"),
+    mutation::<_, access::PutScimGroupRequest>().http("POST /v1/{parent=identityProviders/*}/groups:put"),
+    mutation::<_, access::DeleteScimGroupRequest>().http("DELETE /v1/{name=identityProviders/*/groups/*}"),
+    query::<_, access::ListScimGroupsRequest>().http("GET /v1/{parent=identityProviders/*}/groups"),
+    mutation::<_, access::ReceiveSecurityEventRequest>()
+        .http("POST /v1/{identity_provider=identityProviders/*}:receiveSecurityEvent"),
     mutation::<_, access::SetRiskRequest>().http("POST /v1/signals:setRisk"),
     query::<_, access::ListSignalsRequest>().http("GET /v1/signals"),
     // Traffic between services

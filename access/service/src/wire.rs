@@ -146,7 +146,7 @@ pub fn parse_binding(wire: Option<&wire::Binding>) -> Result<Binding, Refusal> {
     } else if wire.principal.starts_with("groups/") {
         Principal::Group(kernel::common::resource_name::group(&wire.principal)?)
     } else if let Some(user) = wire.principal.strip_prefix("users/") {
-        let malformed = || invalid(format!("`{}` is not of the form users/{{issuer}}/{{name}}", wire.principal));
+        let malformed = || invalid(format!("`{}` is not of the form users/{{provider}}/{{name}}", wire.principal));
         Principal::User(UserId::parse(user).ok_or_else(malformed)?)
     } else {
         let id = SpiffeId::parse(&wire.principal).map_err(|error| {

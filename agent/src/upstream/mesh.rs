@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ca::mesh::MeshChange;
-use ca::traffic::Tally;
+use access::mesh::MeshChange;
+use access::traffic::Tally;
 use policy::HttpRequest;
 use proto::access::v1 as wire;
 use serde::{Deserialize, Serialize};

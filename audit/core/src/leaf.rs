@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use serde::Deserialize;
 use types::limits::AUDIT_LEAF_BYTES_MAX;
-use types::{Action, FrontEnd, Principal, Reason, RequestId, Time};
+use types::{Action, FrontEnd, Principal, Reason, RequestId, Time, former_names};
 
 use crate::{Detail, DetailValue, Event, LogName, Outcome, Record, Text};
 
@@ -30,15 +30,15 @@ pub enum LeafError {
     NotCanonical,
 }
 
-/// Displays a principal as it appears in a leaf: printable ASCII without quotes. Only a user's name, which its issuer
-/// chooses, can have other characters. Those are written as JSON escapes.
+/// Displays a principal as it appears in a leaf: printable ASCII without quotes. Only a user's name, which its identity
+/// provider chooses, can have other characters. Those are written as JSON escapes.
 #[derive(Clone, Copy, Debug)]
 pub struct LeafPrincipal<'a>(pub &'a Principal);
 
 impl std::fmt::Display for LeafPrincipal<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Principal::User(user) = self.0 else { return write!(f, "{}", self.0) };
-        write!(f, "users/{}/", user.issuer())?;
+        write!(f, "users/{}/", user.provider())?;
         user.name().encode_utf16().try_for_each(|unit| match u8::try_from(unit) {
             Ok(byte @ b' '..=b'~') if !matches!(byte, b'"' | b'\\') => f.write_char(char::from(byte)),
             _ => write!(f, "\\u{unit:04x}"),
@@ -88,7 +88,8 @@ impl Record {
         leaf.into_bytes()
     }
 
-    /// Decodes a leaf.
+    /// Decodes a leaf. If it has a [former name](former_names) of its principal or action, the record has the current
+    /// one, and so does not encode to the same leaf.
     ///
     /// # Errors
     /// Fails if the bytes are not the canonical encoding of a record.
@@ -96,10 +97,27 @@ impl Record {
         if leaf.len() > AUDIT_LEAF_BYTES_MAX {
             return Err(LeafError::TooLong(leaf.len()));
         }
+        Self::from_canonical(leaf).or_else(|error| match with_current_names(leaf) {
+            Some(updated) => Self::from_canonical(updated.as_bytes()),
+            None => Err(error),
+        })
+    }
+
+    fn from_canonical(leaf: &[u8]) -> Result<Self, LeafError> {
         let wire: WireRecord = serde_json::from_slice(leaf).map_err(|e| LeafError::Malformed(e.to_string()))?;
         let record = wire.into_record()?;
         if record.to_leaf() == leaf { Ok(record) } else { Err(LeafError::NotCanonical) }
     }
+}
+
+/// Returns a leaf with the current names of its principal and action, or `None` if it is malformed.
+fn with_current_names(leaf: &[u8]) -> Option<String> {
+    // The fields are in a fixed order, and no value contains a quote.
+    let (start, rest) = str::from_utf8(leaf).ok()?.split_once(r#","principal":""#)?;
+    let (principal, rest) = rest.split_once(r#"","action":""#)?;
+    let (action, end) = rest.split_once('"')?;
+    let (principal, action) = (former_names::current(principal), former_names::update_words(action));
+    Some(format!(r#"{start},"principal":"{principal}","action":"{action}"{end}"#))
 }
 
 /// The JSON representation of a record, before validation.
@@ -202,6 +220,20 @@ mod tests {
         r#""action":"KeyService.RotateKey","resource":"namespaces/default/keys/invoices","outcome":"allow","#,
         r#""request_id":"01976e2f-2c00-7abc-8def-0123456789ab","detail":{"version":{"count":2}}}"#
     );
+
+    #[test]
+    fn former_names_decode_as_current_ones() {
+        let decode = |principal: &str, action: &str| {
+            let leaf = EXAMPLE.replace("operators/root", principal).replace("KeyService.RotateKey", action);
+            let event = Record::from_leaf(leaf.as_bytes()).expect("valid leaf").event;
+            (event.principal.to_string(), event.action)
+        };
+        assert_eq!(decode("issuers/a", "ScimService.PutUser"), ("identityProviders/a".to_owned(), Action::PutUser));
+        let user = decode(r"users/a/issuers/\u00e9", "IssuerService.SetIssuer");
+        assert_eq!(user, ("users/a/issuers/\u{e9}".to_owned(), Action::SetIdentityProvider));
+        let spaced = EXAMPLE.replace("operators/root", "issuers/a").replace(r#""v":"#, r#""v": "#);
+        assert_eq!(Record::from_leaf(spaced.as_bytes()), Err(LeafError::NotCanonical));
+    }
 
     #[test]
     fn encoding_matches_spec_example() {

@@ -40,7 +40,7 @@ impl Tenant {
             Principal::Operator(_)
             | Principal::User(_)
             | Principal::Group(_)
-            | Principal::Issuer(_)
+            | Principal::IdentityProvider(_)
             | Principal::Agent(_)
             | Principal::JoinToken
             | Principal::Unauthenticated => namespace.cloned(),

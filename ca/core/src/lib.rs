@@ -10,10 +10,9 @@
 //! - Issuing: [`csr`] checks requests, [`issue`] sets fields and lifetimes and signs, and [`lint`] checks the result.
 //! - Verifying: [`verify`] checks X.509-SVID chains, and [`tls`] calls it from rustls. [`jwt`] has JWT-SVIDs.
 //! - CAs: [`authority`] has a CA's states, [`rotation`] decides when each step is due, and [`bundle`] encodes bundles.
-//! - Other credentials: [`attest`] verifies those of enrolling agents, and [`issuer`] the JWTs of identity providers.
+//! - Attestation: [`attest`] verifies the credentials of enrolling agents.
 //! - Certificate issuers: [`pki`] checks chains and profiles, and signs leaves and CRLs. [`acme`] parses and verifies
-//!   ACME requests. In these two modules, an *issuer* is a certificate issuer, not an identity provider.
-//! - The mesh: [`mesh`] has the data by which agents decide traffic, and [`traffic`] decides when they report it.
+//!   ACME requests.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod acme;
@@ -26,11 +25,9 @@ pub mod entry;
 pub mod error;
 pub mod federation;
 pub mod issue;
-pub mod issuer;
 pub mod jwt;
 pub mod keys;
 pub mod lint;
-pub mod mesh;
 mod parsed;
 pub mod pki;
 mod profile;
@@ -44,7 +41,6 @@ pub mod template;
 #[cfg(test)]
 mod testkit;
 pub mod tls;
-pub mod traffic;
 pub mod verify;
 
 pub use attest::{AgentCandidate, AttestedAgent, Attestor, Evidence, TrustSource};

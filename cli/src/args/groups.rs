@@ -6,8 +6,8 @@ use clap::Subcommand;
 use crate::commands::crypto::{data_key, mac, random, recipient, rewrap, sign};
 use crate::commands::{
     agent, alias, approval, attestor, aws, ca, cluster, compliance, context, detect, federation, finding, group, hold,
-    identity, issuer, journal, key, login, login_role, masking, mount, operator, pin, response, risk, security,
-    subject, svid, token, user,
+    identity, identity_provider, journal, key, login, login_role, masking, mount, operator, pin, response, risk,
+    security, subject, svid, token, user,
 };
 
 /// Subcommands of `key`.
@@ -106,7 +106,7 @@ pub(crate) enum Auth {
     Approval(approval::ApprovalCommand),
     /// Trust the JWTs of identity providers, CI systems and Kubernetes clusters
     #[command(subcommand)]
-    Issuer(issuer::IssuerCommand),
+    IdentityProvider(identity_provider::IdentityProviderCommand),
     /// Show the users that identity providers provision through SCIM
     #[command(subcommand)]
     User(user::UserCommand),

@@ -23,6 +23,7 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("OWNER", "payments"),
     ("PRINCIPAL", "operators/alice"),
     ("PROFILE", "web"),
+    ("PROVIDER", "corp"),
     ("REASON", "PAY-142"),
     ("ROLE", "key-user"),
     ("RULE", "probing"),

@@ -35,8 +35,9 @@ pub(crate) struct CreateArgs {
     /// Name of the group: lowercase letters, digits and hyphens
     #[arg(value_parser = parse_name)]
     name: String,
-    /// operators/NAME, users/ISSUER/NAME, agents/NAME, a SPIFFE ID, issuers/ISSUER/groups/GROUP for the users in an
-    /// issuer's group, or attestors/NAME for the agents that an attestor admitted; may be repeated
+    /// operators/NAME, users/PROVIDER/NAME, agents/NAME, a SPIFFE ID, identityProviders/PROVIDER/groups/GROUP for the
+    /// users in an identity provider's group, or attestors/NAME for the agents that an attestor admitted; may be
+    /// repeated
     #[arg(long = "member", value_name = "MEMBER", value_parser = parse_member)]
     members: Vec<String>,
     /// What the group is for
@@ -113,7 +114,7 @@ pub(crate) async fn run(command: GroupCommand, context: &Context) -> Result<(), 
             .hint_if_mentions(Reason::NotFound, "member of", "chancery auth group describe")
             .hint_if_mentions(Reason::NotFound, "operator `", "chancery auth operator list")
             .hint_if_mentions(Reason::NotFound, "agent `", "chancery agent list")
-            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery auth issuer list")
+            .hint_if_mentions(Reason::NotFound, "identity provider `", "chancery auth identity-provider list")
             .hint_if_mentions(Reason::NotFound, "attestor `", "chancery agent attestor list")
             .hint_for(Reason::AlreadyExists, "chancery auth group update")
     })

@@ -75,8 +75,8 @@ struct JournalView {
     deactivated_users: usize,
     revoked_sessions: usize,
     changed_policies: usize,
-    changed_issuers: usize,
-    /// All changes to users, groups, issuers and policies, including the four counts above.
+    changed_identity_providers: usize,
+    /// All changes to users, groups, identity providers and policies, including the four counts above.
     access_changes: usize,
 }
 
@@ -90,7 +90,7 @@ impl Show for JournalView {
              data subjects erased: {}; legal holds placed: {}\n\
              certificates revoked: {}\n\
              access changes: {}, including user names deactivated: {}, sessions revoked: {}, policies changed: {}, \
-             issuers changed: {}\n\
+             identity providers changed: {}\n\
              last line: sha256 {}",
             self.cluster_id,
             counted(self.lines as u64, "line"),
@@ -115,7 +115,7 @@ impl Show for JournalView {
             self.deactivated_users,
             self.revoked_sessions,
             self.changed_policies,
-            self.changed_issuers,
+            self.changed_identity_providers,
             self.last_line_sha256,
         );
         if !self.replaced_cluster_key_hashes.is_empty() {
@@ -243,8 +243,11 @@ fn summarize(journal: &VerifiedJournal) -> JournalView {
         deactivated_users: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::UserDeactivated { .. }))),
         revoked_sessions: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::SessionsRevoked { .. }))),
         changed_policies: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::PolicyChanged { .. }))),
-        changed_issuers: count(|fact| {
-            matches!(fact, JournalEvent::Access(AccessEvent::IssuerChanged { .. } | AccessEvent::IssuerDeleted { .. }))
+        changed_identity_providers: count(|fact| {
+            matches!(
+                fact,
+                JournalEvent::Access(AccessEvent::ProviderChanged { .. } | AccessEvent::ProviderDeleted { .. })
+            )
         }),
         access_changes: count(|fact| matches!(fact, JournalEvent::Access(_))),
     }

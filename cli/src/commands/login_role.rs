@@ -6,7 +6,7 @@ use chancery_client::proto::access::v1::{
     CreateLoginSecretRequest, DeleteLoginRoleRequest, ListLoginRolesRequest, LoginRole, SetLoginRoleRequest,
 };
 use clap::{Args, Subcommand};
-use types::{IssuerName, LoginRoleName, Millis, Reason, Refusal};
+use types::{IdentityProviderName, LoginRoleName, Millis, Reason, Refusal};
 
 use super::token::print_created;
 use crate::context::Context;
@@ -23,8 +23,8 @@ use crate::output::{Row, Show, Table};
 pub(crate) enum LoginRoleCommand {
     /// Create a login role in a namespace
     ///
-    /// Programs log in with --role-id and a secret ID, or with a JWT of --issuer. With neither, the role has only fixed
-    /// tokens. It has no access until you grant roles to the SPIFFE ID that this command prints.
+    /// Programs log in with --role-id and a secret ID, or with a JWT of --identity-provider. With neither, the role has
+    /// only fixed tokens. It has no access until you grant roles to the SPIFFE ID that this command prints.
     Create(SettingsArgs),
     /// Change a login role; a change that could refuse an earlier login ends the role's logins
     ///
@@ -75,12 +75,14 @@ pub(crate) struct SettingsArgs {
     #[arg(long, value_name = "PATH")]
     auth_path: Option<String>,
     /// Log in with AppRole and this role ID, which is not a secret
-    #[arg(long, value_name = "ID", conflicts_with = "issuer")]
+    #[arg(long, value_name = "ID", conflicts_with = "identity_provider")]
     role_id: Option<String>,
-    /// Log in with a JWT of this issuer, from `auth issuer list`
-    #[arg(long, value_name = "ISSUER")]
-    #[arg(value_parser = |text: &str| parse_cluster_scoped_name(text, "issuers", IssuerName::parse))]
-    issuer: Option<String>,
+    /// Log in with a JWT of this identity provider, from `auth identity-provider list`
+    #[arg(long, value_name = "PROVIDER")]
+    #[arg(value_parser = |text: &str| {
+        parse_cluster_scoped_name(text, "identityProviders", IdentityProviderName::parse)
+    })]
+    identity_provider: Option<String>,
     /// The role that a login with a JWT names [default: NAME]
     #[arg(long, value_name = "NAME")]
     vault_name: Option<String>,
@@ -121,7 +123,7 @@ impl SettingsArgs {
             name: self.role.name,
             auth_path: self.auth_path.map_or(old.auth_path, |path| path.trim_matches('/').to_owned()),
             role_id: self.role_id.unwrap_or(old.role_id),
-            issuer: self.issuer.unwrap_or(old.issuer),
+            identity_provider: self.identity_provider.unwrap_or(old.identity_provider),
             vault_name: self.vault_name.unwrap_or(old.vault_name),
             is_default: self.default.unwrap_or(old.is_default),
             audiences: list(self.audiences, old.audiences),
@@ -142,7 +144,7 @@ impl Row for LoginRole {
     }
 
     fn add_to(&self, table: &mut Table) {
-        let role = if self.issuer.is_empty() { &self.role_id } else { &self.vault_name };
+        let role = if self.identity_provider.is_empty() { &self.role_id } else { &self.vault_name };
         table.row([short_name(&self.name).to_owned(), or_dash(&self.auth_path), or_dash(role), self.spiffe_id.clone()]);
     }
 }
@@ -155,7 +157,7 @@ impl Show for LoginRole {
             ("spiffe id", self.spiffe_id.clone()),
             ("auth path", self.auth_path.clone()),
             ("role id", self.role_id.clone()),
-            ("issuer", self.issuer.clone()),
+            ("identity provider", self.identity_provider.clone()),
             ("vault name", self.vault_name.clone()),
             ("default", flag(self.is_default)),
             ("audiences", self.audiences.join(", ")),

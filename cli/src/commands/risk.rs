@@ -1,4 +1,4 @@
-//! `chancery security risk`: sets risk levels, and shows what issuers have reported about their users.
+//! `chancery security risk`: sets risk levels, and shows what identity providers have reported about their users.
 
 use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, SignalRecord};
 use clap::{Args, Subcommand};
@@ -15,8 +15,8 @@ use crate::output::{Row, Show, Table, note};
 pub(crate) enum RiskCommand {
     /// Set a principal's risk level, which policies see as context.risk
     ///
-    /// The level replaces what the user's issuer has reported so far, and a later event replaces it in turn. It denies
-    /// nothing unless a policy reads it.
+    /// The level replaces what the user's identity provider has reported so far, and a later event replaces it in turn.
+    /// It denies nothing unless a policy reads it.
     Set(SetArgs),
     /// List risk levels, device compliance, revoked sessions and deactivated users
     List(FilterArgs),
@@ -25,7 +25,7 @@ pub(crate) enum RiskCommand {
 /// Arguments of `security risk set`.
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
-    /// users/ISSUER/NAME, operators/NAME, agents/NAME, or a workload's SPIFFE ID
+    /// users/PROVIDER/NAME, operators/NAME, agents/NAME, or a workload's SPIFFE ID
     principal: String,
     /// The risk level
     #[arg(value_parser = ["low", "medium", "high"])]

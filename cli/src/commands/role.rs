@@ -43,7 +43,7 @@ pub(crate) struct GrantArgs {
 /// The arguments that identify a role binding.
 #[derive(Args, Debug)]
 pub(crate) struct RoleArgs {
-    /// operators/NAME, users/ISSUER/NAME, groups/NAME, agents/NAME, or the SPIFFE ID of a workload
+    /// operators/NAME, users/PROVIDER/NAME, groups/NAME, agents/NAME, or the SPIFFE ID of a workload
     #[arg(value_parser = parse_principal)]
     principal: Principal,
     /// admin, key-admin, key-user, key-encrypter, key-decrypter, key-signer, key-verifier, entry-admin, policy-admin or
@@ -118,7 +118,7 @@ pub(crate) async fn run(command: RoleCommand, context: &Context) -> Result<(), F
             .or_hint_for(Reason::NotFound, "chancery auth operator list")
             .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
             .hint_if_mentions(Reason::NotFound, "group `", "chancery auth group list")
-            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery auth issuer list")
+            .hint_if_mentions(Reason::NotFound, "identity provider `", "chancery auth identity-provider list")
     })
 }
 
@@ -219,8 +219,8 @@ fn parse_principal(text: &str) -> Result<Principal, String> {
     };
     Principal::parse(text).filter(can_hold_role).ok_or_else(|| {
         format!(
-            "`{text}` cannot hold a role: use operators/NAME, users/ISSUER/NAME, groups/NAME, agents/NAME or a SPIFFE \
-             ID from `chancery entry list`"
+            "`{text}` cannot hold a role: use operators/NAME, users/PROVIDER/NAME, groups/NAME, agents/NAME or a \
+             SPIFFE ID from `chancery entry list`"
         )
     })
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::commands::agent::views::AgentView;
 use crate::commands::attestor::AttestorView;
 use crate::commands::federation::RelationshipView;
-use crate::commands::issuer::IssuerView;
+use crate::commands::identity_provider::IdentityProviderView;
 
 /// Asserts that every field of `view` exists in the protobuf `message`, and so can be used in a filter.
 pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {
@@ -23,5 +23,8 @@ fn output_fields_are_filterable() {
     assert_fields_filterable("chancery.ca.v1.Agent", &AgentView::from(ca::Agent::default()));
     assert_fields_filterable("chancery.ca.v1.Attestor", &AttestorView::from(ca::Attestor::default()));
     assert_fields_filterable("chancery.ca.v1.Relationship", &RelationshipView::from(ca::Relationship::default()));
-    assert_fields_filterable("chancery.access.v1.Issuer", &IssuerView::from(access::Issuer::default()));
+    assert_fields_filterable(
+        "chancery.access.v1.IdentityProvider",
+        &IdentityProviderView::from(access::IdentityProvider::default()),
+    );
 }

@@ -1,8 +1,8 @@
-//! `chancery auth user`: shows the users that issuers provision through SCIM.
+//! `chancery auth user`: shows the users that identity providers provision through SCIM.
 
 use chancery_client::proto::access::v1::{ListUsersRequest, ScimUser};
 use clap::{Args, Subcommand};
-use types::{IssuerName, Reason};
+use types::{IdentityProviderName, Reason};
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -13,16 +13,16 @@ use crate::output::{Row, Table};
 /// Subcommands of `user`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum UserCommand {
-    /// List provisioned users, whether they are active, and their groups at the issuer
+    /// List provisioned users, whether they are active, and their groups at the identity provider
     List(ListArgs),
 }
 
 /// Arguments of `auth user list`.
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
-    /// Only list the users of this issuer
+    /// Only list the users of this identity provider
     #[arg(long, value_name = "NAME")]
-    issuer: Option<IssuerName>,
+    identity_provider: Option<IdentityProviderName>,
 }
 
 impl Row for ScimUser {
@@ -40,12 +40,15 @@ impl Row for ScimUser {
 /// Runs a `user` subcommand.
 pub(crate) async fn run(command: UserCommand, context: &Context) -> Result<(), Failure> {
     let UserCommand::List(args) = command;
-    list(args, context).await.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth issuer list"))
+    list(args, context)
+        .await
+        .map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth identity-provider list"))
 }
 
 async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
     let scim = context.client().await?.scim();
-    let parent = format!("issuers/{}", args.issuer.as_ref().map_or("-", IssuerName::as_str));
+    let parent =
+        format!("identityProviders/{}", args.identity_provider.as_ref().map_or("-", IdentityProviderName::as_str));
     let fetch = async |page_token| {
         let request =
             ListUsersRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };

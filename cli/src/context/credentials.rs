@@ -152,8 +152,8 @@ impl Context {
                 Failure::new(Exit::Usage, message).hint("chancery auth operator key join")
             } else {
                 Failure::new(Exit::Usage, format!("no credentials found: `{shown}` does not exist")).hint(
-                    "`chancery init` for a new cluster; otherwise check CHANCERY_IDENTITY, run `chancery auth login`, \
-                     or create a key with `chancery auth operator key create`",
+                    "`chancery init` for a new cluster; otherwise check CHANCERY_CREDENTIALS, run `chancery auth \
+                     login`, or create a key with `chancery auth operator key create`",
                 )
             });
         };

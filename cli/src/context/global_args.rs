@@ -22,7 +22,7 @@ pub(crate) struct GlobalArgs {
     /// Directory of the credentials to authenticate with [default: that of the current context]
     #[arg(long, global = true, env = "CHANCERY_IDENTITY", value_name = "DIR")]
     pub(crate) identity: Option<PathBuf>,
-    /// Authenticate with the bearer token in this file: an access token, a JWT-SVID or a trusted issuer's JWT;
+    /// Authenticate with the bearer token in this file: an access token, a JWT-SVID or an identity provider's JWT;
     /// CHANCERY_TOKEN can hold the token instead
     #[arg(long, global = true, env = "CHANCERY_TOKEN_FILE", value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,

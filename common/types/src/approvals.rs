@@ -32,7 +32,7 @@ pub enum ApprovalKind {
     Seal,
     /// A node is removed from the cluster.
     RemoveNode,
-    /// The cluster's policies, its trusted issuers, its external authorities or its groups change.
+    /// The cluster's policies, its identity providers, its external authorities or its groups change.
     Policy,
 }
 
@@ -105,9 +105,10 @@ impl ApprovalKind {
                 Some(Self::Seal)
             }
             Action::RemoveNode => Some(Self::RemoveNode),
-            Action::ApplyPolicies | Action::SetIssuer | Action::DeleteIssuer | Action::CreateScimToken => {
-                Some(Self::Policy)
-            }
+            Action::ApplyPolicies
+            | Action::SetIdentityProvider
+            | Action::DeleteIdentityProvider
+            | Action::CreateScimToken => Some(Self::Policy),
             Action::CreateGroup | Action::UpdateGroup | Action::DeleteGroup => Some(Self::Policy),
             Action::SetLoginRole | Action::CreateLoginSecret | Action::SetExternalAuthorities => Some(Self::Policy),
             _ => None,

@@ -17,7 +17,7 @@ pub enum CredentialKind {
     X509Svid,
     /// A JWT-SVID.
     JwtSvid,
-    /// A JWT of a trusted issuer.
+    /// A JWT of an identity provider.
     Jwt,
     /// An OpenID Connect login.
     Login,
@@ -32,19 +32,20 @@ pub struct Authentication {
     pub kind: CredentialKind,
     /// Whether the caller presented an access token that was created from that credential.
     pub is_token: bool,
-    /// Whether the issuer reported multi-factor authentication.
+    /// Whether the identity provider reported multi-factor authentication.
     pub mfa: bool,
-    /// When the user last authenticated at the issuer: the `auth_time` claim, or else `iat`.
+    /// When the user last authenticated at the identity provider: the `auth_time` claim, or else `iat`.
     pub authenticated_at: Option<Time>,
-    /// The user's groups at the issuer, from its groups claim.
+    /// The user's groups at the identity provider, from its groups claim.
     pub external_groups: BTreeSet<String>,
     /// The `sub` and the verified `email` claim, by which security events refer to the user.
     pub subject_ids: Vec<String>,
-    /// The user's session at the issuer: the `sid` claim.
+    /// The user's session at the identity provider: the `sid` claim.
     pub session_id: Option<String>,
     /// The agent that delivered the workload's SVID. Its host's posture applies to the workload.
     pub agent: Option<AgentName>,
-    /// The `email` claim if the issuer has not verified it. Security events about it can only restrict the user.
+    /// The `email` claim if the identity provider has not verified it. Security events about it can only restrict the
+    /// user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unverified_email: Option<String>,
 }

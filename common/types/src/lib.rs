@@ -12,6 +12,7 @@ pub mod approvals;
 pub mod authentication;
 pub mod budget;
 pub mod detection;
+pub mod former_names;
 pub mod front_end;
 pub mod host_name;
 pub mod id;
@@ -33,6 +34,7 @@ pub mod signals;
 pub mod spiffe_id;
 pub mod time;
 pub mod user;
+pub mod wildcard;
 
 pub use action::Action;
 pub use authentication::{Authentication, CredentialKind};
@@ -46,7 +48,7 @@ pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
     AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
-    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyName, LoginRoleName, NameError,
+    ExceptionName, GroupName, HoldName, IdentityProviderName, IndicatorListName, KeyName, LoginRoleName, NameError,
     NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
 pub use path_prefixes::PathPrefixes;

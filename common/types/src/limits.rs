@@ -741,7 +741,7 @@ pub const POLICY_CACHE_BYTES_MAX: usize = 512 * 1_024;
 
 /// Maximum number of groups.
 pub const GROUPS_MAX: usize = 1_000;
-/// Maximum number of members that one group lists. An issuer's group or an attestor counts as one.
+/// Maximum number of members that one group lists. An identity provider's group or an attestor counts as one.
 pub const GROUP_MEMBERS_MAX: usize = 1_000;
 /// Maximum number of members that all groups list together.
 pub const GROUP_MEMBERSHIPS_MAX: usize = 20_000;
@@ -749,30 +749,30 @@ pub const GROUP_MEMBERSHIPS_MAX: usize = 20_000;
 pub const GROUP_MEMBER_BYTES_MAX: usize = 512;
 /// Maximum length of a group's description.
 pub const GROUP_DESCRIPTION_BYTES_MAX: usize = 256;
-/// Maximum length of the name that an issuer gives a group, in a group's list of members.
+/// Maximum length of the name that an identity provider gives a group, in a group's list of members.
 pub const EXTERNAL_GROUP_BYTES_MAX: usize = 256;
 
-// Issuers and access tokens.
+// Identity providers and access tokens.
 
 /// How far in the future a JWT may say that its user authenticated. With a larger value, a session
 /// could look newer than the event that revokes it.
-pub const ISSUER_CLOCK_SKEW_MAX: Millis = SECURITY_EVENT_SKEW_MAX;
+pub const PROVIDER_CLOCK_SKEW_MAX: Millis = SECURITY_EVENT_SKEW_MAX;
 /// Maximum length of a user's name.
 pub const USER_NAME_BYTES_MAX: usize = 256;
 /// Maximum total length of the group names in a user's token.
 pub const USER_GROUPS_BYTES_MAX: usize = 16 * 1_024;
-/// Maximum number of trusted issuers.
-pub const ISSUERS_MAX: usize = 32;
-/// Maximum length of an issuer's URL, client ID and other text settings.
-pub const ISSUER_SETTING_BYTES_MAX: usize = 512;
-/// Maximum number of an issuer's required claims, scopes, `acr` values and mesh audiences, each.
-pub const ISSUER_LIST_ITEMS_MAX: usize = 16;
-/// Maximum total size of an issuer's CA certificates.
-pub const ISSUER_CA_BYTES_MAX: usize = 16 * 1_024;
-/// Minimum interval between the fetches of an issuer's keys that tokens with an unknown key cause.
-pub const ISSUER_KEYS_REFETCH_INTERVAL: Millis = Millis::from_secs(2);
+/// Maximum number of identity providers.
+pub const IDENTITY_PROVIDERS_MAX: usize = 32;
+/// Maximum length of an identity provider's URL, client ID and other text settings.
+pub const PROVIDER_SETTING_BYTES_MAX: usize = 512;
+/// Maximum number of an identity provider's required claims, scopes, `acr` values and mesh audiences, each.
+pub const PROVIDER_LIST_ITEMS_MAX: usize = 16;
+/// Maximum total size of an identity provider's CA certificates.
+pub const PROVIDER_CA_BYTES_MAX: usize = 16 * 1_024;
+/// Minimum interval between the fetches of an identity provider's keys that tokens with an unknown key cause.
+pub const PROVIDER_KEYS_REFETCH_INTERVAL: Millis = Millis::from_secs(2);
 /// How long a request with an unknown key waits for that fetch.
-pub const ISSUER_KEYS_WAIT: Millis = Millis::from_secs(4);
+pub const PROVIDER_KEYS_WAIT: Millis = Millis::from_secs(4);
 /// Maximum size of a bearer credential.
 pub const BEARER_BYTES_MAX: usize = 28 * 1_024;
 /// Maximum total size of the headers of an HTTP/2 request.
@@ -808,9 +808,10 @@ pub const SCIM_TOKEN_TTL_MAX: Millis = Millis::from_days(730);
 pub const LOGINS_PER_USER_MAX: usize = 64;
 /// Maximum number of created access tokens of one principal.
 pub const ACCESS_TOKENS_PER_PRINCIPAL_MAX: usize = 256;
-/// Maximum number of SCIM tokens of one issuer.
-pub const SCIM_TOKENS_PER_ISSUER_MAX: usize = 8;
-/// Maximum number of logins, and of created access tokens, of one issuer's users or one namespace's workloads.
+/// Maximum number of SCIM tokens of one identity provider.
+pub const SCIM_TOKENS_PER_PROVIDER_MAX: usize = 8;
+/// Maximum number of logins, and of created access tokens, of one identity provider's users or one namespace's
+/// workloads.
 pub const ACCESS_TOKENS_PER_TENANT_MAX: usize = 5_000;
 /// Maximum number of logins, and of created access tokens.
 pub const ACCESS_TOKENS_MAX: usize = 20_000;
@@ -837,20 +838,20 @@ pub const SECRET_ID_BYTES_MIN: usize = 16;
 
 // SCIM and security events.
 
-/// Maximum number of users that one issuer provisions, including deactivated ones.
+/// Maximum number of users that one identity provider provisions, including deactivated ones.
 pub const SCIM_USERS_MAX: u64 = 50_000;
-/// Maximum number of groups that one issuer provisions.
+/// Maximum number of groups that one identity provider provisions.
 pub const SCIM_GROUPS_MAX: u64 = 10_000;
 /// Maximum number of provisioned groups that one user is a member of.
 pub const SCIM_GROUPS_PER_USER_MAX: usize = 256;
-/// Maximum number of memberships in all of one issuer's provisioned groups.
+/// Maximum number of memberships in all of one identity provider's provisioned groups.
 pub const SCIM_MEMBERSHIPS_MAX: usize = 500_000;
 /// Maximum number of names in `attributes` or `excludedAttributes`.
 pub const SCIM_ATTRIBUTES_MAX: usize = 128;
 /// Maximum length of a SCIM filter or attribute path.
 pub const SCIM_FILTER_BYTES_MAX: usize = 1_024;
-/// Number of signal rows of one issuer, or of all principals that are not users, at which no more are added. The
-/// deactivation of a provisioned user may exceed it.
+/// Number of signal rows of one identity provider, or of all principals that are not users, at which no more are added.
+/// The deactivation of a provisioned user may exceed it.
 pub const SIGNAL_ROWS_MAX: u64 = 100_000;
 /// How long a signal row that no longer restricts anything but old sessions is kept. Older events are ignored.
 pub const SIGNAL_RETENTION: Millis = Millis::from_days(90);
@@ -1007,7 +1008,7 @@ pub const EXCEPTION_DURATION_MAX: Millis = Millis::from_days(365);
 pub const EXCEPTION_RETENTION: Millis = Millis::from_days(30);
 /// Maximum number of findings.
 pub const FINDINGS_MAX: usize = 5_000;
-/// Maximum number of findings about one namespace or one issuer's users, or from one proxy's host alone.
+/// Maximum number of findings about one namespace or one identity provider's users, or from one proxy's host alone.
 pub const FINDINGS_PER_OWNER_MAX: usize = 500;
 /// Maximum number of sources of one finding. The nodes can still be added at this limit.
 pub const FINDING_SOURCES_MAX: usize = 100;

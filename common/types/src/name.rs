@@ -175,8 +175,9 @@ name! {
     GroupName, "group"
 }
 name! {
-    /// The name in `issuers/{name}`. An issuer is an OpenID Connect provider whose tokens the cluster trusts.
-    IssuerName, "issuer"
+    /// The name in `identityProviders/{name}`. An identity provider is an OpenID Connect provider whose tokens the
+    /// cluster trusts.
+    IdentityProviderName, "identity provider"
 }
 name! {
     /// The name in `loginRoles/{name}`. A login role lets programs log in without an agent.

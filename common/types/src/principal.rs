@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AcmeAccountId, AgentName, GroupName, IssuerName, NamespaceName, NodeId, OperatorName, SpiffeId, UserId};
+use crate::{
+    AcmeAccountId, AgentName, GroupName, IdentityProviderName, NamespaceName, NodeId, OperatorName, SpiffeId, UserId,
+};
 
 /// An authenticated caller.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -26,12 +28,14 @@ pub enum Principal {
     /// A local caller that has proven access to the node's seal: enough Shamir shares, the passphrase, or the machine
     /// with the HSM. It may enroll an operator when no admin is left.
     Seal,
-    /// A person or job that a trusted issuer authenticated, `users/{issuer}/{name}`.
+    /// A person or job that an identity provider authenticated, `users/{provider}/{name}`.
     User(UserId),
     /// A group, `groups/{name}`. It can hold roles, but is never a caller.
     Group(GroupName),
-    /// A trusted issuer that sends SCIM requests or security events about its own users, `issuers/{name}`.
-    Issuer(IssuerName),
+    /// An identity provider that sends SCIM requests or security events about its own users,
+    /// `identityProviders/{name}`.
+    #[serde(rename = "Issuer")]
+    IdentityProvider(IdentityProviderName),
     /// An ACME client that signed its request with an account's key, `namespaces/{ns}/acmeAccounts/{id}`.
     AcmeAccount(NamespaceName, AcmeAccountId),
     /// An ACME client that signed its request with the key of one of a namespace's certificates,
@@ -51,7 +55,7 @@ impl Principal {
             Some(("nodes", number)) => Self::Node(NodeId(number.parse().ok()?)),
             Some(("users", user)) => Self::User(UserId::parse(user)?),
             Some(("groups", name)) => Self::Group(GroupName::parse(name).ok()?),
-            Some(("issuers", name)) => Self::Issuer(IssuerName::parse(name).ok()?),
+            Some(("identityProviders", name)) => Self::IdentityProvider(IdentityProviderName::parse(name).ok()?),
             Some(("namespaces", rest)) => {
                 let (namespace, child) = rest.split_once('/')?;
                 let namespace = NamespaceName::parse(namespace).ok()?;
@@ -75,7 +79,7 @@ impl Principal {
     #[must_use]
     pub fn lowercase(&self) -> Self {
         let Self::User(user) = self else { return self.clone() };
-        UserId::new(user.issuer().clone(), &user.name().to_ascii_lowercase()).map_or_else(|| self.clone(), Self::User)
+        UserId::new(user.provider().clone(), &user.name().to_ascii_lowercase()).map_or_else(|| self.clone(), Self::User)
     }
 }
 
@@ -92,7 +96,7 @@ impl std::fmt::Display for Principal {
             Self::Seal => f.write_str("seal"),
             Self::User(user) => write!(f, "users/{user}"),
             Self::Group(name) => write!(f, "groups/{name}"),
-            Self::Issuer(name) => write!(f, "issuers/{name}"),
+            Self::IdentityProvider(name) => write!(f, "identityProviders/{name}"),
             Self::AcmeAccount(namespace, id) => write!(f, "namespaces/{namespace}/acmeAccounts/{id}"),
             Self::CertificateHolder(namespace) => write!(f, "namespaces/{namespace}/certificateHolder"),
         }

@@ -1,26 +1,27 @@
-//! What issuers and admins have reported about a principal: risk, device compliance, revoked sessions and deactivation.
+//! What identity providers and admins have reported about a principal: risk, device compliance, revoked sessions and
+//! deactivation.
 //!
-//! An issuer refers to a user by name, `sub`, email address or session, and the cluster learns which of these belong
-//! together only from a credential. Signals are therefore stored under the identifier that the issuer used, and
+//! A provider refers to a user by name, `sub`, email address or session, and the cluster learns which of these belong
+//! together only from a credential. Signals are therefore stored under the identifier that the provider used, and
 //! [`Signals::lookup`] combines those that match a credential.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Authentication, CredentialKind, IssuerName, Principal, Revision, RiskLevel, Time, UserId};
+use crate::{Authentication, CredentialKind, IdentityProviderName, Principal, Revision, RiskLevel, Time, UserId};
 
 /// The signals stored under one identifier, or the combined signals of a credential.
 ///
-/// The row of a [`Principal::Issuer`] holds only `sessions_revoked_at` and, while a restore has quarantined the issuer,
-/// `is_deactivated`. Both apply to all of the issuer's users.
+/// The row of a [`Principal::IdentityProvider`] holds only `sessions_revoked_at` and, while a restore has quarantined
+/// the identity provider, `is_deactivated`. Both apply to all of the provider's users.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Signals {
     /// The risk level.
     pub risk: RiskLevel,
-    /// Whether the user's device is compliant, if the issuer has reported it.
+    /// Whether the user's device is compliant, if the identity provider has reported it.
     pub device_compliant: Option<bool>,
     /// Credentials from an authentication before this time are rejected.
     pub sessions_revoked_at: Option<Time>,
-    /// Whether the issuer has deactivated, deleted or renamed the user through SCIM.
+    /// Whether the identity provider has deactivated, deleted or renamed the user through SCIM.
     pub is_deactivated: bool,
     /// The entry that last set `risk`.
     pub risk_revision: Revision,
@@ -48,18 +49,18 @@ impl Signals {
         let Principal::User(user) = principal else {
             return Self { risk: get(principal).map_or(RiskLevel::Low, |row| row.risk), ..Self::default() };
         };
-        let own = Self::key(user.issuer(), user.name()).and_then(|key| get(&key));
+        let own = Self::key(user.provider(), user.name()).and_then(|key| get(&key));
         let risk_override = own.map_or(Revision::NONE, |row| row.risk_override);
-        let issuer = get(&Principal::Issuer(user.issuer().clone()));
+        let provider = get(&Principal::IdentityProvider(user.provider().clone()));
         let mut worst = Self {
-            sessions_revoked_at: issuer.and_then(|row| row.sessions_revoked_at),
-            is_deactivated: issuer.is_some_and(|row| row.is_deactivated),
+            sessions_revoked_at: provider.and_then(|row| row.sessions_revoked_at),
+            is_deactivated: provider.is_some_and(|row| row.is_deactivated),
             ..Self::default()
         };
         // Anyone can claim an unverified address, so it does not give the user its owner's compliant device.
         let unverified =
             authentication.unverified_email.as_ref().filter(|email| !email.eq_ignore_ascii_case(user.name()));
-        let unverified = unverified.and_then(|email| Self::key(user.issuer(), email));
+        let unverified = unverified.and_then(|email| Self::key(user.provider(), email));
         for key in Self::keys(user, authentication).iter().chain([principal]) {
             let Some(row) = get(key) else { continue };
             let is_compliant =
@@ -76,8 +77,9 @@ impl Signals {
 
     /// Returns why a credential with these signals is rejected: `deactivated` or `session_revoked`.
     ///
-    /// Issuers report times in seconds, so an authentication in the second of a revocation may be before or after it.
-    /// Such a JWT is rejected. Such a login is accepted, because the revocation deleted the logins that existed then.
+    /// Identity providers report times in seconds, so an authentication in the second of a revocation may be before or
+    /// after it. Such a JWT is rejected. Such a login is accepted, because the revocation deleted the logins that
+    /// existed then.
     #[must_use]
     pub fn rejects(&self, authentication: &Authentication) -> Option<&'static str> {
         if self.is_deactivated {
@@ -93,32 +95,32 @@ impl Signals {
     /// Returns the key for a user's name, `sub` or email address, which ignores ASCII case. Returns `None` if the
     /// identifier is empty, too long or has control characters.
     #[must_use]
-    pub fn key(issuer: &IssuerName, identifier: &str) -> Option<Principal> {
-        UserId::new(issuer.clone(), &identifier.to_ascii_lowercase()).map(Principal::User)
+    pub fn key(provider: &IdentityProviderName, identifier: &str) -> Option<Principal> {
+        UserId::new(provider.clone(), &identifier.to_ascii_lowercase()).map(Principal::User)
     }
 
-    /// Returns the key for one session at the issuer.
+    /// Returns the key for one session at the identity provider.
     #[must_use]
-    pub fn session_key(issuer: &IssuerName, session_id: &str) -> Option<Principal> {
-        Self::key(issuer, &format!("session:{session_id}"))
+    pub fn session_key(provider: &IdentityProviderName, session_id: &str) -> Option<Principal> {
+        Self::key(provider, &format!("session:{session_id}"))
     }
 
     /// Returns the key for a user's credentials that name no session. Any of them may belong to a revoked session.
     #[must_use]
-    pub fn unknown_session_key(issuer: &IssuerName, identifier: &str) -> Option<Principal> {
-        Self::key(issuer, &format!("session-of:{identifier}"))
+    pub fn unknown_session_key(provider: &IdentityProviderName, identifier: &str) -> Option<Principal> {
+        Self::key(provider, &format!("session-of:{identifier}"))
     }
 
     /// Returns the keys whose signals apply to a user's credential.
     #[must_use]
     pub fn keys(user: &UserId, authentication: &Authentication) -> Vec<Principal> {
-        let issuer = user.issuer();
+        let provider = user.provider();
         let claimed = || authentication.subject_ids.iter().chain(&authentication.unverified_email);
         let identifiers = || claimed().map(String::as_str).chain([user.name()]);
-        let mut keys: Vec<_> = identifiers().filter_map(|identifier| Self::key(issuer, identifier)).collect();
+        let mut keys: Vec<_> = identifiers().filter_map(|identifier| Self::key(provider, identifier)).collect();
         match &authentication.session_id {
-            Some(session_id) => keys.extend(Self::session_key(issuer, session_id)),
-            None => keys.extend(identifiers().filter_map(|identifier| Self::unknown_session_key(issuer, identifier))),
+            Some(session_id) => keys.extend(Self::session_key(provider, session_id)),
+            None => keys.extend(identifiers().filter_map(|identifier| Self::unknown_session_key(provider, identifier))),
         }
         keys
     }
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn lookup_returns_the_worst_signals_of_one_issuer() {
+    fn lookup_returns_the_worst_signals_of_one_provider() {
         let none = Signals::default;
         let rows = BTreeMap::from([
             (
@@ -144,14 +146,14 @@ mod tests {
             ),
             (principal("users/corp/a@corp.example"), Signals { device_compliant: Some(false), ..none() }),
             (principal("users/other/alice"), Signals { is_deactivated: true, ..none() }),
-            (principal("issuers/corp"), Signals { sessions_revoked_at: Some(Time(5)), ..none() }),
+            (principal("identityProviders/corp"), Signals { sessions_revoked_at: Some(Time(5)), ..none() }),
         ]);
         let authentication = Authentication { subject_ids: vec!["A@corp.example".into()], ..Authentication::default() };
         let lookup = |text: &str| Signals::lookup(&principal(text), &authentication, |key| rows.get(key));
         let (risk, sessions_revoked_at) = (RiskLevel::Medium, Some(Time(5)));
         let expected = Signals { risk, device_compliant: Some(false), sessions_revoked_at, ..none() };
         assert_eq!(lookup("users/corp/Alice"), expected);
-        assert_eq!(lookup("issuers/corp"), none(), "the issuer's own SCIM token is not revoked");
+        assert_eq!(lookup("identityProviders/corp"), none(), "the identity provider's own SCIM token is not revoked");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Bearer credentials (RFC 6750): access tokens, JWT-SVIDs and JWTs of trusted issuers.
+//! Bearer credentials (RFC 6750): access tokens, JWT-SVIDs and JWTs of identity providers.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -33,8 +33,8 @@ pub struct Facts {
     pub admins: Vec<String>,
     /// The unexpired bindings of roles other than admin that manage keys or return plaintext.
     pub key_bindings: Vec<KeyBinding>,
-    /// The trusted issuers through which people log in.
-    pub login_issuers: Vec<LoginIssuer>,
+    /// The identity providers through which people log in.
+    pub login_providers: Vec<LoginProvider>,
     /// The audit logs.
     pub logs: Vec<Log>,
     /// Whether the audit logs record a backup within [`BACKUP_AGE_MAX`].
@@ -186,14 +186,14 @@ pub struct KeyBinding {
     pub reads_plaintext: bool,
 }
 
-/// A trusted issuer through which people log in.
+/// An identity provider through which people log in.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LoginIssuer {
-    /// `issuers/{name}`.
+pub struct LoginProvider {
+    /// `identityProviders/{name}`.
     pub resource: String,
     /// Whether the cluster's policies deny an admin who logs in without MFA.
     pub requires_mfa: bool,
-    /// Whether the issuer has provisioned users with SCIM, or its security events are accepted.
+    /// Whether the identity provider has provisioned users with SCIM, or its security events are accepted.
     pub reports_departures: bool,
 }
 

@@ -2,7 +2,7 @@
 # is no response, and they share one rule so that setting up a cluster gives each admin one finding.
 title: New persistent access
 id: d8f3b06e-27a4-4c91-b5d0-6e9a1f4c3701
-description: An admin, a node, a trusted issuer or a long-lived credential is added.
+description: An admin, a node, an identity provider or a long-lived credential is added.
 status: stable
 tags: [attack.persistence, attack.t1098]
 logsource:
@@ -50,7 +50,7 @@ logsource:
 detection:
   trust:
     api.operation:
-      - IssuerService.SetIssuer
+      - IdentityProviderService.SetIdentityProvider
       - AgentService.SetAttestor
       - BundleService.SetExternalAuthorities
       - FederationService.SetRelationship
@@ -115,7 +115,10 @@ detection:
     unmapped.detail.new_spki_sha256|exists: true
     outcome: allow
   login:
-    api.operation: [LoginRoleService.SetLoginRole, LoginRoleService.CreateLoginSecret, IssuerService.CreateScimToken]
+    api.operation:
+      - LoginRoleService.SetLoginRole
+      - LoginRoleService.CreateLoginSecret
+      - IdentityProviderService.CreateScimToken
     outcome: allow
   filter_short_lived:
     unmapped.detail.ttl_ms|lte: 86400000

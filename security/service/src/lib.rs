@@ -20,7 +20,7 @@ mod operations;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ca::mesh::AgentEnforcement;
+use access::mesh::AgentEnforcement;
 use futures::future::BoxFuture;
 use kernel::Feature;
 use kernel::common::locals::Locals;

@@ -92,7 +92,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     health.external_sync_stopped.set(i64::from(state.external_sync_warning(effective_time(state)).is_some()));
     for (kind, count) in [
         ("federation", state.federations().filter(|(_, row)| row.fetch_error.is_some()).count()),
-        ("issuer", state.issuers().filter(|(_, row)| row.fetch_error.is_some()).count()),
+        ("identity_provider", state.identity_providers().filter(|(_, row)| row.fetch_error.is_some()).count()),
         ("attestor", state.attestors().filter(|(_, row)| row.fetch_error.is_some()).count()),
     ] {
         health.failing_fetches.get_or_create(&[("kind", kind)]).set(to_i64(count as u64));
@@ -138,13 +138,13 @@ fn state_expiries(state: &State, node: NodeId, now: Time) -> Vec<Expiry> {
     expiries
 }
 
-/// Returns when each issuer's last SCIM token expires, and each login role's last secret ID and last fixed token.
-/// Expired tokens count, so that an alert outlasts the expiry.
+/// Returns when each identity provider's last SCIM token expires, and each login role's last secret ID and last fixed
+/// token. Expired tokens count, so that an alert outlasts the expiry.
 fn long_lived_token_expiries(state: &State) -> BTreeMap<(&'static str, String), Time> {
     let mut expiries = BTreeMap::new();
     for (_, token) in state.active_access_tokens(Time::EPOCH, None, usize::MAX).items {
         let key = match (token.grant.kind(), &token.grant.principal) {
-            (AccessTokenKind::Scim, Principal::Issuer(issuer)) => ("scim_token", issuer.to_string()),
+            (AccessTokenKind::Scim, Principal::IdentityProvider(provider)) => ("scim_token", provider.to_string()),
             (AccessTokenKind::SecretId, workload) => ("secret_id", workload.to_string()),
             (AccessTokenKind::FixedToken, workload) => ("fixed_token", workload.to_string()),
             _ => continue,

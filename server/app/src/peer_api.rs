@@ -20,7 +20,7 @@ use kernel::common::clock;
 use kernel::common::grpc_status::status;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::fence::LeaseGrant;
-use kernel::node::issuer_keys::KeyRefreshRequests;
+use kernel::node::provider_keys::KeyRefreshRequests;
 use kernel::node::unsealed::{ProposalError, UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
 use kernel::node::{Node, Phase, audit_logs, peer_auth};
 use kernel::pipeline::audit_scope::outcome;
@@ -410,16 +410,16 @@ impl MemberService for PeerService {
         }))
     }
 
-    async fn refresh_issuer_keys(
+    async fn refresh_identity_provider_keys(
         &self,
-        request: Request<wire::RefreshIssuerKeysRequest>,
-    ) -> Result<Response<wire::RefreshIssuerKeysResponse>, Status> {
+        request: Request<wire::RefreshIdentityProviderKeysRequest>,
+    ) -> Result<Response<wire::RefreshIdentityProviderKeysResponse>, Status> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
-        let name = types::IssuerName::parse(&request.get_ref().issuer).ok();
-        if let Some(name) = name.filter(|name| unsealed.state().issuer(name).is_some()) {
+        let name = types::IdentityProviderName::parse(&request.get_ref().provider).ok();
+        if let Some(name) = name.filter(|name| unsealed.state().identity_provider(name).is_some()) {
             unsealed.local::<KeyRefreshRequests>().request(name).await;
         }
-        Ok(Response::new(wire::RefreshIssuerKeysResponse {}))
+        Ok(Response::new(wire::RefreshIdentityProviderKeysResponse {}))
     }
 
     async fn fetch_audit_leaves(

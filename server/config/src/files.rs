@@ -133,7 +133,8 @@ mod tests {
             (sink("type = 'webhook', endpoint = 'https://a.example', secret_file = 'DIR/pipe'"), "is a pipe"),
             ("tracing = { url = 'https://a.example', headers_file = 'DIR/typo' }".to_owned(), "`[tracing]`"),
             (
-                "signals.poll = [{ issuer = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]".to_owned(),
+                "signals.poll = [{ identity_provider = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]"
+                    .to_owned(),
                 "typo",
             ),
             ("web.authorities = 'DIR/pipe'".to_owned(), "`web.authorities`"),

@@ -797,7 +797,11 @@ mod tests {
             (&format!("{recipients}\nbackup.dir = '/b'"), "set `every`"),
             ("backup.url = 's3://bucket/b'", "set `every`"),
             ("backup.keep = 3", "set `every`"),
-            ("signals.poll = [{ issuer = 'a', url = 'http://localhost', token_file = '/t', ca_file = '/c' }]", "https"),
+            (
+                "signals.poll = [{ identity_provider = 'a', url = 'http://localhost', token_file = '/t', \
+                 ca_file = '/c' }]",
+                "https",
+            ),
             ("audit.sinks = [{ name = 'a', type = 'file', path = '/dev/stdout' }]", "type = \"stdout\""),
             ("audit.sinks = [{ name = 'a', type = 'file', path = '/proc/1/fd/1' }]", "type = \"stdout\""),
             ("audit.sinks = [{ name = 'a', type = 'stdout', ca_file = '/c' }]", "does not apply"),

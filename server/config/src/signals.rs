@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
-use types::{IssuerName, Millis};
+use types::{IdentityProviderName, Millis};
 use url::Url;
 
 use crate::ConfigError;
@@ -26,8 +26,8 @@ pub struct SignalSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PollSettings {
-    /// The name of the trusted issuer that signs the events.
-    pub issuer: String,
+    /// The name of the identity provider that signs the events.
+    pub identity_provider: String,
     /// The stream's poll endpoint.
     pub url: String,
     /// The time between polls, for example `5s`.
@@ -49,8 +49,8 @@ pub struct PollSettings {
 /// A validated event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PollConfig {
-    /// The issuer that signs the events.
-    pub issuer: IssuerName,
+    /// The identity provider that signs the events.
+    pub provider: IdentityProviderName,
     /// The poll endpoint.
     pub url: Url,
     /// The time between polls.
@@ -99,8 +99,19 @@ impl SignalSettings {
 
 impl PollSettings {
     fn resolve(self) -> Result<PollConfig, String> {
-        let Self { issuer, url, interval, ca_file, token_file, token_url, client_id, client_secret_file, scope } = self;
-        let issuer = IssuerName::parse(&issuer).map_err(|error| format!("`issuer`: {error}"))?;
+        let Self {
+            identity_provider,
+            url,
+            interval,
+            ca_file,
+            token_file,
+            token_url,
+            client_id,
+            client_secret_file,
+            scope,
+        } = self;
+        let provider =
+            IdentityProviderName::parse(&identity_provider).map_err(|error| format!("`identity_provider`: {error}"))?;
         let interval = interval.map(|text| text.parse::<Millis>()).transpose();
         let interval = interval.map_err(|error| format!("`interval`: {error}"))?.unwrap_or(INTERVAL_DEFAULT);
         if !(INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
@@ -123,7 +134,7 @@ impl PollSettings {
         if ca_file.is_some() && url.scheme() != "https" && !token_uses_tls {
             return Err("`ca_file` needs an https URL".to_owned());
         }
-        Ok(PollConfig { issuer, url, interval: interval.to_std(), ca_file, credentials })
+        Ok(PollConfig { provider, url, interval: interval.to_std(), ca_file, credentials })
     }
 }
 
@@ -151,7 +162,7 @@ mod tests {
             ("https://idp.example/poll", "token_file = 't'\nscope = 'ssf.read'", false),
             ("https://idp.example/poll", "token_file = 't'\ninterval = '0s'", false),
         ] {
-            let text = format!("[[poll]]\nissuer = 'corp'\nurl = '{url}'\n{rest}");
+            let text = format!("[[poll]]\nidentity_provider = 'corp'\nurl = '{url}'\n{rest}");
             let settings: SignalSettings = toml::from_str(&text).expect("valid TOML");
             assert_eq!(settings.resolve().is_ok(), is_valid, "{text}");
         }

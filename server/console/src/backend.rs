@@ -23,11 +23,11 @@ pub trait Backend: Send + Sync {
     /// Calls a unary API operation, and returns its encoded response.
     fn call<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-    /// Sends an HTTPS request to an issuer, and returns the body of a successful response.
+    /// Sends an HTTPS request to an identity provider, and returns the body of a successful response.
     ///
     /// Unauthenticated clients cause these requests and see their errors. The implementation must therefore limit their
     /// rate and their targets, and must not return the details of a failure.
-    fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
+    fn call_provider<'a>(&'a self, request: ProviderRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 }
 
 /// The public facts about a cluster that a login needs.
@@ -35,8 +35,8 @@ pub trait Backend: Send + Sync {
 pub struct ClusterInfo {
     /// The hash of the cluster key.
     pub key_hash: SpkiHash,
-    /// The issuers that allow logins.
-    pub issuers: Vec<LoginOption>,
+    /// The identity providers that allow logins.
+    pub providers: Vec<LoginOption>,
 }
 
 /// A call of an API operation.
@@ -51,11 +51,11 @@ pub struct Call<'a> {
     pub source: Option<SocketAddr>,
 }
 
-/// An HTTPS request to an issuer.
-pub struct IssuerRequest<'a> {
-    /// The issuer, with the CAs that authenticate it.
-    pub issuer: &'a LoginOption,
-    /// The URL, which may come from the issuer's discovery document.
+/// An HTTPS request to an identity provider.
+pub struct ProviderRequest<'a> {
+    /// The identity provider, with the CAs that authenticate it.
+    pub provider: &'a LoginOption,
+    /// The URL, which may come from the identity provider's discovery document.
     pub url: &'a str,
     /// The form to post. If `None`, the request is a GET.
     pub form: Option<&'a str>,

@@ -38,7 +38,7 @@ impl Cookie {
 
     /// Sets the cookie. `value` must not contain spaces or semicolons.
     ///
-    /// With `SameSite=Strict`, a browser would send no cookie when it returns from an issuer.
+    /// With `SameSite=Strict`, a browser would send no cookie when it returns from an identity provider.
     pub(crate) fn set(&self, response: &mut Response, value: &str, lifetime: Millis) {
         let (name, seconds) = (&self.name, lifetime.to_std().as_secs());
         let secure = if self.is_secure { "; Secure" } else { "" };

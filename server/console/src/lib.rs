@@ -25,7 +25,7 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 use url::{Host, Url};
 
-pub use self::backend::{Backend, Call, ClusterInfo, IssuerRequest};
+pub use self::backend::{Backend, Call, ClusterInfo, ProviderRequest};
 use self::login::DiscoveryCache;
 
 /// The path of the console's first page.

@@ -21,7 +21,7 @@ use types::{Action, Reason, Refusal, SpkiHash, Time};
 use url::Url;
 
 use crate::guard::{csrf_token, field};
-use crate::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+use crate::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 
 const ORIGIN: &str = "https://node:7443";
 const ISSUER: &str = "https://idp";
@@ -29,21 +29,23 @@ const CLUSTER_KEY: SpkiHash = SpkiHash([0xab; 32]);
 const TOKEN: &str = "chy_01_02";
 const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
 
-/// A node that knows the token [`TOKEN`] and the link code `good`. Its issuer uses the authorization code as the nonce.
+/// A node that knows the token [`TOKEN`] and the link code `good`. Its identity provider uses the authorization code as
+/// the nonce.
 #[derive(Default)]
 struct FakeNode {
     outage: Option<Reason>,
     calls: Mutex<Vec<Action>>,
-    /// The form of each request to the issuer.
-    issuer_requests: Mutex<Vec<Option<String>>>,
+    /// The form of each request to the identity provider.
+    provider_requests: Mutex<Vec<Option<String>>>,
 }
 
 impl Backend for FakeNode {
     fn cluster(&self) -> Result<ClusterInfo, Refusal> {
-        let issuer = LoginOption { name: "issuers/corp".to_owned(), url: ISSUER.to_owned(), ..LoginOption::default() };
+        let provider =
+            LoginOption { name: "identityProviders/corp".to_owned(), url: ISSUER.to_owned(), ..LoginOption::default() };
         match self.outage {
             Some(reason) => Err(Refusal::new(reason, "run the remedy")),
-            None => Ok(ClusterInfo { key_hash: CLUSTER_KEY, issuers: vec![issuer] }),
+            None => Ok(ClusterInfo { key_hash: CLUSTER_KEY, providers: vec![provider] }),
         }
     }
 
@@ -66,8 +68,8 @@ impl Backend for FakeNode {
         }))
     }
 
-    fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
-        self.issuer_requests.lock().push(request.form.map(str::to_owned));
+    fn call_provider<'a>(&'a self, request: ProviderRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        self.provider_requests.lock().push(request.form.map(str::to_owned));
         let response = match request.form {
             Some(form) => {
                 let claims = json!({"iss": ISSUER, "nonce": field(form.as_bytes(), "code")});
@@ -238,9 +240,9 @@ async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce()
     assert_eq!(send(&first, get("/console/login/oidc/other"), "").await.status(), StatusCode::NOT_FOUND);
     send(&first, get("/console/login/oidc/corp"), "").await;
     let started = send(&first, get("/console/login/oidc/corp?next=/console/keys"), "").await;
-    assert_eq!(first_node.issuer_requests.lock().len(), 1, "the discovery document should be cached");
+    assert_eq!(first_node.provider_requests.lock().len(), 1, "the discovery document should be cached");
 
-    let url = Url::parse(header(&started, "location")).expect("redirects to the issuer");
+    let url = Url::parse(header(&started, "location")).expect("redirects to the identity provider");
     let parameter = |name: &str| field(url.query().expect("has a query").as_bytes(), name).expect("has the parameter");
     let (state, nonce) = (parameter("state"), parameter("nonce"));
     assert_eq!(parameter("redirect_uri"), "https://lb/console/callback/corp");
@@ -258,7 +260,7 @@ async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce()
     ] {
         assert_eq!(send(&second, request, "").await.status(), StatusCode::FORBIDDEN);
     }
-    assert!(second_node.issuer_requests.lock().is_empty());
+    assert!(second_node.provider_requests.lock().is_empty());
     let wrong_nonce = send(&second, callback(&format!("state={state}&code=other"), cookie), "").await;
     assert_eq!(wrong_nonce.status(), StatusCode::FORBIDDEN);
     assert!(second_node.calls.lock().is_empty());
@@ -266,7 +268,7 @@ async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce()
     let finished = send(&second, callback(&valid, cookie), "").await;
     assert_eq!(header(&finished, "location"), "/console/keys");
     assert!(header(&finished, "set-cookie").starts_with(SESSION));
-    let form = second_node.issuer_requests.lock().pop().flatten().expect("posts the code");
+    let form = second_node.provider_requests.lock().pop().flatten().expect("posts the code");
     let verifier = field(form.as_bytes(), "code_verifier").expect("sends the verifier");
     assert_eq!(URL_SAFE_NO_PAD.encode(crypto::hash::sha256(verifier.as_bytes())), parameter("code_challenge"));
 }

@@ -75,7 +75,7 @@ pub use engine::versions::{SupportedVersions, UnsupportedVersion};
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch,
-    EntryBody, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinKind,
+    EntryBody, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IdentityProviderCommand, JoinKind,
     JoinTokenCommand, KeyCommand, KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NewGeneration,
     NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand,
     PostureCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
@@ -101,7 +101,7 @@ pub mod rows {
     pub use crate::model::{
         AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
         Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,
-        Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace,
+        Federation, GenerationHistory, Group, IdempotencyRecord, IdentityProvider, JournalRow, LastUse, Namespace,
         NamespaceLifecycle, NamespaceSettings, Node, Operator, PeerUnseal, PendingChange, PendingClockJump,
         PolicyDocument, PolicySet, Progress, Quarantine, QuarantineReason, Recovery, RemovedNode, Report, RevokedItem,
         RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,

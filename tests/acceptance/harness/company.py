@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from . import tools
 from .acme import Account, Binding
 from .cluster import TRUST_DOMAIN
-from .mesh import EXAMPLE, GREETING, NAMESPACE, Issuer, Mesh, send, shop_id
+from .mesh import EXAMPLE, GREETING, NAMESPACE, IdentityProvider, Mesh, send, shop_id
 from .process import TIMEOUT, CommandFailed, run, wait_for
 
 CANARY = "master-backup"
@@ -58,9 +58,9 @@ class Company(contextlib.ExitStack):
         self.cli("key", "apply", "--file", cluster.write("keys.yaml", KEYS))
         self.cli("security", "canary", "create", CANARY)
         cluster.cli("security", "response", "mode", "enforce", "--max-contained", "50")
-        self._issuer = Issuer(cluster, "customers")
-        trust = ["--url", Issuer.URL, "--jwks", self._issuer.jwks, "--mesh-audience", NAMESPACE]
-        cluster.cli("auth", "issuer", "create", "customers", *trust)
+        self._provider = IdentityProvider(cluster, "customers")
+        trust = ["--url", IdentityProvider.URL, "--jwks", self._provider.jwks, "--mesh-audience", NAMESPACE]
+        cluster.cli("auth", "identity-provider", "create", "customers", *trust)
         self.cli("policy", "apply", EXAMPLE / "policies")
         self.cli("policy", "apply", cluster.write("cards.cedar", CARDS_POLICY))
         self.mesh.start_agents()
@@ -95,7 +95,7 @@ class Company(contextlib.ExitStack):
         if not svid.exists():
             self.mesh.fetch_svid("frontend")
         with contextlib.closing(self.mesh.connect(service, svid)) as connection:
-            return send(connection, "GET", path, self._issuer.token()).status
+            return send(connection, "GET", path, self._provider.token()).status
 
     def issue(self, host, ttl="90d"):
         """Issues a certificate for a host under DNS_SUFFIX, and returns its serial number."""

@@ -156,7 +156,7 @@ def send(connection, method, path, token=None, headers=None):
     return Response(response.status, response.headers, response.read().decode())
 
 
-class Issuer:
+class IdentityProvider:
     """An identity provider with a static RSA key."""
 
     URL = "https://login.example.org"

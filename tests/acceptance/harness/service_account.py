@@ -7,14 +7,15 @@ from .keycloak import base64url
 from .process import run
 
 
-def service_account_jwt(cluster, issuer, audience, account):
-    """Returns a JWT like those of Kubernetes. The first call for an `issuer` makes the cluster trust it."""
-    key, url = cluster.directory / f"{issuer}.key", f"https://{issuer}.example.org"
+def service_account_jwt(cluster, provider, audience, account):
+    """Returns a JWT like those of Kubernetes. The first call for a `provider` makes the cluster trust it."""
+    key, url = cluster.directory / f"{provider}.key", f"https://{provider}.example.org"
     if not key.exists():
         run("openssl", "genrsa", "-out", key, "2048")
         modulus = bytes.fromhex(run("openssl", "rsa", "-in", key, "-noout", "-modulus").partition("=")[2])
         jwks = json.dumps({"keys": [{"kty": "RSA", "kid": "1", "e": "AQAB", "n": base64url(modulus)}]})
-        cluster.cli("auth", "issuer", "create", issuer, "--url", url, "--jwks", cluster.write(f"{issuer}.jwks", jwks))
+        trust = ["--url", url, "--jwks", cluster.write(f"{provider}.jwks", jwks)]
+        cluster.cli("auth", "identity-provider", "create", provider, *trust)
     now, (namespace, name) = int(time.time()), account.split("/")
     claims = {"iss": url, "aud": [audience], "iat": now, "nbf": now, "exp": now + 600}
     claims["sub"] = f"system:serviceaccount:{namespace}:{name}"

@@ -157,14 +157,13 @@ class Clients(AwsTest):
     @classmethod
     def setUpClass(cls):
         token = cluster.write("ci.jwt", service_account_jwt(cluster, "ci", audience, "ci/deploy"))
-        cluster.cli(
-            "auth", "issuer", "update", "ci", "--accept-bearer-jwts", "--require-claim=sub=system:serviceaccount:ci:*"
-        )
+        flags = ["--accept-bearer-jwts", "--require-claim=sub=system:serviceaccount:ci:*"]
+        cluster.cli("auth", "identity-provider", "update", "ci", *flags)
         env = as_workload | {"CHANCERY_SVID": "false", "CHANCERY_TOKEN_FILE": token}
         grant(json.loads(run(tools.chancery(), "auth", "whoami", "-o", "json", env=env))["principal"])
 
         service_account_jwt(cluster, "k8s", "sts.amazonaws.com", "shop/web")
-        flags = ["--issuer", "k8s", "--audience", "sts.amazonaws.com", "--service-account", "shop/web"]
+        flags = ["--identity-provider", "k8s", "--audience", "sts.amazonaws.com", "--service-account", "shop/web"]
         grant(cluster.json("auth", "login-role", "create", "web", *flags)["spiffe_id"])
 
         address, cls.sidecar_token = f"127.0.0.1:{free_port()}", cluster.directory / "sidecar.token"
@@ -197,7 +196,7 @@ class Clients(AwsTest):
         sidecar["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"] = self.sidecar_token
         return {
             "JWT-SVID": lambda: web_identity(f"{account}:role/self", jwt_svid("billing")),
-            "trusted issuer": lambda: web_identity(
+            "identity provider": lambda: web_identity(
                 "default:role/self", service_account_jwt(cluster, "ci", audience, "ci/deploy")
             ),
             "login role": lambda: web_identity(
@@ -583,7 +582,7 @@ class Authentication(AwsTest):
     def test_bad_web_identities(self):
         jwt, other = jwt_svid("billing"), jwt_svid("billing", "another-service")
         job = service_account_jwt(cluster, "jobs", "sts", "jobs/allowed")
-        flags = ["--issuer", "jobs", "--audience", "sts", "--service-account", "jobs/allowed"]
+        flags = ["--identity-provider", "jobs", "--audience", "sts", "--service-account", "jobs/allowed"]
         cluster.cli("auth", "login-role", "create", "job", *flags)
         # The login role has no role.
         self.assert_encrypt(assume(job, "job"), "AccessDeniedException")
@@ -592,7 +591,7 @@ class Authentication(AwsTest):
             "another signature": [f"{jwt.rpartition('.')[0]}.{other.rpartition('.')[2]}"],
             "no bearer JWT": [job],
             "another service account": [service_account_jwt(cluster, "jobs", "sts", "jobs/other"), "job"],
-            "another issuer": [jwt, "job"],
+            "another identity provider": [jwt, "job"],
         }.items():
             with self.subTest(name):
                 self.assert_error("InvalidIdentityToken", assume, *arguments)

@@ -627,8 +627,9 @@ class Checks(AcceptanceTest):
 
         guide = (tools.REPOSITORY / "docs/operate/sso.md").read_text()
         self.cluster.write("require-mfa.cedar", re.search(r'@id\("require-mfa"\).*?(?=```)', guide, re.DOTALL)[0])
-        self.break_and_fix("login-mfa", f"auth issuer create corp --url https://127.0.0.1:{free_port()} --client-id cli")
-        token = self.fix("user-deprovisioning", ISSUER="corp").strip()
+        url = f"https://127.0.0.1:{free_port()}"
+        self.break_and_fix("login-mfa", f"auth identity-provider create corp --url {url} --client-id cli")
+        token = self.fix("user-deprovisioning", PROVIDER="corp").strip()
         client = Curl(self.cluster, self.cluster.nodes[0])
         user = {"schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": "mia"}
         self.assertEqual(client("/scim/v2/corp/Users", user, "--oauth2-bearer", token, anonymous=True)[0], 201)

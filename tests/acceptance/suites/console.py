@@ -828,12 +828,13 @@ class SingleSignOn(ConsoleTest):
         redirect_uri = f"{tab.origin}/console/callback/{realm.name}"
         realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [redirect_uri]})
         realm.add_user("alice")
-        create = ["auth", "issuer", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
+        create = ["auth", "identity-provider", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
         create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
         shop.approve(shop.request_approval(*create))
         cluster.cli(*create)
         wait_for(
-            "the issuer's keys", lambda: cluster.json("auth", "issuer", "describe", realm.name)["status"] == "ready"
+            "the provider's keys",
+            lambda: cluster.json("auth", "identity-provider", "describe", realm.name)["status"] == "ready",
         )
         principal, name = f"users/{realm.name}/alice", self.add_key("shared")
         cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")

@@ -617,9 +617,8 @@ def add_backdoors(thief):
     thief.cli(
         "auth", "operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None
     )
-    thief.cli(
-        "auth", "issuer", "create", "backdoor", "--url", "https://127.0.0.1:1", "--client-id", "any", namespace=None
-    )
+    settings = ["--url", "https://127.0.0.1:1", "--client-id", "any"]
+    thief.cli("auth", "identity-provider", "create", "backdoor", *settings, namespace=None)
     thief.cli("entry", "create", "backdoor", "--parent", f"agents/{actor.HOST}", "--selector", "unix:uid:4242")
     export_keys(thief, 20)
 
@@ -704,7 +703,7 @@ ATTACKS = [
         expected=["privilege-escalation high"],
     ),
     Case(
-        "20: add an admin, an issuer and a workload; export 20 keys",
+        "20: add an admin, an identity provider and a workload; export 20 keys",
         add_backdoors,
         "admin",
         expected=["key-exfiltration high", "persistence medium"],

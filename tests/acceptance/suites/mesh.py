@@ -17,7 +17,18 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness import tools
 from harness.cluster import Cluster
-from harness.mesh import ENVOYS, EXAMPLE, GREETING, NAMESPACE, OUTAGE_MAX, CheckClient, Issuer, Mesh, send, shop_id
+from harness.mesh import (
+    ENVOYS,
+    EXAMPLE,
+    GREETING,
+    NAMESPACE,
+    OUTAGE_MAX,
+    CheckClient,
+    IdentityProvider,
+    Mesh,
+    send,
+    shop_id,
+)
 from harness.process import TIMEOUT, step, wait_for
 
 CHECKS = 5000
@@ -59,10 +70,10 @@ class Services(unittest.TestCase):
         self.cluster.form()
         self.cluster.add_history()
         self.cluster.cli("namespace", "create", NAMESPACE)
-        self.issuer = Issuer(self.cluster, "corp")
-        self.token = self.issuer.token()
-        trust = ["--url", Issuer.URL, "--jwks", self.issuer.jwks]
-        self.cluster.cli("auth", "issuer", "create", "corp", *trust, "--mesh-audience", NAMESPACE)
+        self.provider = IdentityProvider(self.cluster, "corp")
+        self.token = self.provider.token()
+        trust = ["--url", IdentityProvider.URL, "--jwks", self.provider.jwks]
+        self.cluster.cli("auth", "identity-provider", "create", "corp", *trust, "--mesh-audience", NAMESPACE)
         self.policies = shutil.copytree(EXAMPLE / "policies", self.cluster.directory / "policies")
         self.apply_policies()
         self.mesh.start_agents()
@@ -91,7 +102,8 @@ class Services(unittest.TestCase):
             self.audited(service, "deny", peer=shop_id("frontend"), reason="no_permit", peer_address="127.0.0.1")
         self.assertEqual(self.call("GET", "/orders/1", token=None).status, 403)
         self.assertEqual(self.call("POST", "/orders/").status, 403)
-        self.assertEqual(self.call("POST", "/orders/", token=self.issuer.token(scope="email orders:write")).status, 200)
+        may_write = self.provider.token(scope="email orders:write")
+        self.assertEqual(self.call("POST", "/orders/", token=may_write).status, 200)
 
         self.assertEqual(self.call_inventory(self.mesh.fetch_svid("orders")), GREETING)
         self.assertEqual(self.call_inventory(self.frontend), b"", "the frontend reached the inventory")
@@ -121,12 +133,12 @@ class Services(unittest.TestCase):
     def refuses_bad_user_tokens(self):
         hour_ago = int(time.time()) - 3600
         tokens = {
-            "forged": Issuer(self.cluster, "attacker").token(),
+            "forged": IdentityProvider(self.cluster, "attacker").token(),
             # The header is {"alg":"none"}.
             "unsigned": f"eyJhbGciOiJub25lIn0.{self.token.split('.')[1]}.",
             "padded": f"{self.token}==",
-            "expired": self.issuer.token(iat=hour_ago - 60, exp=hour_ago),
-            "wrong audience": self.issuer.token(aud="other"),
+            "expired": self.provider.token(iat=hour_ago - 60, exp=hour_ago),
+            "wrong audience": self.provider.token(aud="other"),
         }
         for kind, token in tokens.items():
             for route in ({}, {"to": "reports", "svid": self.gateway}):

@@ -34,7 +34,7 @@ ISSUER_KEYS_REFRESH_SECONDS = 300
 DENIED = 4
 SCIM = "urn:ietf:params:scim"
 
-# Set by `setUpModule`. Each realm is a trusted issuer of the same name. `corp` is polled, and `partner` pushes.
+# Set by `setUpModule`. Each realm is an identity provider of the same name. `corp` is polled, and `partner` pushes.
 cluster = keycloak = corp = partner = None
 # The cluster's audience, the hash of its key, and its CA file.
 audience = cluster_key = ca_file = None
@@ -64,7 +64,7 @@ def setUpModule():
     # The first node reads this when `add_history` restarts it.
     cluster.config = f"""
         [[signals.poll]]
-        issuer = "corp"
+        identity_provider = "corp"
         url = "{corp.add_event_stream()}"
         token_url = "{corp.token_url}"
         client_id = "{RECEIVER_CLIENT}"
@@ -83,14 +83,14 @@ def setUpModule():
         settings = ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
         settings += ["--accept-bearer-jwts", "--require-claim", f"org={ORGANIZATION}"]
         settings += ["--signals-audience", RECEIVER_CLIENT, "--ca-file", keycloak.ca_file]
-        cluster.cli("auth", "issuer", "create", realm.name, "--url", realm.url, *settings)
+        cluster.cli("auth", "identity-provider", "create", realm.name, "--url", realm.url, *settings)
         wait_for(f"the keys of {realm.name}", lambda: describe(realm)["status"] == "ready")
     audience = describe(corp)["audience"]
     SsoTest.failure = None
 
 
 def describe(realm):
-    return cluster.json("auth", "issuer", "describe", realm.name)
+    return cluster.json("auth", "identity-provider", "describe", realm.name)
 
 
 def follower():
@@ -188,9 +188,8 @@ class User:
 
     def login(self, *flags):
         """Runs `chancery auth login` against a follower. Returns the fields that the user filled in at Keycloak."""
-        login = self.start(
-            "auth", "login", "--issuer", self.realm.name, "--cluster-key", cluster_key, "--no-browser", *flags
-        )
+        target = ["--identity-provider", self.realm.name, "--cluster-key", cluster_key]
+        login = self.start("auth", "login", *target, "--no-browser", *flags)
         url = re.compile("(https://.*)\n")
         self.login_url = wait_for("the URL", lambda: login.assert_running() or url.search(login.log.read_text()))[1]
         filled = self.browser.visit(self.login_url)
@@ -352,20 +351,20 @@ class BearerTokens(SsoTest):
 
 
 class Claims(SsoTest):
-    """Issuers whose tokens the tests sign themselves. They all have one URL, as Kubernetes clusters do by default."""
+    """Providers whose tokens the tests sign themselves. They all have one URL, as Kubernetes clusters do by default."""
 
     url = "https://kubernetes.default.svc"
 
     def test_forbid_on_a_group_cannot_be_avoided(self):
         claim = "https://example.org/groups"
-        self.add_issuer("plain")
-        self.add_issuer("namespaced", "--groups-claim", claim)
+        self.add_provider("plain")
+        self.add_provider("namespaced", "--groups-claim", claim)
         grant("users/plain/eve")
         grant("users/namespaced/eve")
-        members = [f"--member=issuers/{name}/groups/Contractors" for name in ("plain", "namespaced")]
+        members = [f"--member=identityProviders/{name}/groups/Contractors" for name in ("plain", "namespaced")]
         cluster.cli("auth", "group", "create", "contractors", *members)
         self.forbid("contractors", 'principal in Group::"contractors"')
-        for issuer, claims, status in [
+        for provider, claims, status in [
             ("plain", {"groups": ["Staff"]}, 200),
             ("plain", {"groups": ["Contractors"]}, 403),
             ("plain", {"groups": {"Contractors": {}}}, 401),
@@ -374,17 +373,17 @@ class Claims(SsoTest):
             ("namespaced", {claim: ["Contractors"]}, 403),
         ]:
             with self.subTest(claims):
-                self.assertEqual(encrypt(self.token(issuer, **claims)), status)
+                self.assertEqual(encrypt(self.token(provider, **claims)), status)
 
     def test_forbid_on_a_user_ignores_case(self):
-        self.add_issuer("cased", "--username-claim", "email")
+        self.add_provider("cased", "--username-claim", "email")
         self.forbid("eve", 'principal == User::"cased/eve@corp.example"')
         for email, status in (("Adam@corp.example", 200), ("Eve@corp.example", 403)):
             grant(f"users/cased/{email}")
             self.assertEqual(encrypt(self.token("cased", email=email, email_verified=True)), status, email)
 
-    def test_email_must_be_verified_unless_the_issuer_opts_out(self):
-        self.add_issuer("mail", "--username-claim", "email")
+    def test_email_must_be_verified_unless_the_provider_opts_out(self):
+        self.add_provider("mail", "--username-claim", "email")
         absent, null, false, true = (
             self.token("mail", email="root@corp.example", **claims)
             for claims in ({}, *({"email_verified": value} for value in (None, False, True)))
@@ -392,27 +391,27 @@ class Claims(SsoTest):
         self.assert_accepted(true, "users/mail/root@corp.example")
         for token in (absent, null, false):
             self.assert_rejected(token)
-        cluster.cli("auth", "issuer", "update", "mail", "--require-verified-email=false")
+        cluster.cli("auth", "identity-provider", "update", "mail", "--require-verified-email=false")
         self.assert_accepted(absent, "users/mail/root@corp.example")
         self.assert_rejected(false)
 
-    def test_issuers_with_one_url_have_their_own_roles(self):
-        self.add_issuer("production")
-        self.add_issuer("staging")
+    def test_providers_with_one_url_have_their_own_roles(self):
+        self.add_provider("production")
+        self.add_provider("staging")
         grant("users/production/eve")
         self.assert_accepted(self.token("staging"), "users/staging/eve")
         self.assertEqual([encrypt(self.token(name)) for name in ("production", "staging", "other")], [200, 404, 401])
 
-    def add_issuer(self, name, *flags):
+    def add_provider(self, name, *flags):
         jwks = cluster.write(f"{name}.jwks", json.dumps({"keys": [own_key(name)[1] | {"kid": "1"}]}))
         settings = ["--url", self.url, "--jwks", jwks, "--accept-bearer-jwts", "--require-claim", "sub=eve"]
-        cluster.cli("auth", "issuer", "create", name, *settings, *flags)
-        self.addCleanup(cluster.cli, "auth", "issuer", "delete", name)
+        cluster.cli("auth", "identity-provider", "create", name, *settings, *flags)
+        self.addCleanup(cluster.cli, "auth", "identity-provider", "delete", name)
 
-    def token(self, issuer, **claims):
+    def token(self, provider, **claims):
         now = int(time.time())
         claims |= {"iss": self.url, "aud": audience, "sub": "eve", "iat": now, "exp": now + 600}
-        return sign_with_own_key({"alg": "RS256", "kid": "1"}, claims, issuer)
+        return sign_with_own_key({"alg": "RS256", "kid": "1"}, claims, provider)
 
     def forbid(self, name, principal):
         policy = cluster.write(f"{name}.cedar", f'forbid ({principal}, action == Action::"Encrypt", resource);\n')
@@ -439,7 +438,7 @@ class Login(SsoTest):
         payments = corp.add_group("Payments")
         corp.add_group("Sales")
         partner.add_group("Payments")
-        cluster.cli("auth", "group", "create", "payments", "--member", "issuers/corp/groups/Payments")
+        cluster.cli("auth", "group", "create", "payments", "--member", "identityProviders/corp/groups/Payments")
         grant("groups/payments")
         carol, dave = User("carol", groups=["Payments"]), User("dave", groups=["Payments"])
         for member in (carol, dave):
@@ -455,7 +454,7 @@ class Login(SsoTest):
         carol.login()
         self.assert_has_no_access(carol)
         dave.encrypt()
-        cluster.cli("auth", "group", "update", "payments", "--remove", "issuers/corp/groups/Payments")
+        cluster.cli("auth", "group", "update", "payments", "--remove", "identityProviders/corp/groups/Payments")
         self.assert_has_no_access(dave)
 
     def test_id_token_must_be_authentic_unused_and_for_the_login_client(self):
@@ -543,8 +542,8 @@ class UserInfo(SsoTest):
         settings = ["--url", cls.provider.url, "--ca-file", cls.provider.ca_file, "--username-claim", "email"]
         settings += ["--client-id", LOGIN_CLIENT, "--public-client-secret", CLIENT_SECRET]
         settings += ["--require-claim", "groups=team-Yara || groups=team-unverified"]
-        cluster.cli("auth", "issuer", "create", cls.name, *settings, "--scope", "email", "--scope", "groups")
-        cluster.cli("auth", "group", "create", "team", "--member", f"issuers/{cls.name}/groups/team-Yara")
+        cluster.cli("auth", "identity-provider", "create", cls.name, *settings, "--scope", "email", "--scope", "groups")
+        cluster.cli("auth", "group", "create", "team", "--member", f"identityProviders/{cls.name}/groups/team-Yara")
 
     def test_login_reads_the_name_and_groups_from_userinfo(self):
         yara = self.user("Yara")
@@ -566,8 +565,9 @@ class UserInfo(SsoTest):
     def test_rejected_user_learns_which_claim_is_wrong(self):
         self.assert_denied("`email_verified` claim is true", self.user("unverified").login, *self.flags)
         self.assert_denied("the ID token was rejected", self.user("outsider").login, *self.flags)
-        cluster.cli("auth", "issuer", "update", self.name, "--scope", "groups")
-        self.addCleanup(cluster.cli, "auth", "issuer", "update", self.name, "--scope", "email", "--scope", "groups")
+        update = ["auth", "identity-provider", "update", self.name]
+        cluster.cli(*update, "--scope", "groups")
+        self.addCleanup(cluster.cli, *update, "--scope", "email", "--scope", "groups")
         self.assert_denied("the `email` claim is missing", self.user("no-scope").login, *self.flags)
 
     def user(self, name):
@@ -579,7 +579,7 @@ class UserInfo(SsoTest):
 class Scim(SsoTest):
     @classmethod
     def setUpClass(cls):
-        cls.token = cluster.cli("auth", "issuer", "create-scim-token", "corp").strip()
+        cls.token = cluster.cli("auth", "identity-provider", "create-scim-token", "corp").strip()
 
     def test_deactivation_ends_the_login_its_token_and_an_open_stream(self):
         mia, colleague = User("mia"), User("nick")
@@ -606,17 +606,17 @@ class Scim(SsoTest):
         mia.login("--reauthenticate")
         self.assertEqual(mia.whoami()["principal"], mia.principal)
 
-    def test_only_the_issuers_own_token_is_accepted(self):
+    def test_only_the_providers_own_token_is_accepted(self):
         self.assertEqual(curl("/scim/v2/corp/Users", self.token)[0], 200)
         self.assertEqual(curl("/scim/v2/corp/Users")[0], 401)
         self.assertEqual(curl("/scim/v2/partner/Users", self.token)[0], 403)
         self.assertEqual(encrypt(self.token), 404)
-        self.assert_audited("issuers/corp", "Encrypt", "deny")
+        self.assert_audited("identityProviders/corp", "Encrypt", "deny")
 
     def test_provisioned_group_gives_and_withholds_access(self):
         olga = User("olga")
         olga.login()
-        cluster.cli("auth", "group", "create", "support", "--member", "issuers/corp/groups/Support")
+        cluster.cli("auth", "group", "create", "support", "--member", "identityProviders/corp/groups/Support")
         grant("groups/support")
         self.assert_has_no_access(olga)
         user = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": olga.name})
@@ -633,7 +633,7 @@ class Scim(SsoTest):
             member = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": user.name})
             group = {"schemas": [f"{SCIM}:schemas:core:2.0:Group"], "displayName": name}
             groups.append(self.scim("/Groups", group | {"members": [{"value": member["id"]}]}))
-        cluster.cli("auth", "group", "create", "eng", "--member", "issuers/corp/groups/Eng")
+        cluster.cli("auth", "group", "create", "eng", "--member", "identityProviders/corp/groups/Eng")
         grant("groups/eng")
         for group, name in zip(groups, ("Engineering", "Eng")):
             self.patch(f"/Groups/{group['id']}", {"op": "replace", "path": "displayName", "value": name})
@@ -705,7 +705,7 @@ class SecurityEvents(SsoTest):
 
         user.realm.admin("POST", f"/users/{user.id}/logout")
         self.assert_stream_ends(tail)
-        self.assert_audited(f"issuers/{user.realm.name}", "ReceiveSecurityEvent", "allow")
+        self.assert_audited(f"identityProviders/{user.realm.name}", "ReceiveSecurityEvent", "allow")
         self.wait_until_rejected(token)
         self.assert_login_ended(user)
         self.assertEqual(colleague.whoami()["principal"], colleague.principal)
@@ -737,7 +737,7 @@ class SigningKeys(SsoTest):
 
         step("withdraw the old key, and make the cluster fetch the keys")
         corp.withdraw_signing_key(decode(old)[0]["kid"])
-        cluster.cli("auth", "issuer", "update", "corp", "--url", corp.url)
+        cluster.cli("auth", "identity-provider", "update", "corp", "--url", corp.url)
         self.wait_until_rejected(old)
         self.assert_rejected(created)
         self.assert_accepted(new, principal)

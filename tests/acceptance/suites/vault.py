@@ -225,7 +225,7 @@ class Clients(VaultTest):
     def test_requests_of_cert_manager(self):
         audience, account = "vault://shop/vault-issuer", "shop/cert-manager"
         jwt = service_account_jwt(cluster, "shop", audience, account)
-        flags = ["--issuer", "shop", "--service-account", account, "--audience", audience]
+        flags = ["--identity-provider", "shop", "--service-account", account, "--audience", audience]
         self.login_role("cert-manager", *flags, role="certificate-requester")
         anonymous, names = admin.using(), [f"shop.{DOMAIN}", f"www.shop.{DOMAIN}"]
         self.assertEqual(anonymous.send("GET", "sys/health")[0], 200)
@@ -292,8 +292,9 @@ class Logins(VaultTest):
 
     def test_jwt_and_kubernetes(self):
         jwt = service_account_jwt(cluster, "ci", "chancery", "ci/deploy")
-        self.login_role("by-claim", "--issuer", "ci", "--audience", "chancery", "--require-claim", "sub=*:ci:deploy")
-        self.login_role("by-account", "--issuer", "ci", "--audience", "chancery", "--service-account", "ci/deploy")
+        of_ci = ["--identity-provider", "ci", "--audience", "chancery"]
+        self.login_role("by-claim", *of_ci, "--require-claim", "sub=*:ci:deploy")
+        self.login_role("by-account", *of_ci, "--service-account", "ci/deploy")
         wrong = [service_account_jwt(cluster, "ci", "other", "ci/deploy")]
         wrong.append(service_account_jwt(cluster, "ci", "chancery", "ci/other"))
         wrong.append(f"{jwt.rpartition('.')[0]}.{wrong[0].rpartition('.')[2]}")

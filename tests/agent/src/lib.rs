@@ -15,12 +15,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use access::mesh::MeshChange;
 use agent::ServeConfig;
 use agent::upstream::{
     BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, Registration, Snapshot, SnapshotStream,
     TrafficReceipt, TrafficRecord, TrafficReport, Trust, TrustPolicy, Upstream, UpstreamError, Workload,
 };
-use ca::mesh::MeshChange;
 use ca::{
     Authority, Bundle, DnsName, Entry, EntrySpec, Identity, Issuer, NamespaceGrant, Parent, Pattern, RequestedKey,
     Revocation, Selector, Serial, Step, SvidSigningRequest, Template,

@@ -44,7 +44,7 @@ pub fn table() -> Result<String, prost::DecodeError> {
             Some(ActionKind::Mutate) => "mutate",
             None => "NO ACTION",
         };
-        let _ = writeln!(text, "{package:<20} {name:<36} {kind}");
+        let _ = writeln!(text, "{package:<20} {name:<46} {kind}");
     }
     let _ = writeln!(text, "\nactions without an endpoint:");
     for action in Action::ALL.iter().filter(|a| !endpoints.iter().any(|(_, name)| name == a.as_str())) {

@@ -1,5 +1,5 @@
-//! Checks of the commands for users, groups, issuers and policies. Taking access away must invalidate the decisions in
-//! flight (invariant 5), and must survive a restore of the previous state with the journal (invariant 9).
+//! Checks of the commands for users, groups, identity providers and policies. Taking access away must invalidate the
+//! decisions in flight (invariant 5), and must survive a restore of the previous state with the journal (invariant 9).
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,13 @@ use types::{Authentication, Principal};
 
 type CheckResult = Result<(), String>;
 
-/// The name of the only issuer.
-pub(crate) const ISSUER: &str = "corp";
+/// The name of the only identity provider.
+pub(crate) const PROVIDER: &str = "corp";
 /// The names of its users.
 pub(crate) const USER_NAMES: [&str; 3] = ["alice", "bob", "carol"];
 
 pub(crate) fn user(name: &str) -> Principal {
-    Principal::parse(&format!("users/{ISSUER}/{name}")).unwrap_or_else(|| unreachable!("valid user name"))
+    Principal::parse(&format!("users/{PROVIDER}/{name}")).unwrap_or_else(|| unreachable!("valid user name"))
 }
 
 /// Whether [`check`] is responsible for the command.
@@ -30,7 +30,7 @@ pub(crate) const fn is_access_command(command: &Command) -> bool {
         ) => matches!(binding.principal, Principal::User(_) | Principal::Group(_)),
         Command::Policy(_)
         | Command::Group(_)
-        | Command::Issuer(_)
+        | Command::IdentityProvider(_)
         | Command::AccessToken(_)
         | Command::Scim(_)
         | Command::Signal(_)

@@ -256,7 +256,7 @@ impl Model {
                 entry.proposal.actor,
                 Principal::Node(_)
                     | Principal::Agent(_)
-                    | Principal::Issuer(_)
+                    | Principal::IdentityProvider(_)
                     | Principal::JoinToken
                     | Principal::LocalAdmin
             );

@@ -30,6 +30,7 @@ struct Row {
     number: Option<usize>,
     kind: Option<String>,
     action: Option<String>,
+    stored: Option<String>,
     group: Option<String>,
     on: Option<Vec<String>>,
     context: Option<String>,
@@ -82,7 +83,8 @@ impl Table {
                 return Err(format!("{service}.{method} needs a `kind` and its own `number`: {}", self.next_number()));
             };
             let (name, kind) = (row.action.as_deref().unwrap_or(method), kind.to_upper_camel_case());
-            lines.insert(number, format!("    {name} = {service:?}.{method:?}, {kind};\n"));
+            let stored = row.stored.as_ref().map(|name| format!("#[serde(rename = {name:?})] ")).unwrap_or_default();
+            lines.insert(number, format!("    {stored}{name} = {service:?}.{method:?}, {kind};\n"));
         }
         Ok(format!("\nactions! {{\n{}}}\n", lines.into_values().collect::<String>()))
     }

@@ -11,6 +11,7 @@ pub const PURE_CRATES: &[&str] = &[
     "common/crypto",
     "kms/core",
     "ca/core",
+    "access/core",
     "access/policy",
     "audit/core",
     "security/detect",

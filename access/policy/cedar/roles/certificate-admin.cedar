@@ -1,4 +1,5 @@
-// Request and revoke certificates, and manage ACME keys and accounts. Issuers and profiles are left to admins.
+// Request and revoke certificates, and manage ACME keys and accounts. Identity providers and profiles are left to
+// admins.
 @id("certificate-admin")
 permit (
     principal in Role::"certificate-admin",

@@ -5,7 +5,7 @@ permit (
     action in [
         Action::"ApplyPolicies", Action::"ListPolicies", Action::"EvaluatePolicies", Action::"GrantRole",
         Action::"RevokeRole", Action::"ListBindings", Action::"GetPolicyStatus", Action::"GetGroup",
-        Action::"ListGroups", Action::"ListIssuers", Action::"ListUsers", Action::"ListScimGroups",
+        Action::"ListGroups", Action::"ListIdentityProviders", Action::"ListUsers", Action::"ListScimGroups",
         Action::"ListSignals"
     ],
     resource

@@ -21,7 +21,7 @@ const TABLES: [(&str, &[Action]); 11] = [
     ("any-authenticated", roles::ANY_AUTHENTICATED),
     ("node", roles::NODE),
     ("agent", roles::AGENT),
-    ("issuer", roles::ISSUER),
+    ("provider", roles::IDENTITY_PROVIDER),
     ("acme-account", roles::ACME_ACCOUNT),
     ("certificate-holder", roles::CERTIFICATE_HOLDER),
     ("join-token", roles::JOIN_TOKEN),
@@ -58,7 +58,9 @@ fn columns() -> Vec<(Principal, Option<Binding>)> {
         add(principal, &[Role::KeyUser, Role::Deliverer], "namespaces/pay");
     }
     add("agents/edge", &[Role::Deliverer], "namespaces/other");
-    for principal in ["nodes/1", "issuers/corp", "groups/sre", "local-admin", "join-token", "unauthenticated", "seal"] {
+    for principal in
+        ["nodes/1", "identityProviders/corp", "groups/sre", "local-admin", "join-token", "unauthenticated", "seal"]
+    {
         add(principal, &[Role::Auditor], "cluster");
     }
     columns
@@ -90,13 +92,13 @@ fn authorization_matrix_matches_reviewed_file() {
         let role = binding.as_ref().map(|binding| format!("{} in {}", binding.role, binding.scope));
         writeln!(table, "{:>2} {principal}, {}", number + 1, role.as_deref().unwrap_or("no role")).expect("writes");
     }
-    write!(table, "\n{:40}", "").expect("writes");
+    write!(table, "\n{:50}", "").expect("writes");
     for number in 1..=columns.len() {
         write!(table, "{number:>3}").expect("writes");
     }
     table.push('\n');
     for &action in Action::ALL {
-        write!(table, "{:40}", action.as_str()).expect("writes");
+        write!(table, "{:50}", action.as_str()).expect("writes");
         for (principal, binding) in &columns {
             let mut cell = String::new();
             for (letter, resource) in &resources {

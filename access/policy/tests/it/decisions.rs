@@ -134,6 +134,25 @@ fn outdated_policy_only_forbids() {
 }
 
 #[test]
+fn stored_policy_with_former_names_still_forbids() {
+    for (statement, is_forbidden) in [
+        (r#"(principal, action == Action::"SetIssuer", resource)"#, true),
+        (r#"(principal, action, resource) when { action in [Action::"SetIssuer"] }"#, true),
+        (r#"(principal, action == Action::"DeleteIssuer", resource)"#, false),
+        (r#"(principal, action, resource) when { principal has issuer && principal.issuer == "corp" }"#, true),
+        (r#"(principal, action, resource) when { principal has "issuer" && principal["issuer"] == "corp" }"#, true),
+        (r#"(principal, action, resource) when { { "issuer": principal.issuer }.issuer == "other" }"#, false),
+        (r#"(principal, action, resource) when { ["issuer"].contains(principal.name) }"#, true),
+        (r#"(principal, action, resource) unless { principal.name == "issuer" }"#, false),
+    ] {
+        let authorizer = authorizer(&format!("forbid {statement};"), "");
+        let request = request("users/corp/issuer", &[Role::Admin], Action::SetIdentityProvider, Resource::Cluster);
+        let decision = authorizer.decide(&request).to_string();
+        assert!(decision.starts_with(if is_forbidden { "forbidden" } else { "permitted" }), "{statement}: {decision}");
+    }
+}
+
+#[test]
 fn missing_or_stale_posture_fails_a_requirement() {
     let text = "permit (principal, action, resource)
         when { context has posture && context.posture.kernel_major == 6 && context.posture.kernel_minor == 12 };";

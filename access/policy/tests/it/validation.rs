@@ -47,7 +47,7 @@ fn invalid_policy_is_rejected_with_position_and_reason() {
         (r#"action == Action::"Decrpyt""#, "p:2:", "unrecognized action"),
         (r#"principal in Role::"root""#, "p:2:21:", "the roles are admin"),
         (r#"principal in Group::"groups/sre""#, "p:2:", "only the name"),
-        (r#"principal == User::"alice""#, "p:2:", "ISSUER/NAME"),
+        (r#"principal == User::"alice""#, "p:2:", "PROVIDER/NAME"),
         (r#"principal == Workload::"spiffe://TD/a""#, "p:2:", "SPIFFE ID"),
         (r#"resource == Key::"cards""#, "p:2:", "NAMESPACE/NAME"),
     ];

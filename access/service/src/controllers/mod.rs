@@ -2,7 +2,7 @@
 
 mod admin_expiry;
 mod binding_pruning;
-mod issuer_keys;
+mod provider_keys;
 mod signal_poll;
 mod signal_pruning;
 
@@ -17,7 +17,7 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
     tasks.spawn("admin expiry", admin_expiry::run(unsealed()));
 
     // These are idle unless this node is the leader.
-    tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
+    tasks.spawn("identity provider key refresh", provider_keys::run(node(), unsealed()));
     tasks.spawn("binding pruning", binding_pruning::run(unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     for stream in &node().config.signal_polls {

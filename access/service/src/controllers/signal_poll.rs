@@ -1,7 +1,7 @@
-//! Fetches security events from an issuer by polling (RFC 8936). Runs on the leader.
+//! Fetches security events from an identity provider by polling (RFC 8936). Runs on the leader.
 //!
-//! An event is acknowledged in the poll after the one that delivered it, and only if every node enforces it. The issuer
-//! delivers all others again, also to a new leader.
+//! An event is acknowledged in the poll after the one that delivered it, and only if every node enforces it. The
+//! provider delivers all others again, also to a new leader.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -36,15 +36,15 @@ use crate::security_event::verify_event;
 const EVENTS_MAX: usize = 100;
 const RESPONSE_BYTES_MAX: usize = (EVENTS_MAX + 1) * SECURITY_EVENT_BYTES_MAX;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to leave a refused event unacknowledged, in case the issuer's keys or settings are updated. After that
-/// it is reported as an error, so that it does not hold up the stream.
+/// How long to leave a refused event unacknowledged, in case the identity provider's keys or settings are updated.
+/// After that it is reported as an error, so that it does not hold up the stream.
 const RETRY_PERIOD: Duration = Duration::from_secs(3_600);
 /// The lifetime of an access token whose response states none, and the longest that is used.
 const TOKEN_SECONDS_MAX: u64 = 600;
 
 /// Polls one stream until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, config: PollConfig) {
-    let metrics = node.local::<AccessMetrics>().signal_poll(config.issuer.as_str());
+    let metrics = node.local::<AccessMetrics>().signal_poll(config.provider.as_str());
     let mut poller = Poller {
         node: &node,
         unsealed: &unsealed,
@@ -64,13 +64,13 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, config: Po
             Some(reason) => {
                 metrics.failures.inc();
                 if error != last_error {
-                    tracing::warn!(issuer = %config.issuer, reason, "failed to poll for security events");
+                    tracing::warn!(provider = %config.provider, reason, "failed to poll for security events");
                 }
             }
             None => {
                 metrics.last_success.set(i64::try_from(clock::now().as_unix_seconds()).unwrap_or(i64::MAX));
                 if last_error.is_some() {
-                    tracing::info!(issuer = %config.issuer, "polling for security events works again");
+                    tracing::info!(provider = %config.provider, "polling for security events works again");
                 }
             }
         }
@@ -135,16 +135,16 @@ impl Poller<'_> {
             self.receive(id, token.as_str().unwrap_or_default()).await?;
         }
         if !self.refused_since.is_empty() && self.accepted.is_empty() {
-            return Err("the issuer's events are refused: see the earlier warnings".to_owned());
+            return Err("the identity provider's events are refused: see the earlier warnings".to_owned());
         }
         Ok(response.more_available && !self.accepted.is_empty())
     }
 
     /// Applies one event. Fails if the cluster cannot apply events now.
     async fn receive(&mut self, id: &str, token: &str) -> Result<(), String> {
-        let issuer = &self.config.issuer;
+        let provider = &self.config.provider;
         let request = ReceiveSecurityEventRequest {
-            issuer: format!("issuers/{issuer}"),
+            identity_provider: format!("identityProviders/{provider}"),
             token: token.to_owned(),
             ..Default::default()
         };
@@ -160,9 +160,9 @@ impl Poller<'_> {
             _ => return Err(format!("cannot apply an event: {}", refusal.message)),
         };
         if !self.refused_since.contains_key(id) {
-            let reason = verify_event(&self.unsealed.state(), issuer, token).err();
+            let reason = verify_event(&self.unsealed.state(), provider, token).err();
             let (event, reason) = (fetch_error(id), fetch_error(reason.as_ref().unwrap_or(&refusal.message)));
-            tracing::warn!(%issuer, event, reason, "refused a polled security event");
+            tracing::warn!(%provider, event, reason, "refused a polled security event");
             self.metrics.refused.inc();
         }
         let since = *self.refused_since.entry(id.to_owned()).or_insert_with(Instant::now);

@@ -91,9 +91,9 @@ fn evaluate_all(
                 Decision::NoPermit
             });
             if is_deactivated {
-                result
-                    .reason
-                    .push_str("; the user cannot authenticate: it is deactivated, or its issuer is quarantined");
+                result.reason.push_str(
+                    "; the user cannot authenticate: it is deactivated, or its identity provider is quarantined",
+                );
             }
             result
         };

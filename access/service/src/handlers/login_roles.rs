@@ -1,7 +1,7 @@
 //! `LoginRoleService`: login roles, their secrets, and logging in with them (`docs/spec/authentication.md` §7).
 
+use access::provider::JwtConditions;
 use audit::{Detail, Text};
-use ca::issuer::JwtConditions;
 use ca::pki::IpRange;
 use crypto::hash::sha256;
 use kernel::common::etag::etag;
@@ -190,7 +190,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        // The role, the issuer or the secret ID may have changed since the caller was authenticated.
+        // The role, the identity provider or the secret ID may have changed since the caller was authenticated.
         let VerifiedLogin { settings, principal, origin, .. } =
             verify(self, context.keyring, context.state, &context.caller.credentials()).map_err(rejected)?;
         // A login that outlasted its secret ID would escape `auth operator revoke`, which finds it through that.
@@ -231,8 +231,8 @@ fn verify<'a>(
     }
     let (origin, credential) = match row.settings.jwt() {
         Some(jwts) if request.secret_id.is_empty() => {
-            let issuer = state.issuer(&jwts.issuer).ok_or("the role's issuer was deleted")?;
-            let user = jwts.conditions.verify((&jwts.issuer, &issuer.issuer), &request.jwt, now)?;
+            let provider = state.identity_provider(&jwts.provider).ok_or("the role's identity provider was deleted")?;
+            let user = jwts.conditions.verify((&jwts.provider, &provider.config), &request.jwt, now)?;
             // A login would outlast the revocation of a JWT-SVID.
             let mut subjects = user.claims.get("sub").into_iter().flatten().filter_map(|sub| SpiffeId::parse(sub).ok());
             if subjects.any(|id| Some(id.trust_domain()) == state.trust_domain()) {
@@ -324,11 +324,13 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
         allows_long_lived: role.allow_long_lived_tokens,
     };
     let has_jwt_settings = conditions != JwtConditions::default() || role.is_default || !role.vault_name.is_empty();
-    let method = match (role.role_id.is_empty(), role.issuer.is_empty()) {
-        (false, false) => return Err(invalid("a login role has a role ID or an issuer: create one role for each")),
-        (_, true) if has_jwt_settings => return Err(invalid("the settings for JWTs need an `issuer`")),
+    let method = match (role.role_id.is_empty(), role.identity_provider.is_empty()) {
+        (false, false) => {
+            return Err(invalid("a login role has a role ID or an identity provider: create one role for each"));
+        }
+        (_, true) if has_jwt_settings => return Err(invalid("the settings for JWTs need an `identity_provider`")),
         (true, true) if !role.auth_path.is_empty() => {
-            return Err(invalid("an auth path needs a `role_id` or an `issuer`"));
+            return Err(invalid("an auth path needs a `role_id` or an `identity_provider`"));
         }
         (true, true) => None,
         (false, true) => Some(LoginMethod { auth_path: or(role.auth_path, "approle"), role: role.role_id, jwt: None }),
@@ -336,7 +338,7 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
             auth_path: or(role.auth_path, if conditions.service_accounts.is_empty() { "jwt" } else { "kubernetes" }),
             role: or(role.vault_name, name.as_str()).to_lowercase(),
             jwt: Some(LoginJwts {
-                issuer: resource_name::issuer(&role.issuer)?,
+                provider: resource_name::identity_provider(&role.identity_provider)?,
                 conditions,
                 is_default: role.is_default,
             }),
@@ -365,7 +367,7 @@ fn to_wire(state: &State, name: &LoginRoleName, row: &LoginRole) -> wire::LoginR
         spiffe_id: state.login_role_principal(name).map(|principal| principal.to_string()).unwrap_or_default(),
         auth_path: method.map(|method| method.auth_path.clone()).unwrap_or_default(),
         role_id: role(jwt.is_none()),
-        issuer: jwt.map(|jwt| format!("issuers/{}", jwt.issuer)).unwrap_or_default(),
+        identity_provider: jwt.map(|jwt| format!("identityProviders/{}", jwt.provider)).unwrap_or_default(),
         vault_name: role(jwt.is_some()),
         is_default: jwt.is_some_and(|jwt| jwt.is_default),
         audiences: conditions.audiences,

@@ -1,9 +1,10 @@
-//! Handlers for access control: namespaces, operators, roles, groups, policies, issuers, tokens and approvals.
+//! Handlers for access control: namespaces, operators, roles, groups, policies, identity providers, tokens and
+//! approvals.
 
 pub(crate) mod approvals;
 mod evaluation;
 pub(crate) mod groups;
-pub(crate) mod issuers;
+pub(crate) mod identity_providers;
 mod login_links;
 mod login_roles;
 mod mesh;

@@ -19,7 +19,7 @@ use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
 use types::limits::POLICY_SET_FILES_MAX;
-use types::{Action, IssuerName, NamespaceName, PolicyName, Reason, Refusal, Revision, Scope};
+use types::{Action, IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, Revision, Scope};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -107,24 +107,24 @@ pub(super) fn check_user_names(state: &State, set: &BTreeMap<PolicyName, String>
         .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("invalid policy: {error}")))
 }
 
-/// Describes the first stored policy in one of the `scopes` that names a user in a form that cannot match if `issuer`
+/// Describes the first stored policy in one of the `scopes` that names a user in a form that cannot match if `provider`
 /// ignores case.
 pub(super) fn unmatched_user_name(
     state: &State,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     scopes: impl Fn(&Scope) -> bool,
 ) -> Option<String> {
     let mut rules = case_rules(state);
-    rules.insert(issuer.as_str(), true);
+    rules.insert(provider.as_str(), true);
     state.policy_sets().filter(|(scope, _)| scopes(scope)).find_map(|(scope, set)| {
         let error = policy::check_user_names(&documents(set), &rules).err()?;
         Some(format!("a policy of `{scope}` must be changed: {error}"))
     })
 }
 
-/// Returns whether each issuer ignores the case of user names.
+/// Returns whether each identity provider ignores the case of user names.
 fn case_rules(state: &State) -> BTreeMap<&str, bool> {
-    state.issuers().map(|(name, row)| (name.as_str(), row.issuer.lowercases_names())).collect()
+    state.identity_providers().map(|(name, row)| (name.as_str(), row.config.lowercases_names())).collect()
 }
 
 /// The parsed form of an `ApplyPoliciesRequest`.

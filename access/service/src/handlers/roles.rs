@@ -111,8 +111,8 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
 
 /// Checks that the caller may change who holds the admin role through `holder`.
 ///
-/// Only break-glass admins manage each other, so that a compromised issuer cannot lock them out, and a recovered admin
-/// cannot have a user clear its mark.
+/// Only break-glass admins manage each other, so that a compromised identity provider cannot lock them out, and a
+/// recovered admin cannot have a user clear its mark.
 pub(super) fn check_may_manage_admin(
     context: &MutationContext<'_>,
     holder: &Principal,

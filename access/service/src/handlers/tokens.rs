@@ -1,25 +1,26 @@
-//! `TokenService` and `IssuerService.CreateScimToken`: logins and access tokens (`docs/spec/authentication.md`).
+//! `TokenService` and `IdentityProviderService.CreateScimToken`: logins and access tokens
+//! (`docs/spec/authentication.md`).
 //!
 //! A token's secret is derived from the root key and the token's ID, like that of a join token. A retry can therefore
 //! return it again, although the log and the state have only its hash.
 
 use std::sync::Arc;
 
+use access::provider::{JwtRejection, VerifiedUser};
 use audit::Detail;
-use ca::issuer::{JwtRejection, VerifiedUser};
 use crypto::hash::sha256;
 use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::https_fetch::IssuerFetcher;
+use kernel::node::https_fetch::ProviderFetcher;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::aws_credentials::AwsCredentials;
 use kernel::pipeline::bearer::{aws_access_key_id, encode_token};
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::issuer_jwts::verify_login;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::operation::CustomRequest;
+use kernel::pipeline::provider_jwts::verify_login;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -48,8 +49,8 @@ impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
         _context: RequestContext,
     ) -> Result<Response<wire::GetLoginOptionsResponse>, Refusal> {
         let unsealed = node.accept_request(Action::Login)?;
-        let issuers = login_options(&unsealed.state());
-        Ok(Response::new(wire::GetLoginOptionsResponse { issuers, audience: unsealed.cluster.audience() }))
+        let identity_providers = login_options(&unsealed.state());
+        Ok(Response::new(wire::GetLoginOptionsResponse { identity_providers, audience: unsealed.cluster.audience() }))
     }
 }
 
@@ -63,7 +64,8 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         match verify_id_token(state, &self.id_token, None) {
             Ok((id, user, _)) => Ok(Caller::for_login(id, user, credentials)),
             Err(rejection) if rejection.is_missing_claim() && self.access_token.is_empty() => {
-                let advice = "send the issuer's access token too, so that the cluster can ask its UserInfo endpoint";
+                let advice =
+                    "send the identity provider's access token too, so that the cluster can ask its UserInfo endpoint";
                 Err(Refusal::new(Reason::TokenRejected, format!("{} from the ID token: {advice}", rejection.reason)))
             }
             Err(rejection) if rejection.is_missing_claim() => Ok(Caller::for_incomplete_login(credentials)),
@@ -71,7 +73,7 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         }
     }
 
-    /// Asks the issuer for the claims that the ID token lacks. The client could forge them.
+    /// Asks the identity provider for the claims that the ID token lacks. The client could forge them.
     async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &mut Caller) -> Result<(), Refusal> {
         if caller.principal != Principal::Unauthenticated {
             return Ok(());
@@ -80,9 +82,9 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
             return Err(Refusal::rate_limited("too many logins: try again shortly", std::time::Duration::from_secs(1)));
         }
         let user_info = Box::pin(fetch_user_info(node, unsealed, self)).await.map_err(|reason| {
-            tracing::warn!(?reason, "failed to read a login's claims from the issuer's UserInfo endpoint");
-            let text = "the ID token lacks claims, and the issuer's UserInfo endpoint failed: try again, or ask an admin \
-                        to check the node's log";
+            tracing::warn!(?reason, "failed to read a login's claims from the identity provider's UserInfo endpoint");
+            let text = "the ID token lacks claims, and the identity provider's UserInfo endpoint failed: try again, or \
+                        ask an admin to check the node's log";
             Refusal::new(Reason::TokenRejected, text)
         })?;
         let verified = verify_id_token(&unsealed.state(), &self.id_token, Some(&user_info));
@@ -103,7 +105,7 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        // The issuer may have changed since the caller was authenticated.
+        // The identity provider may have changed since the caller was authenticated.
         let user_info = context.caller.user_info.as_deref();
         let (id, user, ttl) = verify_id_token(context.state, &self.id_token, user_info).map_err(rejected)?;
         let expires = effective_time(context.state).after(ttl);
@@ -264,7 +266,7 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        resource_name::issuer(&self.issuer).map(Target::Issuer)
+        resource_name::identity_provider(&self.identity_provider).map(Target::IdentityProvider)
     }
 
     fn settings(&self, _state: &State) -> policy::Settings {
@@ -275,14 +277,14 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
         if context.caller.authentication.is_token {
             return Err(cannot_create_tokens());
         }
-        let issuer = resource_name::issuer(&self.issuer)?;
-        context.state.issuer(&issuer).ok_or_else(|| Refusal::not_found("issuer", &issuer))?;
+        let provider = resource_name::identity_provider(&self.identity_provider)?;
+        context.state.identity_provider(&provider).ok_or_else(|| Refusal::not_found("identity provider", &provider))?;
         let expires = effective_time(context.state).after(scim_token_ttl(self)?);
         let authentication = Authentication { is_token: true, ..Authentication::default() };
         create_command(
             context,
             derive_id(context),
-            (Principal::Issuer(issuer), authentication),
+            (Principal::IdentityProvider(provider), authentication),
             TokenOrigin::Scim,
             expires,
         )
@@ -341,7 +343,9 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
                 .map(|principal| AccessTokenCommand::RevokeAll {
                     principal: context.state.canonical_principal(principal),
                 })
-                .ok_or("`principal` must be users/ISSUER/NAME, operators/NAME, issuers/NAME or a SPIFFE ID"),
+                .ok_or(
+                    "`principal` must be users/PROVIDER/NAME, operators/NAME, identityProviders/NAME or a SPIFFE ID",
+                ),
             _ => Err("set exactly one of `name` and `principal`"),
         };
         command.map(Command::AccessToken).map_err(|text| Refusal::new(Reason::InvalidArgument, text))
@@ -359,21 +363,21 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
     }
 }
 
-/// Returns the issuers that allow logins.
+/// Returns the identity providers that allow logins.
 pub fn login_options(state: &State) -> Vec<wire::LoginOption> {
-    let issuers = state.issuers().filter_map(|(name, row)| {
-        let login = row.issuer.login.as_ref()?;
+    let providers = state.identity_providers().filter_map(|(name, row)| {
+        let login = row.config.login.as_ref()?;
         let other_scopes = login.scopes.iter().filter(|scope| *scope != OPENID_SCOPE).cloned();
         Some(wire::LoginOption {
-            name: format!("issuers/{name}"),
-            url: row.issuer.url.clone(),
+            name: format!("identityProviders/{name}"),
+            url: row.config.url.clone(),
             client_id: login.client_id.clone(),
             scopes: std::iter::once(OPENID_SCOPE.to_owned()).chain(other_scopes).collect(),
-            ca_certificates: row.issuer.ca_certificates.clone(),
+            ca_certificates: row.config.ca_certificates.clone(),
             public_client_secret: login.public_secret.clone().unwrap_or_default(),
         })
     });
-    issuers.collect()
+    providers.collect()
 }
 
 /// Verifies an ID token, and returns the ID, user and lifetime of its login. The ID depends only on the token's
@@ -383,9 +387,10 @@ fn verify_id_token(
     token: &str,
     user_info: Option<&Map<String, Value>>,
 ) -> Result<(TokenId, VerifiedUser, Millis), JwtRejection> {
-    let (name, issuer) = state.issuer_of_token(token).ok_or("no issuer has the token's `iss` claim as its URL")?;
-    let ttl = issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
-    let user = verify_login(state, name, issuer, token, user_info)?;
+    let (name, provider) =
+        state.provider_of_token(token).ok_or("no identity provider has the token's `iss` claim as its URL")?;
+    let ttl = provider.login.as_ref().ok_or("the identity provider allows no logins")?.ttl;
+    let user = verify_login(state, name, provider, token, user_info)?;
     Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
 }
 
@@ -399,8 +404,8 @@ async fn fetch_user_info(
     }
     let (fetcher, url) = {
         let state = unsealed.state();
-        let (_, issuer) = state.issuer_of_token(&request.id_token).ok_or("the issuer was deleted")?;
-        (IssuerFetcher::new(node, &state, &issuer.url, &issuer.ca_certificates)?, issuer.url.clone())
+        let (_, provider) = state.provider_of_token(&request.id_token).ok_or("the identity provider was deleted")?;
+        (ProviderFetcher::new(node, &state, &provider.url, &provider.ca_certificates)?, provider.url.clone())
     };
     fetcher.user_info(&url, &request.access_token).await.map_err(|reason| format!("{url}: {reason}"))
 }
@@ -412,7 +417,9 @@ fn rejected(rejection: JwtRejection) -> Refusal {
     // Debug level, because unauthenticated clients can trigger this at any rate.
     tracing::debug!(%reason, "rejected an ID token");
     let text = if is_about_claims {
-        format!("the login was rejected because {reason}: ask an admin to check the issuer's scopes and claims")
+        format!(
+            "the login was rejected because {reason}: ask an admin to check the identity provider's scopes and claims"
+        )
     } else {
         "the ID token was rejected: log in again, or ask an admin to search the audit log for the cause".to_owned()
     };
@@ -572,7 +579,8 @@ pub(super) fn parse_ttl(ttl: Option<&prost_types::Duration>, default: Millis, ma
 }
 
 fn cannot_create_tokens() -> Refusal {
-    let text = "this credential cannot create tokens: use an operator's key, a login, an SVID or an issuer's JWT";
+    let text =
+        "this credential cannot create tokens: use an operator's key, a login, an SVID or an identity provider's JWT";
     Refusal::new(Reason::PermissionDenied, text)
 }
 

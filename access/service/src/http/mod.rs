@@ -12,5 +12,5 @@ use kernel::http::HttpApi;
 pub(crate) fn routes() -> Router<Arc<HttpApi>> {
     Router::new()
         .route("/scim/v2/{*path}", any(scim::serve))
-        .route("/ssf/{issuer}/events", post(security_events::serve))
+        .route("/ssf/{provider}/events", post(security_events::serve))
 }

@@ -1,10 +1,10 @@
-//! Push delivery of security events (RFC 8935): `POST /ssf/{issuer}/events`.
+//! Push delivery of security events (RFC 8935): `POST /ssf/{provider}/events`.
 
 use std::sync::Arc;
 
+use access::provider::UnverifiedJwt;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use ca::issuer::UnverifiedJwt;
 use http::header::{CONTENT_LANGUAGE, CONTENT_TYPE};
 use http::{HeaderMap, StatusCode};
 use kernel::http::error::HttpError;
@@ -13,7 +13,7 @@ use kernel::pipeline::context::RequestContext;
 use proto::access::v1::ReceiveSecurityEventRequest;
 use serde_json::json;
 use types::limits::REQUEST_TIMEOUT;
-use types::{FrontEnd, IssuerName, Reason, Refusal};
+use types::{FrontEnd, IdentityProviderName, Reason, Refusal};
 
 /// Responds with 202 once every node enforces the event. A status of 400 tells the sender not to try again.
 pub(super) async fn serve(State(api): State<Arc<HttpApi>>, request: Request) -> Response {
@@ -40,16 +40,20 @@ async fn receive(api: &HttpApi, request: Request) -> Result<(), HttpError> {
         return Err(HttpError::invalid(StatusCode::BAD_REQUEST, message));
     }
     let body = api.read_body(body, ApiConnection::source(&head.extensions), || None).await?;
-    let issuer = head.uri.path().split('/').nth(2).unwrap_or_default();
+    let provider = head.uri.path().split('/').nth(2).unwrap_or_default();
     let token = String::from_utf8_lossy(&body).trim().to_owned();
-    let request =
-        ReceiveSecurityEventRequest { issuer: format!("issuers/{issuer}"), token: token.clone(), ..Default::default() };
+    let request = ReceiveSecurityEventRequest {
+        identity_provider: format!("identityProviders/{provider}"),
+        token: token.clone(),
+        ..Default::default()
+    };
     // The token's signature authenticates the sender, so an `Authorization` header is not read.
     let context = RequestContext::new(ApiConnection::credentials(&head.extensions, FrontEnd::Http), &HeaderMap::new());
     match api.mutate(&context, request).await {
         Ok(_) => Ok(()),
-        // A sender discards an event after a 400, which would lose revocations whenever the issuer rotates its keys.
-        Err(error) if error.refusal.reason == Reason::CredentialRejected && may_have_new_key(api, issuer, &token) => {
+        // A sender discards an event after a 400, which would lose revocations whenever the identity provider rotates
+        // its keys.
+        Err(error) if error.refusal.reason == Reason::CredentialRejected && may_have_new_key(api, provider, &token) => {
             let message = "the token's signing key is not known yet: send the event again in a few minutes";
             Err(Refusal::new(Reason::NodeNotReady, message).into())
         }
@@ -57,15 +61,15 @@ async fn receive(api: &HttpApi, request: Request) -> Result<(), HttpError> {
     }
 }
 
-/// Returns whether the token claims to be from the issuer, and names a key that discovery may still find.
-fn may_have_new_key(api: &HttpApi, issuer: &str, token: &str) -> bool {
+/// Returns whether the token claims to be from the identity provider, and names a key that discovery may still find.
+fn may_have_new_key(api: &HttpApi, provider: &str, token: &str) -> bool {
     let (Ok(unsealed), Ok(name), Some(jwt)) =
-        (api.node.unsealed(), IssuerName::parse(issuer), UnverifiedJwt::parse(token))
+        (api.node.unsealed(), IdentityProviderName::parse(provider), UnverifiedJwt::parse(token))
     else {
         return false;
     };
     let state = unsealed.state();
-    state.issuer(&name).is_some_and(|row| {
-        jwt.issuer.as_ref() == Some(&row.issuer.url) && row.issuer.may_discover_key(jwt.key_id.as_deref())
+    state.identity_provider(&name).is_some_and(|row| {
+        jwt.issuer.as_ref() == Some(&row.config.url) && row.config.may_discover_key(jwt.key_id.as_deref())
     })
 }

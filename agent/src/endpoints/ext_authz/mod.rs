@@ -33,7 +33,7 @@ use crate::manager::mesh::TrafficRecord;
 
 /// Tells the backend the peer's SPIFFE ID.
 const PEER_HEADER: &str = "x-chancery-peer";
-/// Tells the backend the end user, as `users/{issuer}/{name}`.
+/// Tells the backend the end user, as `users/{provider}/{name}`.
 const USER_HEADER: &str = "x-chancery-user";
 /// The forward-auth header, and the Envoy context extension, in which a proxy names the destination.
 const DESTINATION_KEY: &str = "x-chancery-destination";

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use ca::issuer::TrustedIssuer;
-use ca::mesh::MeshChange;
+use access::mesh::MeshChange;
+use access::provider::ProviderConfig;
 use ca::{
     Authority, Bundle, Identity, Issuer, JwtSigningRequest, NamespaceGrant, RequestedKey, RevocationTarget, Serial,
     Step, SvidSigningRequest,
@@ -13,8 +13,8 @@ use ca::{
 use crypto::sign::P256Signer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use types::{
-    AgentName, IssuerName, MeshMode, Millis, NamespaceName, NodeId, Posture, PostureReport, Principal, RiskLevel,
-    Signals, SpiffeId, Time, TrustDomain, UserId,
+    AgentName, IdentityProviderName, MeshMode, Millis, NamespaceName, NodeId, Posture, PostureReport, Principal,
+    RiskLevel, Signals, SpiffeId, Time, TrustDomain, UserId,
 };
 
 use super::decision::{Caches, Check, HttpCheck, Verdict, decide};
@@ -65,8 +65,8 @@ fn shop() -> NamespaceName {
     NamespaceName::parse("shop").expect("valid name")
 }
 
-fn corp() -> IssuerName {
-    IssuerName::parse("corp").expect("valid name")
+fn corp() -> IdentityProviderName {
+    IdentityProviderName::parse("corp").expect("valid name")
 }
 
 fn host() -> AgentName {
@@ -167,11 +167,13 @@ impl World {
     }
 
     fn set_policy(&mut self, changes: Vec<MeshChange>) {
-        let mut issuer = TrustedIssuer::new(ISSUER_URL, &self.ca.bundle().oidc_jwks_json());
-        issuer.mesh_audiences = vec!["shop".to_owned()];
+        let mut provider = ProviderConfig::new(ISSUER_URL, &self.ca.bundle().oidc_jwks_json());
+        provider.mesh_audiences = vec!["shop".to_owned()];
         let report = PostureReport { posture: Posture { secure_boot: true, ..Posture::default() }, reported_at: START };
-        let mut all =
-            vec![MeshChange::Issuer(corp(), Some(Box::new(issuer))), MeshChange::Posture(host(), Some(report))];
+        let mut all = vec![
+            MeshChange::IdentityProvider(corp(), Some(Box::new(provider))),
+            MeshChange::Posture(host(), Some(report)),
+        ];
         all.extend(changes);
         self.policy = Ok(Arc::new(MeshPolicy::for_test("td", "", ("shop", POLICIES), all)));
     }
@@ -371,17 +373,17 @@ fn external_peer_is_only_a_workload_and_can_be_quarantined() {
 }
 
 #[test]
-fn end_user_belongs_to_the_issuer_whose_key_signed_and_follows_its_rules() {
+fn end_user_belongs_to_the_provider_whose_key_signed_and_follows_its_rules() {
     let (mut world, staging) = (World::new(), Ca::new("td"));
     let svid = world.ca.certificate();
-    let issuer = TrustedIssuer {
+    let provider = ProviderConfig {
         mesh_audiences: vec!["Shop".to_owned()],
         username_claim: "aud".to_owned(),
         ignores_username_case: Some(true),
-        ..TrustedIssuer::new(ISSUER_URL, &staging.bundle().oidc_jwks_json())
+        ..ProviderConfig::new(ISSUER_URL, &staging.bundle().oidc_jwks_json())
     };
-    let name = IssuerName::parse("staging").expect("valid name");
-    world.set_policy(vec![MeshChange::Issuer(name, Some(Box::new(issuer)))]);
+    let name = IdentityProviderName::parse("staging").expect("valid name");
+    world.set_policy(vec![MeshChange::IdentityProvider(name, Some(Box::new(provider)))]);
     let user = |authorization: &str| {
         let http = HttpCheck { method: "POST", target: "/orders/", authorization, forwarded_certificates: "" };
         world.decide(MeshMode::Enforce, &svid, Some(http)).record.user.map(|user| user.to_string())
@@ -393,7 +395,7 @@ fn end_user_belongs_to_the_issuer_whose_key_signed_and_follows_its_rules() {
 }
 
 #[test]
-fn only_valid_token_of_mesh_issuer_identifies_a_user() {
+fn only_valid_token_of_mesh_provider_identifies_a_user() {
     let mut world = World::new();
     let (svid, valid) = (world.ca.certificate(), world.ca.bearer(ISSUER_URL, "shop"));
     // The header is `{"alg":"none"}`.

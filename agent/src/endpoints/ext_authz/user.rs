@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ca::issuer::VerifiedUser;
+use access::provider::VerifiedUser;
 use types::Time;
 use types::limits::MESH_CACHED_TOKEN_BYTES_MAX;
 
@@ -11,8 +11,8 @@ use crate::manager::mesh::MeshPolicy;
 
 pub(super) type UserCache = VerificationCache<MeshPolicy, VerifiedUser>;
 
-/// Returns the user of a bearer JWT whose issuer has mesh audiences. Any other credential, such as a service's own API
-/// token, is left to the backend, and the request then has no user.
+/// Returns the user of a bearer JWT whose identity provider has mesh audiences. Any other credential, such as a
+/// service's own API token, is left to the backend, and the request then has no user.
 ///
 /// # Errors
 /// Returns why the JWT is invalid.
@@ -31,12 +31,12 @@ pub(super) fn verify_user(
     if let Some(user) = cache.get(policy, &hash).filter(|user| now < user.expires) {
         return Ok(Some(user));
     }
-    let Some((name, issuer)) = policy.issuer_of_token(token) else { return Ok(None) };
-    let audiences: Vec<&str> = issuer.mesh_audiences.iter().map(String::as_str).collect();
+    let Some((name, provider)) = policy.provider_of_token(token) else { return Ok(None) };
+    let audiences: Vec<&str> = provider.mesh_audiences.iter().map(String::as_str).collect();
     if audiences.is_empty() {
         return Ok(None);
     }
-    let user = Arc::new(issuer.verify_user(name, token, &audiences, now)?);
+    let user = Arc::new(provider.verify_user(name, token, &audiences, now)?);
     if token.len() <= MESH_CACHED_TOKEN_BYTES_MAX {
         cache.insert(policy, hash, Arc::clone(&user));
     }

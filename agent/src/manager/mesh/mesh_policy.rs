@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ca::issuer::{TrustedIssuer, select_issuer, unverified_issuer};
-use ca::mesh::{MeshChange, MeshGroup, MeshPolicies};
+use access::mesh::{MeshChange, MeshGroup, MeshPolicies};
+use access::provider::{ProviderConfig, select_provider, unverified_issuer};
 use ca::{Revocation, RevocationSet, Serial};
 use imbl::{OrdMap, OrdSet};
 use policy::{Authorizer, Document, PolicySet};
 use types::{
-    AgentName, Authentication, GroupName, IssuerName, Member, NamespaceName, PathPrefixes, PostureReport, Principal,
-    Scope, Signals, SpiffeId, TrustDomain, UserId,
+    AgentName, Authentication, GroupName, IdentityProviderName, Member, NamespaceName, PathPrefixes, PostureReport,
+    Principal, Scope, Signals, SpiffeId, TrustDomain, UserId,
 };
 
 /// The policies, and the facts that they read. Copies share their contents, so an update costs only what it changes.
@@ -26,7 +26,7 @@ pub(crate) struct MeshPolicy {
     groups: OrdMap<GroupName, Arc<MeshGroup>>,
     /// The reverse of `groups`.
     memberships: OrdMap<MemberKey, BTreeSet<GroupName>>,
-    issuers: OrdMap<IssuerName, Arc<TrustedIssuer>>,
+    providers: OrdMap<IdentityProviderName, Arc<ProviderConfig>>,
     signals: OrdMap<Principal, Signals>,
     revocations: OrdMap<NamespaceName, Arc<RevocationSet>>,
     closed_namespaces: OrdSet<NamespaceName>,
@@ -57,7 +57,7 @@ impl MeshPolicy {
             deny_all: Arc::new(Authorizer::new(Arc::new(PolicySet::compile(None, &[])), None)),
             groups: OrdMap::new(),
             memberships: OrdMap::new(),
-            issuers: OrdMap::new(),
+            providers: OrdMap::new(),
             signals: OrdMap::new(),
             revocations: OrdMap::new(),
             closed_namespaces: OrdSet::new(),
@@ -91,15 +91,16 @@ impl MeshPolicy {
     pub(crate) fn groups_of(&self, principal: &Principal, external_groups: &BTreeSet<String>) -> BTreeSet<GroupName> {
         let mut keys = vec![MemberKey::Listed(Member::Principal(principal.clone()))];
         if let Principal::User(user) = principal {
-            let external = |group: &String| Member::External { issuer: user.issuer().clone(), group: group.clone() };
+            let external =
+                |group: &String| Member::External { provider: user.provider().clone(), group: group.clone() };
             keys.extend(external_groups.iter().map(external).map(MemberKey::Listed));
-            let lowercase = UserId::new(user.issuer().clone(), &user.name().to_ascii_lowercase());
+            let lowercase = UserId::new(user.provider().clone(), &user.name().to_ascii_lowercase());
             keys.extend(lowercase.map(MemberKey::Provisioned));
         }
         keys.iter().filter_map(|key| self.memberships.get(key)).flatten().cloned().collect()
     }
 
-    /// Returns what issuers and operators have reported about a principal.
+    /// Returns what identity providers and operators have reported about a principal.
     pub(crate) fn signals_of(&self, principal: &Principal, authentication: &Authentication) -> Signals {
         Signals::lookup(principal, authentication, |principal| self.signals.get(principal))
     }
@@ -109,11 +110,12 @@ impl MeshPolicy {
         self.postures.get(agent).map(Arc::as_ref)
     }
 
-    /// Returns the issuer with mesh audiences that must verify a token, by its `iss` claim and its signing key.
-    pub(crate) fn issuer_of_token(&self, token: &str) -> Option<(&IssuerName, &TrustedIssuer)> {
+    /// Returns the identity provider with mesh audiences that must verify a token, by its `iss` claim and its signing
+    /// key.
+    pub(crate) fn provider_of_token(&self, token: &str) -> Option<(&IdentityProviderName, &ProviderConfig)> {
         let url = unverified_issuer(token)?;
-        let issuers = self.issuers.iter().map(|(name, issuer)| (name, issuer.as_ref()));
-        select_issuer(issuers.filter(|(_, issuer)| issuer.url == url), token)
+        let providers = self.providers.iter().map(|(name, provider)| (name, provider.as_ref()));
+        select_provider(providers.filter(|(_, provider)| provider.url == url), token)
     }
 
     /// Returns why a peer with a valid SVID must be denied: `quarantined`, `revoked` or `namespace_closed`.
@@ -152,7 +154,7 @@ impl MeshPolicy {
             deny_all: _,
             groups,
             memberships: _,
-            issuers,
+            providers,
             signals,
             revocations,
             closed_namespaces,
@@ -167,8 +169,8 @@ impl MeshPolicy {
         ];
         changes.extend(policies.into_iter().map(|(key, set)| MeshChange::Policies(key, Some(set.source.clone()))));
         changes.extend(groups.into_iter().map(|(name, group)| MeshChange::Group(name, Arc::unwrap_or_clone(group))));
-        for (name, issuer) in issuers {
-            changes.push(MeshChange::Issuer(name, Some(Box::new(Arc::unwrap_or_clone(issuer)))));
+        for (name, provider) in providers {
+            changes.push(MeshChange::IdentityProvider(name, Some(Box::new(Arc::unwrap_or_clone(provider)))));
         }
         changes.extend(signals.into_iter().map(|(principal, signals)| MeshChange::Signals(principal, Some(signals))));
         for (namespace, set) in revocations {
@@ -192,7 +194,9 @@ impl MeshPolicy {
         match change {
             MeshChange::Policies(namespace, source) => self.set_policies(namespace, source, previous),
             MeshChange::Group(name, group) => self.set_group(name, group),
-            MeshChange::Issuer(name, issuer) => set(&mut self.issuers, name, issuer.map(|issuer| Arc::new(*issuer))),
+            MeshChange::IdentityProvider(name, provider) => {
+                set(&mut self.providers, name, provider.map(|provider| Arc::new(*provider)))
+            }
             MeshChange::Signals(principal, signals) => set(&mut self.signals, principal, signals),
             MeshChange::Revocations(namespace, items) => {
                 let is_empty = items.is_empty();
@@ -299,7 +303,7 @@ impl MeshPolicy {
         mut changes: Vec<MeshChange>,
     ) -> Self {
         let policies = |text: &str| {
-            let document = ca::mesh::MeshDocument { text: text.to_owned(), forbid_only: false };
+            let document = access::mesh::MeshDocument { text: text.to_owned(), forbid_only: false };
             let name = types::PolicyName::parse("mesh").expect("valid name");
             Some(MeshPolicies { revision: 1, documents: [(name, document)].into() })
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ca::traffic::TICK;
+use access::traffic::TICK;
 use tokio::time::Instant;
 use types::Scope;
 use types::limits::TRAFFIC_RECORDS_MAX;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ca::mesh::MeshChange;
-use ca::traffic::Tally;
+use access::mesh::MeshChange;
+use access::traffic::Tally;
 use crypto::SecretBytes;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;

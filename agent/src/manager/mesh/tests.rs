@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ca::mesh::{MeshChange, MeshGroup};
+use access::mesh::{MeshChange, MeshGroup};
 use ca::{RevocationTarget, Serial};
 use futures::StreamExt as _;
 use policy::{Context, HttpRequest, Request, Resource};
@@ -106,7 +106,7 @@ fn namespace_whose_policies_have_not_arrived_is_denied() {
     };
     let mesh = policy_with(Vec::new());
     assert!(is_allowed(&mesh, "pay") && !is_allowed(&mesh, "other"));
-    let without_permit = MeshChange::Policies(None, Some(ca::mesh::MeshPolicies::default()));
+    let without_permit = MeshChange::Policies(None, Some(access::mesh::MeshPolicies::default()));
     for change in [without_permit, MeshChange::Policies(None, None), MeshChange::Policies(Some(ns("pay")), None)] {
         assert!(!is_allowed(&mesh.clone().updated(vec![change], Some(&mesh)), "pay"));
     }
@@ -164,7 +164,7 @@ fn path_prefixes_apply_to_existing_policies_and_revocations() {
 #[test]
 fn group_update_replaces_listed_and_provisioned_members() {
     let name = GroupName::parse("sre").expect("valid name");
-    let members: BTreeSet<Member> = Member::parse("issuers/corp/groups/SRE").into_iter().collect();
+    let members: BTreeSet<Member> = Member::parse("identityProviders/corp/groups/SRE").into_iter().collect();
     let group = MeshGroup { members: members.clone(), provisioned: UserId::parse("corp/alice").into_iter().collect() };
     let is_member = |mesh: &MeshPolicy, user: &str, claimed: &str| {
         let principal = Principal::parse(user).expect("valid principal");
@@ -264,7 +264,7 @@ async fn steady_traffic_is_held_back() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         for _ in 0..60 {
             mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
-            tokio::time::sleep(ca::traffic::TICK.to_std()).await;
+            tokio::time::sleep(access::traffic::TICK.to_std()).await;
         }
     };
     tokio::select! {

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use ca::traffic::{Decision, Summarizer, Tally};
+use access::traffic::{Decision, Summarizer, Tally};
 use types::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
 use types::{NamespaceName, SpiffeId, Time};
 
@@ -70,7 +70,7 @@ impl TrafficCounts {
         }
     }
 
-    /// Ends a [`ca::traffic::TICK`]. Unless `may_hold` is set, all allowed traffic becomes due.
+    /// Ends a [`access::traffic::TICK`]. Unless `may_hold` is set, all allowed traffic becomes due.
     pub(super) fn tick(&mut self, now: Time, may_hold: bool) {
         let (mut recent, mut due) = (std::mem::take(&mut self.recent), Vec::new());
         for namespace in recent.keys() {

@@ -1,8 +1,8 @@
-//! Journal events about users, groups, issuers, policies, ACME accounts and external authorities.
+//! Journal events about users, groups, identity providers, policies, ACME accounts and external authorities.
 
 use serde::{Deserialize, Serialize};
 use types::{
-    GroupName, IssuerName, KeyName, LoginRoleName, Member, NamespaceName, OperatorName, PolicyName, RiskLevel,
+    GroupName, IdentityProviderName, KeyName, LoginRoleName, Member, NamespaceName, OperatorName, PolicyName, RiskLevel,
 };
 
 /// A reversible change that took access away, or may have. The replicated state stores it in the same form.
@@ -50,15 +50,19 @@ pub enum AccessEvent {
         /// The key.
         key: KeyName,
     },
-    /// An issuer's settings changed.
-    IssuerChanged {
-        /// The issuer.
-        issuer: IssuerName,
+    /// An identity provider's settings changed.
+    #[serde(rename = "issuer_changed")]
+    ProviderChanged {
+        /// The identity provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
     },
-    /// An issuer was deleted.
-    IssuerDeleted {
-        /// The issuer.
-        issuer: IssuerName,
+    /// An identity provider was deleted.
+    #[serde(rename = "issuer_deleted")]
+    ProviderDeleted {
+        /// The identity provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
     },
     /// A SCIM token was revoked.
     ScimTokenRevoked {
@@ -67,22 +71,25 @@ pub enum AccessEvent {
     },
     /// A provisioned user was deleted or renamed.
     ScimUserWithdrawn {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The identity provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The user's SCIM ID.
         id: String,
     },
     /// A provisioned group was deleted or renamed.
     ScimGroupWithdrawn {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The identity provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The group's SCIM ID.
         id: String,
     },
     /// Users were removed from a provisioned group.
     ScimMembersRemoved {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The identity provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The group's SCIM ID.
         id: String,
         /// The users' SCIM IDs.
@@ -165,9 +172,14 @@ pub enum AccessEvent {
 }
 
 impl AccessEvent {
-    /// Returns the SHA-256 of a member's text in hex, which keeps its name out of the journal.
+    /// Returns the SHA-256 of a member's text in hex, which keeps its name out of the journal. The text of an
+    /// identity provider's group has its former prefix, so that the hashes in existing journals still match.
     #[must_use]
     pub fn member_hash(member: &Member) -> String {
-        hex::encode(crypto::hash::sha256(member.to_string().as_bytes()))
+        let text = match member {
+            Member::External { provider, group } => format!("issuers/{provider}/groups/{group}"),
+            Member::Principal(_) | Member::Attestor(_) => member.to_string(),
+        };
+        hex::encode(crypto::hash::sha256(text.as_bytes()))
     }
 }

@@ -166,7 +166,7 @@ pub enum JournalEvent {
         /// them.
         upto: Option<u64>,
     },
-    /// A change to users, groups, issuers or policies.
+    /// A change to users, groups, identity providers or policies.
     Access(AccessEvent),
     /// A data subject's key was erased.
     SubjectErased(ErasedSubject),

@@ -177,7 +177,7 @@ const fn user_type(principal: &Principal) -> u8 {
         Principal::Node(_) => 3,
         Principal::Agent(_)
         | Principal::Workload(_)
-        | Principal::Issuer(_)
+        | Principal::IdentityProvider(_)
         | Principal::AcmeAccount(..)
         | Principal::CertificateHolder(_) => 4,
     }

@@ -16,8 +16,7 @@ use types::{AgentName, ClusterId, NamespaceName, Reason, Refusal, SpkiHash, Time
 
 pub use aws::AwsSigners;
 pub use kubernetes::KubernetesTokens;
-pub use token::TokenIssuer;
-pub(crate) use token::{claim_values, find_claim, is_email_verified};
+pub use token::{TokenIssuer, claim_values, find_claim, is_email_verified};
 pub use x509::{MachineRoots, proof_bytes};
 
 use crate::{Template, TemplateValues};

@@ -57,7 +57,7 @@ impl TokenIssuer {
     /// Returns `InvalidArgument` if `keys` is not a JWK set, or `LimitExceeded` if it is too large.
     pub fn count_usable_keys(keys: &str) -> Result<usize, Refusal> {
         check_size("an issuer's JWK set", keys.len())?;
-        let parsed = jwks::read_oidc(keys);
+        let parsed = jwks::read_oidc_keys(keys);
         let invalid = |error| Refusal::new(Reason::InvalidArgument, format!("invalid JWK set: {error}"));
         parsed.map(|keys| keys.len()).map_err(invalid)
     }
@@ -69,7 +69,7 @@ impl EvidenceVerifier for TokenIssuer {
         if self.keys.is_empty() {
             return Err("the issuer's keys have not been fetched yet".to_owned());
         }
-        let keys = jwks::read_oidc(&self.keys).map_err(|error| error.to_string())?;
+        let keys = jwks::read_oidc_keys(&self.keys).map_err(|error| error.to_string())?;
         let unverified = UnverifiedToken::parse(token, HeaderRules::Oidc).map_err(|why| why.to_string())?;
         let (claims, _) = unverified.verify(&keys, &self.audience, now).map_err(|why| why.to_string())?;
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
@@ -103,7 +103,8 @@ impl EvidenceVerifier for TokenIssuer {
 
 /// Returns whether the issuer has verified the address in the claim `name`, or `None` if the token does not say. Only
 /// `true` counts, also as a string, which Amazon Cognito sends.
-pub(crate) fn is_email_verified(token: &Map<String, Value>, name: &str) -> Option<bool> {
+#[must_use]
+pub fn is_email_verified(token: &Map<String, Value>, name: &str) -> Option<bool> {
     let own = format!("{name}_verified");
     let mut flags = [own.as_str(), "email_verified"].into_iter().filter_map(|name| find_claim(token, name));
     flags.find(|flag| !flag.is_null()).map(|flag| flag.as_bool() == Some(true) || flag.as_str() == Some("true"))
@@ -111,7 +112,8 @@ pub(crate) fn is_email_verified(token: &Map<String, Value>, name: &str) -> Optio
 
 /// Returns the claim with this literal name or else this path, which is null if it is absent. Returns `None` if the
 /// path leads through something that is not an object.
-pub(crate) fn find_claim<'a>(token: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+#[must_use]
+pub fn find_claim<'a>(token: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     static ABSENT: Value = Value::Null;
     if let Some(value) = token.get(name) {
         return Some(value);
@@ -126,7 +128,8 @@ pub(crate) fn find_claim<'a>(token: &'a Map<String, Value>, name: &str) -> Optio
 }
 
 /// Returns the values of each claim as text, including nested claims.
-pub(crate) fn claim_values(claims: &Map<String, Value>) -> Attributes {
+#[must_use]
+pub fn claim_values(claims: &Map<String, Value>) -> Attributes {
     let mut attributes = Attributes::new();
     flatten_claims(&mut attributes, "", claims, DEPTH_MAX);
     attributes

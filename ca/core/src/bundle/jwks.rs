@@ -224,7 +224,10 @@ fn parse_jwt_key(value: &serde_json::Value) -> Option<JwtKey> {
 
 /// Parses the signing keys from an OpenID Connect issuer's JWK set (RFC 7517 §5) and skips all other keys. A key
 /// without a `kid` gets an empty key ID.
-pub(crate) fn read_oidc(json: &str) -> Result<Vec<JwtKey>, CaError> {
+///
+/// # Errors
+/// Fails if `json` is not a JWK set.
+pub fn read_oidc_keys(json: &str) -> Result<Vec<JwtKey>, CaError> {
     #[derive(Deserialize)]
     struct OidcKeySet {
         keys: Vec<serde_json::Value>,

@@ -13,6 +13,7 @@ use types::{Millis, TrustDomain};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
 pub use self::external::is_external_id_allowed;
+pub use self::jwks::read_oidc_keys;
 use crate::parsed::{KeyKind, ParsedCertificate, key_kind, rsa_key_numbers};
 use crate::{Authority, CaError, jwt};
 
@@ -188,6 +189,12 @@ impl std::fmt::Debug for Bundles {
 /// an anchor.
 pub(crate) fn is_ca_certificate(der: &[u8]) -> bool {
     ParsedCertificate::parse(der).is_ok_and(|parsed| parsed.basic_constraints.is_some_and(|basic| basic.is_ca))
+}
+
+/// Returns whether a DER certificate can be a root for TLS connections. It need not be marked as a CA.
+#[must_use]
+pub fn is_usable_root(der: &[u8]) -> bool {
+    webpki::anchor_from_trusted_cert(&CertificateDer::from(der)).is_ok()
 }
 
 fn to_trust_anchor(root: &[u8]) -> Option<TrustAnchor<'static>> {

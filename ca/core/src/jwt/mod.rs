@@ -194,8 +194,8 @@ pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Re
 }
 
 /// Which header rules apply to a token. Signature, audience and time are checked in the same way under all of them.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HeaderRules {
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HeaderRules {
     /// JWT-SVID §2 and §3: `typ` is `JWT` or `JOSE`, `kid` is present, and EdDSA is not allowed.
     JwtSvid,
     /// Tokens of OpenID Connect issuers: `kid` is optional, EdDSA is allowed, and `typ` is almost unrestricted.
@@ -230,17 +230,22 @@ impl HeaderRules {
 }
 
 /// A token that has been parsed but not verified.
-pub(crate) struct UnverifiedToken<'a> {
+pub struct UnverifiedToken<'a> {
     signing_input: &'a str,
     algorithm: Algorithm,
-    pub(crate) key_id: Option<String>,
+    /// The `kid` header.
+    pub key_id: Option<String>,
     signature: Vec<u8>,
     /// The claims, which must not be trusted before verification.
-    pub(crate) claims: Map<String, Value>,
+    pub claims: Map<String, Value>,
 }
 
 impl<'a> UnverifiedToken<'a> {
-    pub(crate) fn parse(token: &'a str, rules: HeaderRules) -> Result<Self, JwtRefusal> {
+    /// Parses a token in JWS compact serialization.
+    ///
+    /// # Errors
+    /// Returns `Malformed` if it cannot be parsed, or if its header breaks the `rules`.
+    pub fn parse(token: &'a str, rules: HeaderRules) -> Result<Self, JwtRefusal> {
         use JwtRefusal as R;
         if token.len() > JWT_BYTES_MAX {
             return Err(R::Malformed("the token is too long"));
@@ -281,7 +286,8 @@ impl<'a> UnverifiedToken<'a> {
     }
 
     /// Returns the one of `keys` that signed the token.
-    pub(crate) fn signing_key<'k>(&self, keys: &'k [JwtKey]) -> Option<&'k JwtKey> {
+    #[must_use]
+    pub fn signing_key<'k>(&self, keys: &'k [JwtKey]) -> Option<&'k JwtKey> {
         // Key IDs are optional and need not be unique (RFC 7517 §4.5). Keys of SPIFFE bundles always have one.
         let is_candidate =
             |key: &&JwtKey| key.key_id.is_empty() || self.key_id.as_ref().is_none_or(|id| *id == key.key_id);
@@ -290,12 +296,17 @@ impl<'a> UnverifiedToken<'a> {
         keys.iter().filter(is_candidate).take(ISSUER_KEYS_TRIED_MAX).find(has_signed)
     }
 
-    pub(crate) fn is_for(&self, audience: &str) -> bool {
+    /// Returns whether the `aud` claim has `audience`.
+    #[must_use]
+    pub fn is_for(&self, audience: &str) -> bool {
         has_audience(audience, self.claims.get("aud"))
     }
 
     /// Checks that the token is valid at `now`, and returns its expiry time.
-    pub(crate) fn check_time(&self, now: Time) -> Result<Time, JwtRefusal> {
+    ///
+    /// # Errors
+    /// Fails if the token has no `exp`, has expired or is not valid yet.
+    pub fn check_time(&self, now: Time) -> Result<Time, JwtRefusal> {
         use JwtRefusal as R;
         let expires =
             parse_numeric_date(self.claims.get("exp")).ok_or(R::Malformed("the `exp` claim is missing or invalid"))?;
@@ -308,7 +319,8 @@ impl<'a> UnverifiedToken<'a> {
     }
 
     /// Returns the SHA-256 of the signed part of the token.
-    pub(crate) fn content_hash(&self) -> [u8; 32] {
+    #[must_use]
+    pub fn content_hash(&self) -> [u8; 32] {
         crypto::hash::sha256(self.signing_input.as_bytes())
     }
 }
@@ -332,7 +344,9 @@ fn encode(part: &Value) -> String {
     URL_SAFE_NO_PAD.encode(part.to_string())
 }
 
-pub(crate) fn decode<T: serde::de::DeserializeOwned>(part: &str) -> Option<T> {
+/// Decodes the header or the claims of a token from base64url and JSON.
+#[must_use]
+pub fn decode<T: serde::de::DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
@@ -353,9 +367,16 @@ fn has_audience(audience: &str, claim: Option<&Value>) -> bool {
     clippy::cast_sign_loss,
     reason = "the cast saturates, so a negative time becomes the epoch"
 )]
-pub(crate) fn parse_numeric_date(claim: Option<&Value>) -> Option<Time> {
+#[must_use]
+pub fn parse_numeric_date(claim: Option<&Value>) -> Option<Time> {
     let seconds = claim?.as_f64()?;
     Some(Time((seconds * 1_000.0) as u64))
+}
+
+impl std::fmt::Debug for UnverifiedToken<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("UnverifiedToken").field("key_id", &self.key_id).finish_non_exhaustive()
+    }
 }
 
 impl std::fmt::Debug for IssuedJwt {

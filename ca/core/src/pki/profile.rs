@@ -7,10 +7,10 @@ use types::limits::{
     CERTIFICATE_NAMES_MAX, DNS_NAME_BYTES_MAX, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, PROFILE_RULES_MAX,
     UNSTORED_LEAF_TTL_MAX, VAULT_NAME_BYTES_MAX, VAULT_ROLE_BYTES_MAX,
 };
+use types::wildcard::matches_pattern;
 use types::{Millis, Reason, Refusal};
 
 use super::{CertificateName, IpRange, Subject, invalid};
-use crate::issuer::conditions::matches_pattern;
 use crate::parsed::KeyKind;
 use crate::{DnsName, RequestedKey};
 

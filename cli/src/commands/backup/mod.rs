@@ -283,7 +283,7 @@ impl From<BackupError> for Failure {
         let failure = Self::new(exit, error.to_string());
         match &error {
             BackupError::OtherCluster { .. } => failure
-                .hint("pass the key that signed it with `--cluster-key`, or that cluster's credentials with `--identity`"),
+                .hint("pass the key that signed it with `--cluster-key`, or that cluster's `--credentials`"),
             BackupError::Journal { .. } => failure
                 .hint("pass this cluster's revocation journal; or omit it, which quarantines every namespace until it is released"),
             BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),

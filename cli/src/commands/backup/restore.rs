@@ -27,8 +27,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "FILE")]
     backup: PathBuf,
     /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
-    /// every surviving journal, each a file or s3://bucket/prefix. Without a complete one, all namespaces and issuers
-    /// are quarantined
+    /// every surviving journal, each a file or s3://bucket/prefix. Without a complete one, all namespaces and identity
+    /// providers are quarantined
     #[arg(long, value_name = "FILE")]
     journal: Vec<PathBuf>,
     /// Accept this machine's clock even if it is behind the backup or far ahead of it
@@ -85,7 +85,7 @@ pub(crate) struct ReviewView {
     #[serde(skip_serializing_if = "Option::is_none")]
     quarantine_reason: Option<&'static str>,
     outdated_policies: Vec<String>,
-    quarantined_issuers: Vec<String>,
+    quarantined_identity_providers: Vec<String>,
     scim_tokens_revoked: bool,
     /// Whether the secret IDs and fixed tokens of login roles were revoked, if there were any.
     login_secrets_revoked: bool,
@@ -102,8 +102,12 @@ impl ReviewView {
             namespaces_quarantined,
             quarantine_reason: review.quarantine_reason.map(|reason| reason.as_str()),
             outdated_policies: policies.collect(),
-            quarantined_issuers: review.quarantined_issuers.iter().map(|name| format!("issuers/{name}")).collect(),
-            scim_tokens_revoked: !is_covered && !review.quarantined_issuers.is_empty(),
+            quarantined_identity_providers: review
+                .quarantined_identity_providers
+                .iter()
+                .map(|name| format!("identityProviders/{name}"))
+                .collect(),
+            scim_tokens_revoked: !is_covered && !review.quarantined_identity_providers.is_empty(),
             login_secrets_revoked: !is_covered,
         }
     }
@@ -118,7 +122,9 @@ impl ReviewView {
             );
         }
         if self.scim_tokens_revoked {
-            lines.push("all SCIM tokens have ended: run `chancery auth issuer create-scim-token NAME`".to_owned());
+            lines.push(
+                "all SCIM tokens have ended: run `chancery auth identity-provider create-scim-token NAME`".to_owned(),
+            );
         }
         if !self.outdated_policies.is_empty() {
             lines.push(format!(
@@ -127,11 +133,11 @@ impl ReviewView {
                 self.outdated_policies.join(", ")
             ));
         }
-        if !self.quarantined_issuers.is_empty() {
+        if !self.quarantined_identity_providers.is_empty() {
             lines.push(format!(
-                "quarantined issuers, whose users are rejected: {}; review each, then run `chancery auth issuer update \
-                 NAME --url URL`",
-                self.quarantined_issuers.join(", ")
+                "quarantined identity providers, whose users are rejected: {}; review each, then run `chancery auth \
+                 identity-provider update NAME --url URL`",
+                self.quarantined_identity_providers.join(", ")
             ));
         }
         if let Some(reason) = self.quarantine_reason {
@@ -311,19 +317,23 @@ pub(crate) fn warn_about_journals(reconciliation: &Reconciliation) {
 
 #[cfg(test)]
 mod tests {
-    use types::{IssuerName, PolicyName, Scope};
+    use types::{IdentityProviderName, PolicyName, Scope};
 
     use super::*;
 
     #[test]
-    fn review_names_outdated_policies_and_quarantined_issuers() {
+    fn review_names_outdated_policies_and_quarantined_providers() {
         let review = PendingReview {
             quarantine_reason: None,
             outdated_policies: vec![(Scope::Cluster, PolicyName::parse("baseline").expect("valid name"))],
-            quarantined_issuers: vec![IssuerName::parse("corp").expect("valid name")],
+            quarantined_identity_providers: vec![IdentityProviderName::parse("corp").expect("valid name")],
         };
         let text = |is_covered| ReviewView::new(0, &review, is_covered).lines().join("\n");
-        assert!(text(true).contains("policies/baseline;") && text(true).contains("issuers/corp;"), "{}", text(true));
+        assert!(
+            text(true).contains("policies/baseline;") && text(true).contains("identityProviders/corp;"),
+            "{}",
+            text(true)
+        );
         assert!(text(false).contains("SCIM tokens") && !text(true).contains("SCIM tokens"));
     }
 }

@@ -50,7 +50,7 @@ impl Callback {
         Ok(Self { port, outcomes })
     }
 
-    /// Returns the URL to which the issuer must redirect the browser. `host` is a name for 127.0.0.1.
+    /// Returns the URL to which the provider must redirect the browser. `host` is a name for 127.0.0.1.
     pub(super) fn redirect_url(&self, host: &str) -> String {
         format!("http://{host}:{}{PATH}", self.port)
     }
@@ -73,7 +73,7 @@ fn parse(uri: &Uri, state: &str, issuer: &str) -> Option<Outcome> {
     if sha256(get("state")?.as_bytes()) != sha256(state.as_bytes()) {
         return None;
     }
-    // Never send one issuer's code to another (RFC 9207).
+    // Never send one provider's code to another (RFC 9207).
     if let Some(other) = get("iss").filter(|sender| sender != issuer) {
         return Some(Err(format!("the response is from `{other}`, not from `{issuer}`")));
     }

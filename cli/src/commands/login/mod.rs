@@ -9,7 +9,7 @@ use chancery_client::{BearerToken, Client, Config, Error, Identity};
 use clap::Args;
 use serde_json::json;
 use transport::credentials::{CredentialsDir, Profile};
-use types::{IssuerName, Reason};
+use types::{IdentityProviderName, Reason};
 use zeroize::Zeroizing;
 
 use self::oidc::Provider;
@@ -23,22 +23,22 @@ use crate::output::{note, printable};
 /// Arguments of `login`.
 #[derive(Args, Debug)]
 pub(crate) struct LoginArgs {
-    /// Name of the issuer to log in at; needed only if the cluster has several
+    /// Name of the identity provider to log in at; needed only if the cluster has several
     #[arg(long, value_name = "NAME")]
-    issuer: Option<IssuerName>,
+    identity_provider: Option<IdentityProviderName>,
     /// Use the device flow, for a browser on another machine
     #[arg(long)]
     device: bool,
     /// Print the URL without opening a browser
     #[arg(long)]
     no_browser: bool,
-    /// Authenticate again even if the browser has a session at the issuer, for policies that need a recent login
+    /// Authenticate again even if the browser has a session at the provider, for policies that need a recent login
     #[arg(long, conflicts_with = "device")]
     reauthenticate: bool,
     /// Port on 127.0.0.1 that receives the browser's redirect [default: any free port]
     #[arg(long, value_name = "PORT", conflicts_with = "device")]
     port: Option<u16>,
-    /// Name localhost instead of 127.0.0.1 in the redirect URI, for an issuer that allows only that
+    /// Name localhost instead of 127.0.0.1 in the redirect URI, for a provider that allows only that
     #[arg(long, conflicts_with = "device")]
     localhost: bool,
 }
@@ -55,8 +55,8 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     }
     let anonymous = Client::connect(config.clone()).await?;
     let options = anonymous.tokens().login_options(GetLoginOptionsRequest {}).await?;
-    let issuer = choose_issuer(options.issuers, args.issuer.as_ref())?;
-    let provider = Provider::discover(issuer).await?;
+    let provider = choose_provider(options.identity_providers, args.identity_provider.as_ref())?;
+    let provider = Provider::discover(provider).await?;
     let request = if args.device {
         provider.device_flow(!args.no_browser).await?
     } else {
@@ -127,18 +127,21 @@ async fn revoke(config: Config, context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn choose_issuer(mut issuers: Vec<LoginOption>, wanted: Option<&IssuerName>) -> Result<LoginOption, Failure> {
-    if issuers.is_empty() {
-        return Err(Failure::new(Exit::NotFound, "the cluster has no issuer that allows logins")
-            .hint("ask an admin to run `chancery auth issuer create` with `--client-id`"));
+fn choose_provider(
+    mut providers: Vec<LoginOption>,
+    wanted: Option<&IdentityProviderName>,
+) -> Result<LoginOption, Failure> {
+    if providers.is_empty() {
+        return Err(Failure::new(Exit::NotFound, "the cluster has no identity provider that allows logins")
+            .hint("ask an admin to run `chancery auth identity-provider create` with `--client-id`"));
     }
-    let names: Vec<&str> = issuers.iter().map(|issuer| short_name(&issuer.name)).collect();
-    let hint = format!("--issuer {}", names.join("|"));
-    issuers.retain(|issuer| wanted.is_none_or(|name| short_name(&issuer.name) == name.as_str()));
-    match (issuers.pop(), issuers.is_empty()) {
-        (Some(issuer), true) => Ok(issuer),
-        (Some(_), false) => Err(Failure::new(Exit::Usage, "the cluster has several issuers").hint(hint)),
-        (None, _) => Err(Failure::new(Exit::NotFound, "no issuer of that name allows logins").hint(hint)),
+    let names: Vec<&str> = providers.iter().map(|provider| short_name(&provider.name)).collect();
+    let hint = format!("--identity-provider {}", names.join("|"));
+    providers.retain(|provider| wanted.is_none_or(|name| short_name(&provider.name) == name.as_str()));
+    match (providers.pop(), providers.is_empty()) {
+        (Some(provider), true) => Ok(provider),
+        (Some(_), false) => Err(Failure::new(Exit::Usage, "the cluster has several identity providers").hint(hint)),
+        (None, _) => Err(Failure::new(Exit::NotFound, "no identity provider of that name allows logins").hint(hint)),
     }
 }
 
@@ -147,14 +150,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn issuer_is_never_guessed() {
+    fn provider_is_never_guessed() {
         let choose = |names: &[&str], wanted: Option<&str>| {
-            let option = |name: &&str| LoginOption { name: format!("issuers/{name}"), ..LoginOption::default() };
-            let wanted = wanted.map(|name| IssuerName::parse(name).expect("valid name"));
-            choose_issuer(names.iter().map(option).collect(), wanted.as_ref()).ok().map(|issuer| issuer.name)
+            let option =
+                |name: &&str| LoginOption { name: format!("identityProviders/{name}"), ..LoginOption::default() };
+            let wanted = wanted.map(|name| IdentityProviderName::parse(name).expect("valid name"));
+            choose_provider(names.iter().map(option).collect(), wanted.as_ref()).ok().map(|provider| provider.name)
         };
-        assert_eq!(choose(&["a"], None).as_deref(), Some("issuers/a"));
-        assert_eq!(choose(&["a", "b"], Some("a")).as_deref(), Some("issuers/a"));
+        assert_eq!(choose(&["a"], None).as_deref(), Some("identityProviders/a"));
+        assert_eq!(choose(&["a", "b"], Some("a")).as_deref(), Some("identityProviders/a"));
         assert_eq!([choose(&["a", "b"], None), choose(&["a"], Some("b")), choose(&[], None)], [None, None, None]);
     }
 }

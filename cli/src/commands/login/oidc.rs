@@ -1,4 +1,4 @@
-//! Obtains an ID token from an OpenID Connect issuer, with the authorization code flow (RFC 8252) or the device flow
+//! Obtains an ID token from an OpenID Connect provider, with the authorization code flow (RFC 8252) or the device flow
 //! (RFC 8628). The cluster verifies the token.
 
 use std::sync::Arc;
@@ -43,7 +43,7 @@ type OAuthClient = oauth2::Client<
     BasicRevocationErrorResponse,
 >;
 
-/// An issuer whose endpoints are known.
+/// A provider whose endpoints are known.
 pub(super) struct Provider {
     metadata: Metadata,
     client: OAuthClient,
@@ -51,7 +51,7 @@ pub(super) struct Provider {
     tls: Arc<ClientConfig>,
 }
 
-/// The fields that we use of an issuer's discovery document (OpenID Connect Discovery §3).
+/// The fields that we use of a provider's discovery document (OpenID Connect Discovery §3).
 #[derive(Deserialize)]
 struct Metadata {
     issuer: String,
@@ -69,9 +69,9 @@ struct IdTokenField {
 impl ExtraTokenFields for IdTokenField {}
 
 impl Provider {
-    /// Fetches the discovery document of an issuer. Trusts its CA certificates and the system's roots.
-    pub(super) async fn discover(issuer: LoginOption) -> Result<Self, Failure> {
-        let LoginOption { name: _, url, client_id, scopes, ca_certificates, public_client_secret } = issuer;
+    /// Fetches the discovery document of a provider. Trusts its CA certificates and the system's roots.
+    pub(super) async fn discover(provider: LoginOption) -> Result<Self, Failure> {
+        let LoginOption { name: _, url, client_id, scopes, ca_certificates, public_client_secret } = provider;
         let roots = ca_certificates.into_iter().map(CertificateDer::from);
         let tls = https::tls_from_roots(roots.chain(rustls_native_certs::load_native_certs().certs))
             .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
@@ -80,7 +80,10 @@ impl Provider {
         let response = https::get(request(&location, &tls)).await;
         let response = response.map_err(|error| failed(Exit::Unavailable, error.to_string()))?;
         if response.status != 200 {
-            return Err(failed(Exit::Unavailable, format!("the issuer responded with HTTP {}", response.status)));
+            return Err(failed(
+                Exit::Unavailable,
+                format!("the identity provider responded with HTTP {}", response.status),
+            ));
         }
         let metadata = Metadata::parse(&response.body, &url).map_err(|reason| failed(Exit::Failed, reason))?;
         let scopes = scopes.into_iter().map(Scope::new).collect();
@@ -100,7 +103,7 @@ impl Provider {
         reauthenticate: bool,
     ) -> Result<LoginRequest, Failure> {
         let (state, (challenge, verifier)) = (random_text(), generate_pkce());
-        // Name the cluster, so that its nodes cannot use the ID token at another cluster with the same issuer.
+        // Name the cluster, so that its nodes cannot use the ID token at another cluster with the same provider.
         let nonce = format!("{}{:.32}", cluster_key.login_nonce_prefix(), random_text());
         let callback = Callback::listen(port, state.clone(), self.metadata.issuer.clone()).await?;
         let redirect_url = RedirectUrl::new(callback.redirect_url(host));
@@ -116,7 +119,7 @@ impl Provider {
             .set_pkce_challenge(challenge)
             .add_extra_param("nonce", nonce.clone());
         if reauthenticate {
-            // `max_age` also makes the issuer include `auth_time` (OpenID Connect Core §3.1.2.1).
+            // `max_age` also makes the provider include `auth_time` (OpenID Connect Core §3.1.2.1).
             authorization = authorization.add_extra_param("prompt", "login").add_extra_param("max_age", "0");
         }
         let (url, _) = authorization.url();
@@ -138,7 +141,8 @@ impl Provider {
     /// Runs the device flow, and returns the request for the cluster.
     pub(super) async fn device_flow(&self, use_browser: bool) -> Result<LoginRequest, Failure> {
         let endpoint = self.metadata.device_authorization_endpoint.clone().ok_or_else(|| {
-            Failure::new(Exit::Usage, "the issuer does not support the device flow").hint("remove `--device`")
+            Failure::new(Exit::Usage, "the identity provider does not support the device flow")
+                .hint("remove `--device`")
         })?;
         let client = self
             .client
@@ -146,7 +150,7 @@ impl Provider {
             .set_device_authorization_url(endpoint)
             .set_token_uri(self.metadata.token_endpoint.clone());
         let http = |request: HttpRequest| post(Arc::clone(&self.tls), request);
-        // RFC 8628 has no PKCE, but Keycloak requires it if the client enforces PKCE. Other issuers ignore it.
+        // RFC 8628 has no PKCE, but Keycloak requires it if the client enforces PKCE. Other providers ignore it.
         let (challenge, verifier) = generate_pkce();
         let authorization: StandardDeviceAuthorizationResponse = client
             .exchange_device_code()
@@ -206,7 +210,7 @@ async fn post(tls: Arc<ClientConfig>, form: HttpRequest) -> Result<HttpResponse,
     builder.body(with_numeric_durations(response.body)).map_err(|error| HttpsError::Http(error.to_string()))
 }
 
-/// Converts the durations that some issuers send as strings, such as `"expires_in": "3599"`, to numbers.
+/// Converts the durations that some providers send as strings, such as `"expires_in": "3599"`, to numbers.
 fn with_numeric_durations(body: Vec<u8>) -> Vec<u8> {
     let Ok(mut response) = serde_json::from_slice::<Value>(&body) else { return body };
     for name in ["expires_in", "interval"] {
@@ -221,7 +225,8 @@ fn with_numeric_durations(body: Vec<u8>) -> Vec<u8> {
 
 fn login_request(response: &TokenResponse, scopes: &[Scope]) -> Result<LoginRequest, Failure> {
     let id_token = response.extra_fields().id_token.clone().ok_or_else(|| {
-        Failure::new(Exit::Failed, "the issuer returned no ID token").hint("allow the `openid` scope for the client")
+        Failure::new(Exit::Failed, "the identity provider returned no ID token")
+            .hint("allow the `openid` scope for the client")
     })?;
     // The cluster chooses the scopes, and must not obtain a token for an API by asking for one such as `Mail.Read`.
     let is_for_api = scopes.iter().any(|scope| scope.contains(['/', '.']));
@@ -238,10 +243,14 @@ fn nonce_of(token: &str) -> Option<String> {
 
 fn to_failure<T: ErrorResponse + 'static>(error: RequestTokenError<HttpsError, T>) -> Failure {
     let (exit, reason) = match error {
-        RequestTokenError::ServerResponse(response) => (Exit::Denied, format!("the issuer refused it: {response}")),
-        RequestTokenError::Request(error) => (Exit::Unavailable, format!("cannot reach the issuer: {error}")),
+        RequestTokenError::ServerResponse(response) => {
+            (Exit::Denied, format!("the identity provider refused it: {response}"))
+        }
+        RequestTokenError::Request(error) => {
+            (Exit::Unavailable, format!("cannot reach the identity provider: {error}"))
+        }
         // The body may contain tokens, so do not print it.
-        RequestTokenError::Parse(..) => (Exit::Failed, "the issuer's response is malformed".to_owned()),
+        RequestTokenError::Parse(..) => (Exit::Failed, "the identity provider's response is malformed".to_owned()),
         RequestTokenError::Other(reason) => (Exit::Failed, reason),
     };
     Failure::new(exit, format!("the login failed: {}", printable(&reason)))
@@ -250,7 +259,7 @@ fn to_failure<T: ErrorResponse + 'static>(error: RequestTokenError<HttpsError, T
 /// Prints the URL of the login page, and opens it in a browser.
 fn show_page(url: &Url, use_browser: bool) {
     note(&format!("open this URL to log in:\n{url}"));
-    // Other schemes would let the issuer start arbitrary local programs.
+    // Other schemes would let the provider start arbitrary local programs.
     if use_browser && url.scheme() == "https" {
         browser::open(url);
     }
@@ -279,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn discovery_rejects_another_issuer_and_plain_http() {
+    fn discovery_rejects_another_provider_and_plain_http() {
         let accepts = |issuer: &str, endpoint: &str| {
             let document = serde_json::json!({
                 "issuer": issuer, "authorization_endpoint": endpoint, "token_endpoint": "https://idp/token",

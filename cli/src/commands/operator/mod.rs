@@ -54,7 +54,7 @@ pub(crate) enum OperatorCommand {
     /// Revoke an operator, and list the access that it leaves behind
     ///
     /// The list has what the operator created or changed, itself or through others, and still gives access: other
-    /// operators, issuers, roles, agents, entries and more. Run the command again to see what is left.
+    /// operators, identity providers, roles, agents, entries and more. Run the command again to see what is left.
     Revoke {
         /// Short name, or operators/NAME
         operator: String,

@@ -26,7 +26,7 @@ use crate::output::{List, note, printable};
 
 /// Subcommands of `pki issuer`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum IssuerCommand {
+pub(crate) enum IdentityProviderCommand {
     /// Create an issuer, and print the certificate request (CSR) for your company's CA to sign; or, with
     /// --private-key, import an existing CA
     Create(CreateArgs),
@@ -157,20 +157,20 @@ pub(crate) fn parse_issuer(text: &str) -> Result<String, String> {
 }
 
 /// Runs a `pki issuer` subcommand.
-pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
+pub(super) async fn run(command: IdentityProviderCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let generates_key = matches!(command, IssuerCommand::Create(_) | IssuerCommand::Renew { .. });
+    let generates_key = matches!(command, IdentityProviderCommand::Create(_) | IdentityProviderCommand::Renew { .. });
     let pki = if generates_key { client.with_timeout(context.rsa_timeout()) } else { client }.pki();
     let result = match command {
-        IssuerCommand::Create(args) => create(args, &pki, context).await,
-        IssuerCommand::Renew { issuer, key } => renew(issuer.name, &key, &pki, context).await,
-        IssuerCommand::Import { issuer, file } => import(issuer.name, &file, &pki, context).await,
-        IssuerCommand::Update(args) => update(args, &pki, context).await,
-        IssuerCommand::Csr(args) => print_csr(args, &pki, context).await,
-        IssuerCommand::Chain(args) => print_chain(args, &pki, context).await,
-        IssuerCommand::List(args) => list(&args, &pki, context).await,
-        IssuerCommand::Describe(NameArg { name }) => describe(name, &pki, context).await,
-        IssuerCommand::Delete { issuer, force } => delete(issuer.name, force, &pki, context).await,
+        IdentityProviderCommand::Create(args) => create(args, &pki, context).await,
+        IdentityProviderCommand::Renew { issuer, key } => renew(issuer.name, &key, &pki, context).await,
+        IdentityProviderCommand::Import { issuer, file } => import(issuer.name, &file, &pki, context).await,
+        IdentityProviderCommand::Update(args) => update(args, &pki, context).await,
+        IdentityProviderCommand::Csr(args) => print_csr(args, &pki, context).await,
+        IdentityProviderCommand::Chain(args) => print_chain(args, &pki, context).await,
+        IdentityProviderCommand::List(args) => list(&args, &pki, context).await,
+        IdentityProviderCommand::Describe(NameArg { name }) => describe(name, &pki, context).await,
+        IdentityProviderCommand::Delete { issuer, force } => delete(issuer.name, force, &pki, context).await,
     };
     result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery pki issuer list"))
 }

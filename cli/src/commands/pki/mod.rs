@@ -21,7 +21,7 @@ use crate::failure::Failure;
 pub(crate) enum PkiCommand {
     /// Manage certificate issuers: the CAs, usually under your company's root, that sign ordinary certificates
     #[command(subcommand)]
-    Issuer(issuer::IssuerCommand),
+    Issuer(issuer::IdentityProviderCommand),
     /// Manage profiles, which say what certificates a namespace may get from an issuer
     #[command(subcommand)]
     Profile(profile::ProfileCommand),

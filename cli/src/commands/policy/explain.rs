@@ -22,7 +22,7 @@ use crate::output::{Show, note};
 /// Arguments of `policy explain`.
 #[derive(Args, Debug)]
 pub(crate) struct ExplainArgs {
-    /// operators/NAME, users/ISSUER/NAME, agents/NAME, or the SPIFFE ID of a workload
+    /// operators/NAME, users/PROVIDER/NAME, agents/NAME, or the SPIFFE ID of a workload
     principal: String,
     /// An action from `chancery policy schema`, for example Decrypt or HttpRequest
     action: String,

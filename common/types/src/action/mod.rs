@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 macro_rules! actions {
-    ($($variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
+    ($($(#[$attribute:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
         /// An RPC of the API, or a step that a node or an agent takes on its own.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
-            $(#[doc = concat!("`", $service, ".", $method, "`.")] $variant,)*
+            $(#[doc = concat!("`", $service, ".", $method, "`.")] $(#[$attribute])* $variant,)*
         }
 
         impl Action {

@@ -23,8 +23,8 @@ pub(super) static CHECKS: &[Check] = &[
     Check {
         id: "login-mfa",
         title: "Logins need multi-factor authentication",
-        description: "Fails for an issuer of logins unless the cluster policies read `context.mfa` and deny a \
-                      simulated admin without MFA who grants a role, creates a key or decrypts. Operators use \
+        description: "Fails for an identity provider of logins unless the cluster policies read `context.mfa` and deny \
+                      a simulated admin without MFA who grants a role, creates a key or decrypts. Operators use \
                       enrolled keys and are not examined. The single sign-on guide has the policy.",
         remediation: "chancery policy apply require-mfa.cedar --cluster-wide",
         rule: login_mfa,
@@ -32,9 +32,9 @@ pub(super) static CHECKS: &[Check] = &[
     Check {
         id: "user-deprovisioning",
         title: "Users lose access when they leave",
-        description: "Fails for an issuer of logins that has provisioned no user with SCIM and whose security events \
-                      are not accepted. Give the new token to the identity provider.",
-        remediation: "chancery auth issuer create-scim-token ISSUER",
+        description: "Fails for an identity provider of logins that has provisioned no user with SCIM and whose \
+                      security events are not accepted. Give the new token to the identity provider.",
+        remediation: "chancery auth identity-provider create-scim-token PROVIDER",
         rule: user_deprovisioning,
     },
     Check {
@@ -94,14 +94,14 @@ fn dual_control(facts: &Facts) -> Outcome {
 }
 
 fn login_mfa(facts: &Facts) -> Outcome {
-    Outcome::each("issuers of logins", &facts.login_issuers, |issuer| {
-        (!issuer.requires_mfa).then(|| (&issuer.resource, "no cluster policy requires MFA of its users".to_owned()))
+    Outcome::each("identity providers of logins", &facts.login_providers, |provider| {
+        (!provider.requires_mfa).then(|| (&provider.resource, "no cluster policy requires MFA of its users".to_owned()))
     })
 }
 
 fn user_deprovisioning(facts: &Facts) -> Outcome {
-    Outcome::each("issuers of logins", &facts.login_issuers, |issuer| {
-        (!issuer.reports_departures).then(|| (&issuer.resource, "uses neither SCIM nor security events".to_owned()))
+    Outcome::each("identity providers of logins", &facts.login_providers, |provider| {
+        (!provider.reports_departures).then(|| (&provider.resource, "uses neither SCIM nor security events".to_owned()))
     })
 }
 

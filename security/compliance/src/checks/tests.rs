@@ -7,7 +7,7 @@ use types::{MeshMode, Millis, Time};
 
 use super::{Check, DAY};
 use crate::facts::{
-    Certificate, CertificateIssuer, Entry, Finding, Integrity, Key, KeyBinding, KeyKind, LocalNode, Log, LoginIssuer,
+    Certificate, CertificateIssuer, Entry, Finding, Integrity, Key, KeyBinding, KeyKind, LocalNode, Log, LoginProvider,
     Node, Operator, Search, Sink,
 };
 use crate::{Exception, Facts, Framework, Status, VIOLATIONS_LISTED_MAX, assess};
@@ -36,8 +36,8 @@ const BREAKS: &[(&str, Change)] = &[
     ("state-integrity", |f| f.nodes[1].has_same_state = Some(false)),
     ("backup-recent", |f| f.recent_backup = Search::NotFound),
     ("dual-control", |f| f.requires_approvals = false),
-    ("login-mfa", |f| f.login_issuers[0].requires_mfa = false),
-    ("user-deprovisioning", |f| f.login_issuers[0].reports_departures = false),
+    ("login-mfa", |f| f.login_providers[0].requires_mfa = false),
+    ("user-deprovisioning", |f| f.login_providers[0].reports_departures = false),
     ("inactive-operators", |f| f.operators[0].recent_activity = Search::NotFound),
     ("expired-operators", |f| f.operators[0].expires = days_ago(8)),
     ("break-glass-review", |f| f.operators[0].recovered = Some(days_ago(2))),
@@ -146,8 +146,8 @@ fn compliant() -> Facts {
         }],
         admins: (0..10).map(|number| format!("operators/admin-{number}")).collect(),
         key_bindings: vec![binding("operators/bob", Some("pay"), true), binding("operators/bob", Some("web"), false)],
-        login_issuers: vec![LoginIssuer {
-            resource: "issuers/corp".into(),
+        login_providers: vec![LoginProvider {
+            resource: "identityProviders/corp".into(),
             requires_mfa: true,
             reports_departures: true,
         }],
@@ -230,7 +230,7 @@ fn missing_data_is_not_a_pass() {
         ("erasure-on-time", |f| f.has_destructions = false),
         ("certificate-issuer-renewal certificate-crl-url", |f| f.certificate_issuers.clear()),
         ("certificate-renewal", |f| f.valid_certificate_count = 0),
-        ("login-mfa user-deprovisioning", |f| f.login_issuers.clear()),
+        ("login-mfa user-deprovisioning", |f| f.login_providers.clear()),
         ("mesh-coverage mesh-enforcement svid-lifetime", |f| f.entries.clear()),
     ];
     for (expected, change) in table {

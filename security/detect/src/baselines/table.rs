@@ -131,14 +131,15 @@ pub(super) fn agent_key(name: &str) -> u64 {
     hash(&["agents", name])
 }
 
-/// Returns the owner of an identity's rows: its namespace, its issuer, or else its kind, such as `operators`.
+/// Returns the owner of an identity's rows: its namespace, its identity provider, or else its kind, such as
+/// `operators`.
 pub(super) fn tenant(subject: &str, prefixes: &PathPrefixes) -> u64 {
     let mut parts = subject.split('/');
     match [parts.next(), parts.next(), parts.next()] {
         [Some("spiffe:"), _, Some(domain)] => {
             hash(&[domain, crate::tenant::of_workload(subject, prefixes).unwrap_or_default()])
         }
-        [Some("users"), Some(issuer), ..] => hash(&["users/", issuer]),
+        [Some("users"), Some(provider), ..] => hash(&["users/", provider]),
         [Some(kind), Some(_), ..] => hash(&[kind]),
         _ => 0,
     }
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn tenants_are_namespaces_and_issuers() {
+    fn tenants_are_namespaces_and_providers() {
         let tenant = |subject| tenant(subject, &PathPrefixes::default());
         assert_eq!(tenant("spiffe://td/ns/a/x"), tenant("spiffe://td/ns/a/y/z"));
         assert_ne!(tenant("spiffe://td/ns/a/x"), tenant("spiffe://td/ns/b/x"));

@@ -26,7 +26,8 @@ pub(super) fn is_accountable(event: &Event) -> bool {
     has_identity(event) && event.source != EvidenceSource::Unverified
 }
 
-/// Returns the party that can create subjects like this one: the reporting proxies, a namespace or an issuer.
+/// Returns the party that can create subjects like this one: the reporting proxies, a namespace or an identity
+/// provider.
 pub(super) fn owner(source: &EvidenceSource, subject: &str, prefixes: &PathPrefixes) -> String {
     match tenant::of_workload(subject, prefixes) {
         _ if *source != EvidenceSource::Node => source.to_string(),

@@ -258,7 +258,7 @@ fn persistence_ignores_routine_changes_and_dry_runs() {
         ("ClusterService.CreateJoinToken", json!({"token_for": "agents/node-1"})),
         ("ClusterService.CreateJoinToken", json!({"token_for": "node", "keys": 0})),
         ("LoginRoleService.CreateLoginSecret", json!({"ttl_ms": 86_400_000})),
-        ("IssuerService.SetIssuer", json!({"repeats_entry": 7})),
+        ("IdentityProviderService.SetIdentityProvider", json!({"repeats_entry": 7})),
     ] {
         assert_eq!(run([record(0, ADMIN, action, "cluster", "", details.clone())]), [], "{action} {details}");
     }

@@ -11,8 +11,8 @@ use state::rows::NamespaceLifecycle;
 use state::{Comparison, SealKind, State};
 use types::detection::{COMPLIANCE_RULE, ResponseMode};
 use types::{
-    Action, Binding, CredentialKind, IssuerName, KeyName, Labels, NamespaceName, NodeId, Principal, Revision, Role,
-    Time, UserId,
+    Action, Binding, CredentialKind, IdentityProviderName, KeyName, Labels, NamespaceName, NodeId, Principal, Revision,
+    Role, Time, UserId,
 };
 
 use super::activity::Target;
@@ -46,7 +46,7 @@ pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observati
         operators: operators(state, &bindings, &observed, now),
         admins: admins(state, &bindings, now),
         key_bindings: key_bindings(&bindings),
-        login_issuers: login_issuers(state, authorizer, now),
+        login_providers: login_providers(state, authorizer, now),
         recent_backup: observed.searches.get(&Target::Backup).copied().unwrap_or_default(),
         entries: entries(state, now),
         disabled_rules: settings.disabled_rules.iter().map(ToString::to_string).collect(),
@@ -170,20 +170,20 @@ fn key_bindings(bindings: &[&Binding]) -> Vec<facts::KeyBinding> {
     relevant.collect()
 }
 
-fn login_issuers(state: &State, authorizer: &Authorizer, now: Time) -> Vec<facts::LoginIssuer> {
-    let issuers = state.issuers().filter(|(_, row)| row.issuer.login.is_some());
-    let issuers = issuers.map(|(name, row)| facts::LoginIssuer {
-        resource: format!("issuers/{name}"),
+fn login_providers(state: &State, authorizer: &Authorizer, now: Time) -> Vec<facts::LoginProvider> {
+    let providers = state.identity_providers().filter(|(_, row)| row.config.login.is_some());
+    let providers = providers.map(|(name, row)| facts::LoginProvider {
+        resource: format!("identityProviders/{name}"),
         requires_mfa: requires_mfa(authorizer, name, now),
-        reports_departures: row.issuer.signals_audience.is_some() || state.scim_users(name).next().is_some(),
+        reports_departures: row.config.signals_audience.is_some() || state.scim_users(name).next().is_some(),
     });
-    issuers.collect()
+    providers.collect()
 }
 
-/// Simulates an admin who has just logged in at `issuer` without MFA. Each request must be denied, and the policies
+/// Simulates an admin who has just logged in at `provider` without MFA. Each request must be denied, and the policies
 /// that apply to it must read `context.mfa`, so that a denial for another reason does not count.
-fn requires_mfa(authorizer: &Authorizer, issuer: &IssuerName, now: Time) -> bool {
-    let (Some(user), Ok(name)) = (UserId::new(issuer.clone(), SIMULATED_NAME), KeyName::parse(SIMULATED_NAME)) else {
+fn requires_mfa(authorizer: &Authorizer, provider: &IdentityProviderName, now: Time) -> bool {
+    let (Some(user), Ok(name)) = (UserId::new(provider.clone(), SIMULATED_NAME), KeyName::parse(SIMULATED_NAME)) else {
         return false;
     };
     let key = Resource::Key {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use access::provider::{LoginSettings, ProviderConfig};
 use audit::{Chunk, Event, Frontier, Head, LogName, Outcome};
 use audit_store::AuditStore;
-use ca::issuer::{LoginSettings, TrustedIssuer};
 use compliance::Status;
 use compliance::facts::{Integrity, Search};
 use kernel::node::policies::PolicyCache;
@@ -14,14 +14,15 @@ use kms::{Algorithm, KeySettings, WrappedMaterial};
 use state::rows::SecuritySettings;
 use state::{
     ApprovalCommand, ClusterCommand, Command, DetectionCommand, Entry, EntryBody, EntryCommand, FindingCommand,
-    IssuerCommand, KeyCommand, NewCluster, NodeChange, NodeCommand, NodeInfo, OperatorCommand, PolicyCommand, Proposal,
-    RoleCommand, SealKind, State,
+    IdentityProviderCommand, KeyCommand, NewCluster, NodeChange, NodeCommand, NodeInfo, OperatorCommand, PolicyCommand,
+    Proposal, RoleCommand, SealKind, State,
 };
 use types::approvals::ApprovalKind;
 use types::detection::{Alert, COMPLIANCE_RULE, EvidenceSource, ResponseMode, Severity};
 use types::{
-    Action, Binding, ClusterId, EntryName, IssuerName, KeyId, KeyName, Labels, MeshMode, Millis, NamespaceName, NodeId,
-    OperatorName, PolicyName, Principal, Reason, Revision, Role, RuleName, Scope, SpkiHash, Time, TrustDomain, limits,
+    Action, Binding, ClusterId, EntryName, IdentityProviderName, KeyId, KeyName, Labels, MeshMode, Millis,
+    NamespaceName, NodeId, OperatorName, PolicyName, Principal, Reason, Revision, Role, RuleName, Scope, SpkiHash,
+    Time, TrustDomain, limits,
 };
 
 use super::activity::{ActivitySearch, Target, targets};
@@ -250,20 +251,23 @@ fn operator_is_inactive_only_if_the_logs_cover_the_period() {
 fn only_a_policy_that_requires_mfa_passes() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.result("login-mfa", 0), "not-assessed");
-    let issuer = TrustedIssuer {
+    let provider = ProviderConfig {
         uses_discovery: true,
         login: Some(LoginSettings::new("chancery")),
         required_claims: vec!["tenant=example".to_owned()],
-        ..TrustedIssuer::new("https://idp.example.org", "")
+        ..ProviderConfig::new("https://idp.example.org", "")
     };
-    cluster.apply(IssuerCommand::Set { name: IssuerName::parse("corp").expect("valid"), issuer: Box::new(issuer) });
-    assert_eq!(cluster.result("login-mfa", 0), "issuers/corp");
-    assert_eq!(cluster.result("user-deprovisioning", 0), "issuers/corp");
+    cluster.apply(IdentityProviderCommand::Set {
+        name: IdentityProviderName::parse("corp").expect("valid"),
+        provider: Box::new(provider),
+    });
+    assert_eq!(cluster.result("login-mfa", 0), "identityProviders/corp");
+    assert_eq!(cluster.result("user-deprovisioning", 0), "identityProviders/corp");
     let table = [
         ("action", r#"context.credential == "login" && !context.mfa"#, "pass"),
-        ("action", "context.mfa", "issuers/corp"),
-        ("action", "!context.is_token", "issuers/corp"),
-        (r#"action in Action::"manage-keys""#, "!context.mfa", "issuers/corp"),
+        ("action", "context.mfa", "identityProviders/corp"),
+        ("action", "!context.is_token", "identityProviders/corp"),
+        (r#"action in Action::"manage-keys""#, "!context.mfa", "identityProviders/corp"),
     ];
     for (action, condition, expected) in table {
         let text = format!("forbid (principal is User, {action}, resource) when {{ {condition} }};");

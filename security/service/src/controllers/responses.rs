@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ca::mesh::AgentEnforcement;
+use access::mesh::AgentEnforcement;
 use kernel::controllers::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use kernel::node::Node;
 use kernel::node::fence::FenceTerm;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::console::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+use ::console::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 use access_service::login_options;
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
@@ -24,7 +24,7 @@ use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::http::ApiConnection;
 use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
 use kernel::node::Node;
-use kernel::node::https_fetch::IssuerFetcher;
+use kernel::node::https_fetch::ProviderFetcher;
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::context::RequestContext;
@@ -38,10 +38,10 @@ use zeroize::Zeroizing;
 use super::LimitedListener;
 use crate::features as registry;
 
-/// Requests per second, and the burst, that one listener's logins may send to issuers.
-const ISSUER_RATE: (u64, u64) = (20, 50);
+/// Requests per second, and the burst, that one listener's logins may send to identity providers.
+const PROVIDER_RATE: (u64, u64) = (20, 50);
 /// How long a login waits for its turn. The console gives a whole request 30 seconds.
-const ISSUER_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
+const PROVIDER_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Adds the console to the HTTP routes of the API port, unless it is disabled.
 pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) -> Router {
@@ -67,7 +67,7 @@ pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) -> i
 }
 
 fn new_console(node: &Arc<Node>, listener: Listener) -> Console {
-    let backend = NodeBackend { node: Arc::clone(node), issuer_requests: IssuerQueue::new() };
+    let backend = NodeBackend { node: Arc::clone(node), provider_requests: ProviderQueue::new() };
     Console::new(Arc::new(backend), listener)
 }
 
@@ -106,7 +106,7 @@ async fn divert(State(mounted): State<Arc<Mounted>>, mut request: Request, next:
 
 struct NodeBackend {
     node: Arc<Node>,
-    issuer_requests: IssuerQueue,
+    provider_requests: ProviderQueue,
 }
 
 impl Backend for NodeBackend {
@@ -116,7 +116,7 @@ impl Backend for NodeBackend {
         let state = unsealed.state();
         let cluster =
             state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
-        Ok(ClusterInfo { key_hash: ca::spki_hash(&cluster.spki), issuers: login_options(&state) })
+        Ok(ClusterInfo { key_hash: ca::spki_hash(&cluster.spki), providers: login_options(&state) })
     }
 
     fn now(&self) -> Time {
@@ -139,15 +139,15 @@ impl Backend for NodeBackend {
         })
     }
 
-    fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+    fn call_provider<'a>(&'a self, request: ProviderRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
         Box::pin(async move {
-            let IssuerRequest { issuer, url, form, source } = request;
-            self.issuer_requests.wait(source).await?;
-            self.send_to_issuer(issuer, url, form).await.map_err(|reason| {
+            let ProviderRequest { provider, url, form, source } = request;
+            self.provider_requests.wait(source).await?;
+            self.send_to_provider(provider, url, form).await.map_err(|reason| {
                 // The client is not authenticated, and the reason may describe the internal network.
-                tracing::warn!(issuer = issuer.name.as_str(), ?reason, "a console login failed at the issuer");
-                let text = "the issuer is unreachable or refused the login: try again, or ask an admin to check the \
-                            node's log";
+                tracing::warn!(provider = provider.name.as_str(), ?reason, "a console login failed at the provider");
+                let text = "the identity provider is unreachable or refused the login: try again, or ask an admin to \
+                            check the node's log";
                 Refusal::new(Reason::TokenRejected, text)
             })
         })
@@ -155,9 +155,9 @@ impl Backend for NodeBackend {
 }
 
 impl NodeBackend {
-    async fn send_to_issuer(&self, issuer: &LoginOption, url: &str, form: Option<&str>) -> Result<Vec<u8>, String> {
+    async fn send_to_provider(&self, provider: &LoginOption, url: &str, form: Option<&str>) -> Result<Vec<u8>, String> {
         let unsealed = self.node.unsealed().map_err(|refusal| refusal.message)?;
-        let fetcher = IssuerFetcher::new(&self.node, &unsealed.state(), &issuer.url, &issuer.ca_certificates)?;
+        let fetcher = ProviderFetcher::new(&self.node, &unsealed.state(), &provider.url, &provider.ca_certificates)?;
         let Some(form) = form else { return fetcher.fetch(url).await.map(String::into_bytes) };
         let response = fetcher.post_form(url, form.as_bytes().to_vec()).await?;
         if response.status == 200 {
@@ -170,18 +170,18 @@ impl NodeBackend {
     }
 }
 
-/// Limits the requests to issuers that unauthenticated clients can cause. Only the issuer can tell a real login from a
-/// forged one, so requests wait instead of failing, and client addresses take turns. A flood then delays a login from
-/// another address by one request for each address that it uses.
-struct IssuerQueue {
+/// Limits the requests to identity providers that unauthenticated clients can cause. Only the provider can tell a real
+/// login from a forged one, so requests wait instead of failing, and client addresses take turns. A flood then delays a
+/// login from another address by one request for each address that it uses.
+struct ProviderQueue {
     /// Only the request that has the turn waits for `rate`.
     turns: FairSemaphore<Option<Source>>,
     rate: RateLimiter,
 }
 
-impl IssuerQueue {
+impl ProviderQueue {
     fn new() -> Self {
-        let (per_second, burst) = ISSUER_RATE;
+        let (per_second, burst) = PROVIDER_RATE;
         Self { turns: FairSemaphore::new("logins", Some(1), 1), rate: RateLimiter::new(per_second, burst) }
     }
 
@@ -194,7 +194,7 @@ impl IssuerQueue {
             }
             Ok::<(), Refusal>(())
         };
-        tokio::time::timeout(ISSUER_QUEUE_TIMEOUT, turn).await.map_err(|_| {
+        tokio::time::timeout(PROVIDER_QUEUE_TIMEOUT, turn).await.map_err(|_| {
             Refusal::rate_limited("too many logins are in progress on this node", Duration::from_secs(1))
         })?
     }
@@ -210,7 +210,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_is_limited_and_does_not_block_another_address() {
-        let (queue, sent) = (Arc::new(IssuerQueue::new()), Arc::new(AtomicU64::new(0)));
+        let (queue, sent) = (Arc::new(ProviderQueue::new()), Arc::new(AtomicU64::new(0)));
         let address = |host: u8| Some(SocketAddr::from(([192, 0, 2, host], 1)));
         for host in (1..=20).cycle().take(2_000) {
             let (queue, sent) = (Arc::clone(&queue), Arc::clone(&sent));

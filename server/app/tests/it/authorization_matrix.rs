@@ -8,7 +8,7 @@
 //! - `identity`: any operator, user or workload.
 //! - `role`: needs a role. An admin must pass, which also checks that the Cedar schema declares the call.
 //! - `agent`: only an agent.
-//! - `issuer`: only an issuer's SCIM token (`role+issuer`: both).
+//! - `provider`: only an identity provider's SCIM token (`role+provider`: both).
 //! - `message`: the request contains its own credential. That is invalid here, and the connection's must not replace it.
 //! - `socket`: only on the admin socket.
 //!
@@ -30,8 +30,8 @@ use serde_json::{Value, json};
 use transport::tls::Identity;
 use types::{Limit, Reason, Refusal};
 
-use crate::support::issuer::{CLIENT_ID, TestIssuer};
 use crate::support::json_client::{JsonClient, PUBLIC_RPCS, text};
+use crate::support::provider::{CLIENT_ID, TestProvider};
 use crate::support::{Cluster, ClusterOptions};
 
 const NAMESPACE: &str = "namespaces/default";
@@ -150,7 +150,7 @@ async fn every_rpc_is_authorized_for_every_credential_and_front_end() {
                 Outcome::Passed => 'Y',
             });
         }
-        matrix += &format!("{name:<40}{symbols}{}\n", if route.is_some() { "" } else { "  gRPC only" });
+        matrix += &format!("{name:<47}{symbols}{}\n", if route.is_some() { "" } else { "  gRPC only" });
     }
     problems.extend(rows.keys().map(|name| format!("{name}: the row has no RPC")));
     assert!(problems.is_empty(), "{}", problems.join("\n"));
@@ -175,12 +175,12 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
     let (plain_entry, strong_entry) = (admin.create_entry("api").await, admin.create_entry("strong").await);
     let (plain_key, strong_key) = (admin.enroll_operator("plain").await, admin.enroll_operator("strong").await);
 
-    let provider = TestIssuer::new("https://idp.example", "k1");
-    let issuer = json!({
-        "name": "issuers/corp", "url": "https://idp.example", "jwks": provider.jwks(), "clientId": CLIENT_ID,
+    let provider = TestProvider::new("https://idp.example", "k1");
+    let config = json!({
+        "name": "identityProviders/corp", "url": "https://idp.example", "jwks": provider.jwks(), "clientId": CLIENT_ID,
         "acceptBearerJwts": true, "requiredClaims": ["org=acme"], "signalsAudience": "signals",
     });
-    admin.must("IssuerService.SetIssuer", &json!({"issuer": issuer})).await;
+    admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": config})).await;
     admin.grant("users/corp/alice", "admin", "cluster").await;
     for role in WORKLOAD_ROLES {
         admin.grant("operators/strong", role, "cluster").await;
@@ -200,7 +200,7 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
         ("enrolled key", plain_key.clone()),
         ("X.509-SVID", deliverer.with_x509_svid(&plain_entry).await),
         ("JWT-SVID", bearer(&deliverer, "SvidService.IssueJwtSvid", jwt_svid(&plain_entry)).await),
-        ("issuer's JWT", jwt("bob")),
+        ("identity provider's JWT", jwt("bob")),
         ("login", bearer(&anonymous, "TokenService.Login", login("bob")).await),
         ("access token", plain_key.with_access_token().await),
     ];
@@ -211,11 +211,13 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
     ];
     let admins = vec![
         ("enrolled key", admin.clone()),
-        ("issuer's JWT", jwt("alice")),
+        ("identity provider's JWT", jwt("alice")),
         ("login", bearer(&anonymous, "TokenService.Login", login("alice")).await),
         ("access token", admin.with_access_token().await),
     ];
-    let scim = bearer(admin, "IssuerService.CreateScimToken", json!({"issuer": "issuers/corp"})).await;
+    let scim =
+        bearer(admin, "IdentityProviderService.CreateScimToken", json!({"identityProvider": "identityProviders/corp"}))
+            .await;
     let groups = vec![
         (UNAUTHENTICATED, vec![("no credential", anonymous), ("unknown key", admin.with_key(&P256Signer::generate()))]),
         (NO_ROLE, no_role),
@@ -237,7 +239,7 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
         ("$SPKI", STANDARD.encode(key.spki_der())),
         ("$CSR", STANDARD.encode(ca::certificate_request(&key).expect("build CSR"))),
         ("$REVOKED_TOKEN", text(&join_token["token"]).to_owned()),
-        ("$FORGED_JWT", TestIssuer::new("https://idp.example", "k1").token("alice", CLIENT_ID)),
+        ("$FORGED_JWT", TestProvider::new("https://idp.example", "k1").token("alice", CLIENT_ID)),
     ];
     let table = REQUESTS.to_owned();
     (groups, variables.iter().fold(table, |table, (name, value)| table.replace(*name, value)))
@@ -261,9 +263,9 @@ fn parse_rows(table: &str) -> BTreeMap<String, Row> {
 /// Returns whether `group` must pass a call for `audience`, or `None` if only the reviewed file says.
 fn should_pass(audience: &str, group: &str) -> Option<bool> {
     match (audience, group) {
-        ("anyone", _) | ("identity", NO_ROLE | ALL_BUT_ADMIN | ADMIN) | ("role" | "role+issuer", ADMIN) => Some(true),
-        ("agent", DELIVERER) | ("issuer" | "role+issuer", SCIM) => Some(true),
-        ("identity", SCIM | AGENT | DELIVERER) | ("role" | "role+issuer", ALL_BUT_ADMIN) | ("agent", AGENT) => None,
+        ("anyone", _) | ("identity", NO_ROLE | ALL_BUT_ADMIN | ADMIN) | ("role" | "role+provider", ADMIN) => Some(true),
+        ("agent", DELIVERER) | ("provider" | "role+provider", SCIM) => Some(true),
+        ("identity", SCIM | AGENT | DELIVERER) | ("role" | "role+provider", ALL_BUT_ADMIN) | ("agent", AGENT) => None,
         // An agent may repeat the redemption of its own join token, so the token is checked only afterward.
         ("message", AGENT | DELIVERER) => None,
         _ => Some(false),
@@ -324,7 +326,7 @@ fn path_parameter(name: &str) -> &'static str {
         "key" => "orders",
         "entry" => "api",
         "agent" => "edge",
-        "issuer" => "corp",
+        "identityProvider" => "corp",
         "subject" | "acmeKey" | "acmeAccount" => "00000000000000000000000000000000",
         "certificate" => "4000000000000000000000000000000000000000",
         "relationship" => "other.example",

@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::aws_kms_api::{Aws, element, post, start};
-use crate::support::issuer::TestIssuer;
 use crate::support::json_client::{JsonClient, assert_contains, decode_bytes, text};
+use crate::support::provider::TestProvider;
 use crate::support::{Cluster, now};
 
 const DAY_SECONDS: f64 = 86_400.0;
@@ -257,12 +257,12 @@ async fn sts(api: &mut Api, cluster: &Cluster) {
     let namespace = api.native.must("NamespaceService.GetNamespace", &json!({"name": "namespaces/default"})).await;
     let account = text(&namespace["awsAccountId"]);
     let url = "https://k8s.example";
-    let [provider, forger] = [(); 2].map(|()| TestIssuer::new(url, "k1"));
-    let issuer = json!({"name": "issuers/k8s", "url": url, "jwks": provider.jwks()});
-    api.native.must("IssuerService.SetIssuer", &json!({"issuer": issuer})).await;
+    let [provider, forger] = [(); 2].map(|()| TestProvider::new(url, "k1"));
+    let config = json!({"name": "identityProviders/k8s", "url": url, "jwks": provider.jwks()});
+    api.native.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": config})).await;
     let role = json!({
-        "name": "loginRoles/pods", "namespace": "namespaces/default", "identityProvider": "identityProviders/k8s",
-        "authPath": "k", "serviceAccounts": ["pay/web"],
+        "name": "loginRoles/pods", "namespace": "namespaces/default", "identityProvider": "identityProviders/k8s", "authPath": "k",
+        "serviceAccounts": ["pay/web"],
     });
     api.native.must("LoginRoleService.SetLoginRole", &json!({"loginRole": role})).await;
     let [jwt, forged] = [provider, forger].map(|signer| signer.token("system:serviceaccount:pay:web", url));

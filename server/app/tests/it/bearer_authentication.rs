@@ -1,4 +1,4 @@
-//! Tests for logins, access tokens, bearer JWTs and the keys of trusted issuers.
+//! Tests for logins, access tokens, bearer JWTs and the keys of identity providers.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use types::{Reason, SpkiHash};
 use crate::federation::{own_bundle, start_web_server_at};
 use crate::http_api::Http;
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::issuer::{CLIENT_ID, TestIssuer};
+use crate::support::provider::{CLIENT_ID, TestProvider};
 use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
 use crate::svid_revocation::issue_certificate;
 
@@ -31,16 +31,16 @@ const ALICE: &str = "users/corp/alice";
 struct Api(Channel);
 
 impl Api {
-    async fn set_issuer(&self, issuer: access::Issuer) {
-        self.try_set_issuer(issuer).await.expect("sets the issuer");
+    async fn set_provider(&self, provider: access::IdentityProvider) {
+        self.try_set_provider(provider).await.expect("sets the identity provider");
     }
 
     /// Returns the principal that a token with these extra claims has as a bearer JWT, which a login must have too.
-    async fn user(&self, issuer: &TestIssuer, extra: &Value) -> Option<String> {
-        let [jwt, id_token] = [self.issuers().await.audience.as_str(), CLIENT_ID].map(|audience| {
-            let mut claims = issuer.claims("alice", audience);
+    async fn user(&self, provider: &TestProvider, extra: &Value) -> Option<String> {
+        let [jwt, id_token] = [self.identity_providers().await.audience.as_str(), CLIENT_ID].map(|audience| {
+            let mut claims = provider.claims("alice", audience);
             claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
-            issuer.sign("JWT", &claims)
+            provider.sign("JWT", &claims)
         });
         let principal = self.principal(&jwt).await;
         assert_eq!(self.principal(&self.login(&id_token).await.unwrap_or(id_token)).await, principal, "{extra}");
@@ -53,12 +53,16 @@ impl Api {
         reply(self.0.unary(request).await).map(drop)
     }
 
-    async fn try_set_issuer(&self, issuer: access::Issuer) -> Result<access::Issuer, Reason> {
-        reply(self.0.unary(access::SetIssuerRequest { issuer: Some(issuer), ..Default::default() }).await)
+    async fn try_set_provider(&self, provider: access::IdentityProvider) -> Result<access::IdentityProvider, Reason> {
+        reply(
+            self.0
+                .unary(access::SetIdentityProviderRequest { identity_provider: Some(provider), ..Default::default() })
+                .await,
+        )
     }
 
-    async fn issuers(&self) -> access::ListIssuersResponse {
-        let request = access::ListIssuersRequest::default();
+    async fn identity_providers(&self) -> access::ListIdentityProvidersResponse {
+        let request = access::ListIdentityProvidersRequest::default();
         reply(self.0.unary(request).await).expect("lists")
     }
 
@@ -97,8 +101,8 @@ async fn login_works_on_every_node_until_logout() {
     let nodes = Cluster::form(3).await;
     let (client, leader) = (nodes.client().await, nodes.leader().await);
     let [follower, other] = [1, 2].map(|offset| Api(nodes.channel((leader + offset) % 3)));
-    let corp = TestIssuer::new("https://corp.example", "k1");
-    follower.set_issuer(corp.config("corp")).await;
+    let corp = TestProvider::new("https://corp.example", "k1");
+    follower.set_provider(corp.config("corp")).await;
     let (principal, role, scope) = (ALICE.to_owned(), "admin".to_owned(), "cluster".to_owned());
     let mut grant = cluster::GrantRoleRequest::default();
     let binding = grant.binding.insert(cluster::Binding::default());
@@ -120,12 +124,13 @@ async fn login_works_on_every_node_until_logout() {
     assert!(expires <= now().as_unix_seconds() + 3_660, "the token should not outlive the login");
     let token = created.token;
     assert_eq!(other.create_token(&token).await.map(drop), Err(Reason::PermissionDenied));
-    let scim = access::CreateScimTokenRequest { issuer: "issuers/corp".to_owned(), ..Default::default() };
-    let issuers = other.0.clone();
-    let from_token = reply(issuers.unary(with_bearer(&token, scim.clone())).await);
+    let scim =
+        access::CreateScimTokenRequest { identity_provider: "identityProviders/corp".to_owned(), ..Default::default() };
+    let providers = other.0.clone();
+    let from_token = reply(providers.unary(with_bearer(&token, scim.clone())).await);
     assert_eq!(from_token.map(drop), Err(Reason::PermissionDenied));
-    let scim_token = reply(issuers.unary(with_bearer(&login, scim)).await).expect("creates").token;
-    assert_eq!(follower.principal(&scim_token).await.as_deref(), Some("issuers/corp"));
+    let scim_token = reply(providers.unary(with_bearer(&login, scim)).await).expect("creates").token;
+    assert_eq!(follower.principal(&scim_token).await.as_deref(), Some("identityProviders/corp"));
 
     let http = Http { cluster: &nodes, node: leader, protocol: "http/1.1", has_certificate: false };
     let header = format!("Bearer {token}");
@@ -169,10 +174,10 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
     let nodes = Cluster::form(1).await;
     let api = Api(nodes.channel(0));
     let [corp, partner, forger] = ["https://corp.example", "https://partner.example", "https://corp.example"]
-        .map(|url| TestIssuer::new(url, "k1"));
-    api.set_issuer(corp.config("corp")).await;
-    api.set_issuer(access::Issuer { accept_bearer_jwts: false, ..partner.config("partner") }).await;
-    let audience = api.issuers().await.audience;
+        .map(|url| TestProvider::new(url, "k1"));
+    api.set_provider(corp.config("corp")).await;
+    api.set_provider(access::IdentityProvider { accept_bearer_jwts: false, ..partner.config("partner") }).await;
+    let audience = api.identity_providers().await.audience;
 
     for audience in [audience.as_str(), CLIENT_ID] {
         let changed = |name: &str, value| {
@@ -184,7 +189,7 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
         let [header, claims] = unsigned.map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
         for (case, token) in [
             ("forged", forger.token("alice", audience)),
-            ("signed by another issuer", partner.sign("JWT", &corp.claims("alice", audience))),
+            ("signed by another identity provider", partner.sign("JWT", &corp.claims("alice", audience))),
             ("expired", changed("exp", json!(now().as_unix_seconds() - 3_600))),
             ("future login", changed("auth_time", json!(now().as_unix_seconds() + 3_600))),
             ("wrong audience", changed("aud", json!("urn:chancery:other"))),
@@ -197,7 +202,7 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
         }
     }
     assert_eq!(api.principal(&corp.token("alice", CLIENT_ID)).await, None, "an ID token is not a bearer credential");
-    assert_eq!(api.principal(&partner.token("alice", &audience)).await, None, "the issuer has not opted in");
+    assert_eq!(api.principal(&partner.token("alice", &audience)).await, None, "the identity provider has not opted in");
     assert_eq!(api.login(&corp.token("alice", &audience)).await, Err(Reason::TokenRejected));
 
     let mut relayed = corp.claims("alice", CLIENT_ID);
@@ -237,14 +242,15 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
     claims["groups"] = (0..360).map(|number| format!("{number:036}")).collect();
     let jwt = corp.sign("at+jwt", &claims);
     let token = api.create_token(&jwt).await.expect("creates a token").token;
-    let list = with_bearer(&jwt, access::ListIssuersRequest::default());
+    let list = with_bearer(&jwt, access::ListIdentityProvidersRequest::default());
     let list = reply(api.0.unary(list).await);
     assert_eq!(list.map(drop), Err(Reason::PermissionDenied), "a user has no role by default");
     assert_eq!(api.principal(&token).await.as_deref(), Some(ALICE));
     assert_eq!(api.principal(&jwt).await.as_deref(), Some(ALICE));
 
     // The connection has cached the JWT's verification.
-    api.set_issuer(access::Issuer { required_claims: vec!["org=other".to_owned()], ..corp.config("corp") }).await;
+    api.set_provider(access::IdentityProvider { required_claims: vec!["org=other".to_owned()], ..corp.config("corp") })
+        .await;
     assert_eq!((api.principal(&jwt).await, api.principal(&token).await), (None, None));
     nodes.stop_all().await;
 }
@@ -262,7 +268,7 @@ async fn jwt_svid_and_its_token_end_with_revocation() {
         agent.svids().issue_jwt(request).await.expect("signs").token
     };
     assert_eq!(api.principal(&issue("billing".to_owned()).await).await, None);
-    let svid = issue(api.issuers().await.audience).await;
+    let svid = issue(api.identity_providers().await.audience).await;
     let token = api.create_token(&svid).await.expect("creates a token").token;
     assert_eq!(api.principal(&token).await.as_deref(), Some(API));
     assert_eq!(api.principal(&svid).await.as_deref(), Some(API));
@@ -287,12 +293,14 @@ async fn unknown_key_is_fetched_at_once() {
     let published = Arc::new(Mutex::new(String::new()));
     let document = Arc::clone(&published);
     let port = start_web_server_at("127.0.0.2", website, move || document.lock().clone(), String::new()).await;
-    let [old, new] = ["old", "new"].map(|key_id| TestIssuer::new(&format!("https://127.0.0.2:{port}"), key_id));
+    let [old, new] = ["old", "new"].map(|key_id| TestProvider::new(&format!("https://127.0.0.2:{port}"), key_id));
     *published.lock() = old.jwks();
     let ca_certificates = own_bundle(&client).await.x509_authorities;
-    follower.set_issuer(access::Issuer { use_discovery: true, ca_certificates, ..old.config("corp") }).await;
+    follower
+        .set_provider(access::IdentityProvider { use_discovery: true, ca_certificates, ..old.config("corp") })
+        .await;
     let login = follower.login(&old.token("alice", CLIENT_ID)).await.expect("waits for the first fetch");
-    let jwt = old.token("alice", &follower.issuers().await.audience);
+    let jwt = old.token("alice", &follower.identity_providers().await.audience);
     let token = follower.create_token(&jwt).await.expect("creates a token").token;
 
     *published.lock() = new.jwks();
@@ -301,9 +309,14 @@ async fn unknown_key_is_fetched_at_once() {
     assert_eq!((follower.principal(&token).await, follower.principal(&jwt).await), (None, None));
 
     let url = "https://169.254.169.254".to_owned();
-    follower.set_issuer(access::Issuer { url, use_discovery: true, ..old.config("metadata") }).await;
+    follower.set_provider(access::IdentityProvider { url, use_discovery: true, ..old.config("metadata") }).await;
     wait_until("the fetch to be refused", || async {
-        follower.issuers().await.issuers.iter().any(|issuer| issuer.fetch_error.contains("link-local"))
+        follower
+            .identity_providers()
+            .await
+            .identity_providers
+            .iter()
+            .any(|provider| provider.fetch_error.contains("link-local"))
     })
     .await;
     nodes.stop_all().await;
@@ -312,23 +325,23 @@ async fn unknown_key_is_fetched_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_spelling_or_unreadable_claim_avoids_a_forbid() {
     let nodes = Cluster::form(1).await;
-    let (api, corp) = (Api(nodes.channel(0)), TestIssuer::new("https://corp.example", "k1"));
-    let config = access::Issuer { username_claim: "email".to_owned(), ..corp.config("corp") };
+    let (api, corp) = (Api(nodes.channel(0)), TestProvider::new("https://corp.example", "k1"));
+    let config = access::IdentityProvider { username_claim: "email".to_owned(), ..corp.config("corp") };
     let forbid = |name: &str| format!(r#"forbid (principal == User::"corp/{name}", action, resource);"#);
     assert_eq!(api.apply_policy(&forbid("Eve@corp.example")).await, Ok(()));
-    assert_eq!(api.try_set_issuer(config.clone()).await.map(drop), Err(Reason::PreconditionFailed));
+    assert_eq!(api.try_set_provider(config.clone()).await.map(drop), Err(Reason::PreconditionFailed));
     assert_eq!(api.apply_policy(&forbid("eve@corp.example")).await, Ok(()));
-    api.set_issuer(config.clone()).await;
+    api.set_provider(config.clone()).await;
     assert_eq!(api.apply_policy(&forbid("Eve@corp.example")).await, Err(Reason::InvalidArgument));
 
-    let audience = api.issuers().await.audience;
+    let audience = api.identity_providers().await.audience;
     for (name, expected) in [("Adam", Ok(())), ("Eve", Err(Reason::PermissionDenied))] {
         let (principal, role, scope) = (format!("users/corp/{name}@corp.example"), "admin".into(), "cluster".into());
         let binding = Some(cluster::Binding { principal, role, scope, expire_time: None, budget: None });
         api.0.unary(cluster::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
         let mut claims = corp.claims("1", &audience);
         (claims["email"], claims["email_verified"]) = (json!(format!("{name}@CORP.example")), json!(true));
-        let request = with_bearer(&corp.sign("JWT", &claims), access::ListIssuersRequest::default());
+        let request = with_bearer(&corp.sign("JWT", &claims), access::ListIdentityProvidersRequest::default());
         assert_eq!(reply(api.0.unary(request).await).map(drop), expected, "{name}");
     }
 
@@ -342,29 +355,30 @@ async fn no_spelling_or_unreadable_claim_avoids_a_forbid() {
     ] {
         assert_eq!(api.user(&corp, &claims).await.as_deref(), is_accepted.then_some("users/corp/al@corp"), "{claims}");
     }
-    api.set_issuer(access::Issuer { require_verified_email: Some(false), ..config.clone() }).await;
-    api.set_issuer(config).await;
+    api.set_provider(access::IdentityProvider { require_verified_email: Some(false), ..config.clone() }).await;
+    api.set_provider(config).await;
     assert!(api.user(&corp, &without_flag).await.is_some(), "an unrelated update should keep the opt-out");
     nodes.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn issuers_with_one_url_are_told_apart_by_their_keys() {
+async fn providers_with_one_url_are_told_apart_by_their_keys() {
     let nodes = Cluster::form(1).await;
     let api = Api(nodes.channel(0));
-    let [prod, staging, other] = [(); 3].map(|()| TestIssuer::new("https://kubernetes.default.svc", "k1"));
-    api.set_issuer(prod.config("prod")).await;
-    api.set_issuer(staging.config("staging")).await;
-    let same_key = access::Issuer { jwks: prod.jwks().replace("\"k1\"", "\"k2\""), ..prod.config("copy") };
-    assert_eq!(api.try_set_issuer(same_key).await.map(drop), Err(Reason::AlreadyExists));
-    for (issuer, expected) in
+    let [prod, staging, other] = [(); 3].map(|()| TestProvider::new("https://kubernetes.default.svc", "k1"));
+    api.set_provider(prod.config("prod")).await;
+    api.set_provider(staging.config("staging")).await;
+    let same_key = access::IdentityProvider { jwks: prod.jwks().replace("\"k1\"", "\"k2\""), ..prod.config("copy") };
+    assert_eq!(api.try_set_provider(same_key).await.map(drop), Err(Reason::AlreadyExists));
+    for (provider, expected) in
         [(&prod, Some("users/prod/alice")), (&staging, Some("users/staging/alice")), (&other, None)]
     {
-        assert_eq!(api.user(issuer, &json!({})).await.as_deref(), expected);
+        assert_eq!(api.user(provider, &json!({})).await.as_deref(), expected);
     }
 
-    let jwt = prod.token("alice", &api.issuers().await.audience);
-    let delete = access::DeleteIssuerRequest { name: "issuers/prod".to_owned(), ..Default::default() };
+    let jwt = prod.token("alice", &api.identity_providers().await.audience);
+    let delete =
+        access::DeleteIdentityProviderRequest { name: "identityProviders/prod".to_owned(), ..Default::default() };
     assert!(api.principal(&jwt).await.is_some());
     api.0.unary(delete).await.expect("deletes");
     assert_eq!(api.principal(&jwt).await, None);

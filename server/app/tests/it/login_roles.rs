@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use transport::tls::Identity;
 use types::Reason;
 
-use crate::support::issuer::TestIssuer;
 use crate::support::json_client::{JsonClient, text};
+use crate::support::provider::TestProvider;
 use crate::support::{Cluster, now};
 
 const IMPORTED: &str = "0b6e1c52-5a54-4d0c-9c57-3d1a4a6f2f10";
@@ -52,10 +52,10 @@ async fn login_role_accepts_only_its_own_secret_ids_and_jwts() {
     admin.must("TokenService.RevokeAccessTokens", &json!({"name": imported["name"]})).await;
     assert!(!works(&app).await && !works(&child).await && login(approle("id", IMPORTED)).await.is_none());
 
-    let [k8s, forger] = [(); 2].map(|()| TestIssuer::new(K8S, "k1"));
-    let issuer = json!({"name": "issuers/k8s", "url": K8S, "jwks": k8s.jwks()});
-    admin.must("IssuerService.SetIssuer", &json!({"issuer": issuer})).await;
-    let base = json!({"issuer": "issuers/k8s", "authPath": "k", "serviceAccounts": ["pay/web-*"]});
+    let [k8s, forger] = [(); 2].map(|()| TestProvider::new(K8S, "k1"));
+    let provider = json!({"name": "identityProviders/k8s", "url": K8S, "jwks": k8s.jwks()});
+    admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": provider})).await;
+    let base = json!({"identityProvider": "identityProviders/k8s", "authPath": "k", "serviceAccounts": ["pay/web-*"]});
     let with = |base: &Value, changes: Value| {
         let mut members = base.as_object().expect("an object").clone();
         members.extend(changes.as_object().expect("an object").clone());
@@ -84,7 +84,8 @@ async fn login_role_accepts_only_its_own_secret_ids_and_jwts() {
         ("certs", json!({"aud": ["vault://pay/ca"], "org": "other"}), false),
     ] {
         let claims = with(&claims, changes);
-        let request = |signer: &TestIssuer| json!({"authPath": "k", "role": role, "jwt": signer.sign("JWT", &claims)});
+        let request =
+            |signer: &TestProvider| json!({"authPath": "k", "role": role, "jwt": signer.sign("JWT", &claims)});
         assert_eq!(login(request(&k8s)).await.is_some(), is_accepted, "{role} {claims}");
         assert!(login(request(&forger)).await.is_none(), "{role} {claims}");
     }

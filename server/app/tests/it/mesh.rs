@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ::ca::mesh::MeshChange;
+use ::access::mesh::MeshChange;
 use chancery_client::{Client, Error, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::access::v1 as access;

@@ -10,8 +10,8 @@ use types::Reason;
 
 use crate::acme::set_up_profile;
 use crate::support::Cluster;
-use crate::support::issuer::TestIssuer;
 use crate::support::json_client::{JsonClient, text};
+use crate::support::provider::TestProvider;
 
 const REVOKE: &str = "OperatorService.RevokeOperator";
 
@@ -35,7 +35,7 @@ async fn revocation_lists_remaining_access_and_revokes_known_secrets() {
     root.grant("operators/mallory", "admin", "cluster").await;
     root.enroll_operator("innocent").await;
 
-    let issuer = Some(TestIssuer::new("https://own.example", "1").config("own"));
+    let provider = Some(TestProvider::new("https://own.example", "1").config("own"));
     let key = P256Signer::generate();
     mallory
         .must(
@@ -46,12 +46,16 @@ async fn revocation_lists_remaining_access_and_revokes_known_secrets() {
     mallory.grant("operators/second", "admin", "cluster").await;
     let identity =
         transport::tls::Identity::self_signed(&key, "second", crate::support::now()).expect("build identity");
-    let request = access::SetIssuerRequest { issuer, ..Default::default() };
-    cluster.client_as(identity).await.issuers().set(request).await.expect("sets the issuer");
-    mallory.must("GroupService.CreateGroup", &json!({"groupId": "own", "members": ["issuers/own/groups/all"]})).await;
+    let request = access::SetIdentityProviderRequest { identity_provider: provider, ..Default::default() };
+    cluster.client_as(identity).await.identity_providers().set(request).await.expect("sets the identity provider");
+    mallory
+        .must("GroupService.CreateGroup", &json!({"groupId": "own", "members": ["identityProviders/own/groups/all"]}))
+        .await;
     mallory.grant("groups/own", "admin", "cluster").await;
     let scim_token = async |admin: &JsonClient| {
-        let created = admin.must("IssuerService.CreateScimToken", &json!({"issuer": "issuers/own"})).await;
+        let created = admin
+            .must("IdentityProviderService.CreateScimToken", &json!({"identityProvider": "identityProviders/own"}))
+            .await;
         root.with_bearer(text(&created["token"]))
     };
     let (her_scim, other_scim) = (scim_token(&mallory).await, scim_token(&root).await);
@@ -62,10 +66,10 @@ async fn revocation_lists_remaining_access_and_revokes_known_secrets() {
     let dry_run = root.must(REVOKE, &json!({"name": "operators/mallory", "validateOnly": true})).await;
     expect_test::expect![[r#"
         operator operators/second, by operators/mallory, direct
-        issuer issuers/own, by operators/second, indirect
+        identity-provider identityProviders/own, by operators/second, indirect
         scim-token (known secret), by operators/mallory, direct
         acme-key (known secret), by operators/mallory, direct
-        group-member issuers/own/groups/all in groups/own, by operators/mallory, direct
+        group-member identityProviders/own/groups/all in groups/own, by operators/mallory, direct
         role admin for operators/second in cluster, by operators/mallory, direct
         role deliverer for agents/edge in namespaces/default, by operators/mallory, direct
         role admin for groups/own in cluster, by operators/mallory, direct

@@ -1,7 +1,7 @@
 //! Tests an automated response from the attack to its undoing, on three nodes.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use ::ca::mesh::MeshChange;
+use ::access::mesh::MeshChange;
 use chancery_client::Client;
 use proto::access::v1 as access;
 use proto::ca::v1 as ca;

@@ -10,7 +10,7 @@ use proto::rpc::RpcChannel as _;
 use serde_json::{Value, json};
 
 use crate::http_api::Http;
-use crate::support::issuer::TestIssuer;
+use crate::support::provider::TestProvider;
 use crate::support::{Cluster, now};
 
 pub(crate) const SIGNALS_AUDIENCE: &str = "https://kms.example";
@@ -18,12 +18,12 @@ pub(crate) const SIGNALS_AUDIENCE: &str = "https://kms.example";
 /// An identity provider whose users log in and present bearer JWTs.
 pub(crate) struct Provider {
     name: &'static str,
-    issuer: TestIssuer,
+    provider: TestProvider,
 }
 
 impl Provider {
     pub(crate) fn new(name: &'static str) -> Self {
-        Self { name, issuer: TestIssuer::new(&format!("https://{name}.example"), "k1") }
+        Self { name, provider: TestProvider::new(&format!("https://{name}.example"), "k1") }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -32,11 +32,11 @@ impl Provider {
 
     /// Makes the cluster trust the provider, and returns a SCIM token.
     pub(crate) async fn register(&self, client: &Client, signals_audience: &str) -> String {
-        let name = format!("issuers/{}", self.name);
-        let issuer = wire::Issuer {
+        let name = format!("identityProviders/{}", self.name);
+        let provider = wire::IdentityProvider {
             name: name.clone(),
             url: self.url(),
-            jwks: self.issuer.jwks(),
+            jwks: self.provider.jwks(),
             username_claim: "name".into(),
             required_claims: vec!["org=acme".into()],
             client_id: "cli".into(),
@@ -44,14 +44,14 @@ impl Provider {
             signals_audience: signals_audience.into(),
             ..Default::default()
         };
-        let set = wire::SetIssuerRequest { issuer: Some(issuer), ..Default::default() };
-        client.issuers().set(set).await.expect("set issuer");
-        let create = wire::CreateScimTokenRequest { issuer: name, ..Default::default() };
-        client.issuers().create_scim_token(create).await.expect("create SCIM token").token
+        let set = wire::SetIdentityProviderRequest { identity_provider: Some(provider), ..Default::default() };
+        client.identity_providers().set(set).await.expect("set identity provider");
+        let create = wire::CreateScimTokenRequest { identity_provider: name, ..Default::default() };
+        client.identity_providers().create_scim_token(create).await.expect("create SCIM token").token
     }
 
     pub(crate) fn sign(&self, typ: &str, claims: &Value) -> String {
-        self.issuer.sign(typ, claims)
+        self.provider.sign(typ, claims)
     }
 
     /// Returns a bearer JWT and a login for a user who authenticated at `auth_time`.
@@ -128,7 +128,7 @@ async fn deactivation_ends_access_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_issuer_manages_only_its_own_users_and_groups() {
+async fn a_provider_manages_only_its_own_users_and_groups() {
     let cluster = Cluster::form(1).await;
     let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
     let token = Provider::new("corp").register(&client, "").await;
@@ -166,7 +166,7 @@ async fn an_issuer_manages_only_its_own_users_and_groups() {
         )
     });
     assert!(join_all(patches).await.iter().all(|(status, _)| *status == 204));
-    let list = wire::ListUsersRequest { parent: "issuers/-".into(), ..Default::default() };
+    let list = wire::ListUsersRequest { parent: "identityProviders/-".into(), ..Default::default() };
     let users = client.scim().list_users(list).await.expect("list users").users;
     let mut members: Vec<_> =
         users.iter().filter(|user| user.groups == ["Eng"]).map(|user| user.user_name.as_str()).collect();

@@ -30,9 +30,9 @@ fn event(provider: &Provider, kind: &str, time: u64) -> Value {
     })
 }
 
-async fn push(http: Http<'_>, issuer: &str, token: String) -> (u16, Option<String>) {
+async fn push(http: Http<'_>, provider: &str, token: String) -> (u16, Option<String>) {
     let headers = [("content-type", "application/secevent+jwt")];
-    let response = http.send("POST", &format!("/ssf/{issuer}/events"), &headers, token.into_bytes()).await;
+    let response = http.send("POST", &format!("/ssf/{provider}/events"), &headers, token.into_bytes()).await;
     (response.status().as_u16(), response.body().get("err").and_then(Value::as_str).map(str::to_owned))
 }
 
@@ -55,7 +55,7 @@ async fn only_an_authentic_event_revokes_sessions() {
 
     let mut for_another_receiver = revocation.clone();
     for_another_receiver["aud"] = json!("https://elsewhere.example");
-    for (issuer, token) in [
+    for (provider, token) in [
         ("corp", other.sign(TYPE, &revocation)),
         ("corp", corp.sign("JWT", &revocation)),
         ("corp", corp.sign(TYPE, &for_another_receiver)),
@@ -63,7 +63,7 @@ async fn only_an_authentic_event_revokes_sessions() {
         ("other", other.sign(TYPE, &event(&other, "session-revoked", time))),
         ("missing", corp.sign(TYPE, &revocation)),
     ] {
-        assert_eq!(push(http, issuer, token).await, (400, Some("authentication_failed".to_owned())), "{issuer}");
+        assert_eq!(push(http, provider, token).await, (400, Some("authentication_failed".to_owned())), "{provider}");
     }
     assert_eq!(push(http, "corp", corp.sign(TYPE, &event(&corp, "token-claims-change", time))).await, (202, None));
     assert_eq!(accepted(http, &alice).await, [true; 2]);
@@ -111,7 +111,7 @@ async fn a_polled_event_is_acknowledged_only_after_it_is_applied() {
     let mut secret = tempfile::NamedTempFile::new().expect("create file");
     secret.write_all(b"secret\n").expect("write secret");
     let stream = PollSettings {
-        issuer: "corp".into(),
+        identity_provider: "corp".into(),
         url: format!("{base_url}/poll"),
         interval: Some("100ms".into()),
         token_url: Some(format!("{base_url}/token")),
@@ -123,11 +123,12 @@ async fn a_polled_event_is_acknowledged_only_after_it_is_applied() {
     let cluster = Cluster::form_with_options(ClusterOptions { signals, ..ClusterOptions::default() }).await;
     let client = cluster.client().await;
 
-    // The issuer is not trusted yet, so each poll fails. The second one would have carried an acknowledgment.
+    // The identity provider is not trusted yet, so each poll fails. The second one would have carried an acknowledgment.
     wait_until("two failed polls", || async {
         let metrics = cluster.metrics(0).await;
-        let count =
-            metrics.lines().find_map(|line| line.strip_prefix("chancery_signal_poll_failures_total{issuer=\"corp\"} "));
+        let count = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("chancery_signal_poll_failures_total{identity_provider=\"corp\"} "));
         count.and_then(|count| count.parse::<u64>().ok()) >= Some(2)
     })
     .await;

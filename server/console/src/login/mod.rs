@@ -27,8 +27,8 @@ const NEXT_BYTES_MAX: usize = 1_024;
 pub(crate) fn routes() -> Router<Console> {
     Router::new()
         .route(LOGIN_PATH, get(show_login))
-        .route("/console/login/oidc/{issuer}", get(oidc::start))
-        .route("/console/callback/{issuer}", get(oidc::finish))
+        .route("/console/login/oidc/{provider}", get(oidc::start))
+        .route("/console/callback/{provider}", get(oidc::finish))
         .route(LINK_PATH, get(show_link).post(redeem_link))
         .route("/console/logout", post(log_out))
 }
@@ -102,12 +102,12 @@ fn login_failed(info: &RequestInfo, refusal: &Refusal, next: &str) -> Response {
 }
 
 fn login_page(info: &RequestInfo, error: Option<String>, next: String) -> LoginPage {
-    let issuers = info.cluster.issuers.iter().map(|issuer| issuer_name(issuer).to_owned()).collect();
-    LoginPage { issuers, error, next }
+    let providers = info.cluster.providers.iter().map(|provider| provider_name(provider).to_owned()).collect();
+    LoginPage { providers, error, next }
 }
 
-fn issuer_name(issuer: &LoginOption) -> &str {
-    issuer.name.strip_prefix("issuers/").unwrap_or(&issuer.name)
+fn provider_name(provider: &LoginOption) -> &str {
+    provider.name.strip_prefix("identityProviders/").unwrap_or(&provider.name)
 }
 
 /// Returns the `next` field of a query if it is the path of a console page, and otherwise the first page.

@@ -18,19 +18,19 @@ use serde_json::Value;
 use types::{Millis, Reason, Refusal, Time};
 use url::Url;
 
-use super::{CALLBACK_PATH, issuer_name, login_failed, next_in, start_session};
+use super::{CALLBACK_PATH, login_failed, next_in, provider_name, start_session};
 use crate::guard::{RequestInfo, field};
-use crate::{Console, HOME, IssuerRequest, backend};
+use crate::{Console, HOME, ProviderRequest, backend};
 
-/// How long the user has to log in at the issuer.
+/// How long the user has to log in at the provider.
 const LOGIN_TIMEOUT: Millis = Millis::from_secs(600);
 const DISCOVERY_CACHE_TTL: Millis = Millis::from_secs(300);
 
-/// The endpoints of recently used issuers, by issuer URL, with the time when they expire.
+/// The endpoints of recently used providers, by issuer URL, with the time when they expire.
 #[derive(Default)]
 pub(crate) struct DiscoveryCache(Mutex<BTreeMap<String, (Endpoints, Time)>>);
 
-/// The fields that we use of an issuer's discovery document (OpenID Connect Discovery §3).
+/// The fields that we use of a provider's discovery document (OpenID Connect Discovery §3).
 #[derive(Clone)]
 struct Endpoints {
     authorization: Url,
@@ -41,19 +41,19 @@ struct Endpoints {
 struct Attempt {
     /// The random value from which the state, the nonce and the PKCE verifier are derived.
     secret: String,
-    issuer: String,
+    provider: String,
     next: String,
 }
 
-/// Redirects to the issuer. This is a GET, because `form-action 'self'` would block the redirect after a form.
+/// Redirects to the provider. This is a GET, because `form-action 'self'` would block the redirect after a form.
 pub(super) async fn start(
     State(console): State<Console>,
     Extension(info): Extension<Arc<RequestInfo>>,
-    Path(issuer): Path<String>,
+    Path(provider): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Response {
     let secret = hex::encode(crypto::entropy::array::<32>());
-    let attempt = Attempt { secret, issuer, next: next_in(&query.unwrap_or_default()) };
+    let attempt = Attempt { secret, provider, next: next_in(&query.unwrap_or_default()) };
     match authorization_url(&console, &info, &attempt).await {
         Ok(url) => {
             let mut response = Redirect::to(url.as_str()).into_response();
@@ -64,17 +64,18 @@ pub(super) async fn start(
     }
 }
 
-/// Handles the issuer's authorization response (RFC 6749 §4.1.2).
+/// Handles the provider's authorization response (RFC 6749 §4.1.2).
 pub(super) async fn finish(
     State(console): State<Console>,
     Extension(info): Extension<Arc<RequestInfo>>,
-    Path(issuer): Path<String>,
+    Path(provider): Path<String>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
     let query = query.unwrap_or_default();
     let state = field(query.as_bytes(), "state").unwrap_or_default();
-    let attempt = info.login_cookie.read(&headers).and_then(Attempt::decode).filter(|attempt| attempt.issuer == issuer);
+    let attempt =
+        info.login_cookie.read(&headers).and_then(Attempt::decode).filter(|attempt| attempt.provider == provider);
     let attempt = attempt.filter(|attempt| crypto::constant_time::eq(attempt.state().as_bytes(), state.as_bytes()));
     // Any web page can cause a request without our state, so it must neither complete nor cancel the login.
     let Some(attempt) = attempt else {
@@ -91,13 +92,13 @@ pub(super) async fn finish(
 }
 
 async fn authorization_url(console: &Console, info: &RequestInfo, attempt: &Attempt) -> Result<Url, Refusal> {
-    let issuer = find_issuer(info, &attempt.issuer)?;
-    let mut url = discover(console, info, issuer).await?.authorization;
+    let provider = find_provider(info, &attempt.provider)?;
+    let mut url = discover(console, info, provider).await?.authorization;
     url.query_pairs_mut()
         .append_pair("response_type", "code")
-        .append_pair("client_id", &issuer.client_id)
-        .append_pair("redirect_uri", &redirect_uri(info, issuer))
-        .append_pair("scope", &issuer.scopes.join(" "))
+        .append_pair("client_id", &provider.client_id)
+        .append_pair("redirect_uri", &redirect_uri(info, provider))
+        .append_pair("scope", &provider.scopes.join(" "))
         .append_pair("state", &attempt.state())
         .append_pair("nonce", &attempt.nonce(info))
         .append_pair("code_challenge", &URL_SAFE_NO_PAD.encode(sha256(attempt.verifier().as_bytes())))
@@ -112,66 +113,68 @@ async fn log_in(
     attempt: &Attempt,
     query: &str,
 ) -> Result<LoginResponse, Refusal> {
-    let issuer = find_issuer(info, &attempt.issuer)?;
-    let code = authorization_code(query, issuer)?;
-    let url = discover(console, info, issuer).await?.token;
+    let provider = find_provider(info, &attempt.provider)?;
+    let code = authorization_code(query, provider)?;
+    let url = discover(console, info, provider).await?.token;
     let form = form_urlencoded::Serializer::new(String::new())
         .append_pair("grant_type", "authorization_code")
         .append_pair("code", &code)
-        .append_pair("redirect_uri", &redirect_uri(info, issuer))
-        .append_pair("client_id", &issuer.client_id)
-        .extend_pairs(Some(("client_secret", &issuer.public_client_secret)).filter(|(_, secret)| !secret.is_empty()))
+        .append_pair("redirect_uri", &redirect_uri(info, provider))
+        .append_pair("client_id", &provider.client_id)
+        .extend_pairs(Some(("client_secret", &provider.public_client_secret)).filter(|(_, secret)| !secret.is_empty()))
         .append_pair("code_verifier", &attempt.verifier())
         .finish();
-    let request = IssuerRequest { issuer, url: &url, form: Some(&form), source: info.source };
-    let response = console.backend.call_issuer(request).await?;
-    let id_token = json_field(&response, "id_token")
-        .ok_or_else(|| rejected("the issuer returned no ID token: allow the `openid` scope for the client"))?;
+    let request = ProviderRequest { provider, url: &url, form: Some(&form), source: info.source };
+    let response = console.backend.call_provider(request).await?;
+    let id_token = json_field(&response, "id_token").ok_or_else(|| {
+        rejected("the identity provider returned no ID token: allow the `openid` scope for the client")
+    })?;
     // The cluster verifies the signature, which covers these claims.
     let claims = id_token.split('.').nth(1).and_then(|claims| URL_SAFE_NO_PAD.decode(claims).ok()).unwrap_or_default();
     let has_claim = |name: &str, expected: &str| json_field(&claims, name).is_some_and(|value| value == expected);
-    if !has_claim("iss", &issuer.url) || !has_claim("nonce", &attempt.nonce(info)) {
-        return Err(rejected("the issuer returned an ID token for another login: try again"));
+    if !has_claim("iss", &provider.url) || !has_claim("nonce", &attempt.nonce(info)) {
+        return Err(rejected("the identity provider returned an ID token for another login: try again"));
     }
     let access_token = json_field(&response, "access_token").unwrap_or_default();
     let request = LoginRequest { id_token, access_token, request_id: String::new(), validate_only: false };
     backend::call(&*console.backend, None, info.source, request).await
 }
 
-fn authorization_code(query: &str, issuer: &LoginOption) -> Result<String, Refusal> {
+fn authorization_code(query: &str, provider: &LoginOption) -> Result<String, Refusal> {
     let get = |name: &str| field(query.as_bytes(), name);
-    // Never send one issuer's code to another (RFC 9207).
-    if get("iss").is_some_and(|sender| sender != issuer.url) {
+    // Never send one provider's code to another (RFC 9207).
+    if get("iss").is_some_and(|sender| sender != provider.url) {
         return Err(rejected("the response is from another issuer: try again"));
     }
     if let Some(error) = get("error") {
         return Err(rejected(&format!(
-            "the issuer refused the login: {:.200}",
+            "the identity provider refused the login: {:.200}",
             get("error_description").unwrap_or(error)
         )));
     }
-    get("code").ok_or_else(|| rejected("the issuer's response has no authorization code"))
+    get("code").ok_or_else(|| rejected("the identity provider's response has no authorization code"))
 }
 
-async fn discover(console: &Console, info: &RequestInfo, issuer: &LoginOption) -> Result<Endpoints, Refusal> {
+async fn discover(console: &Console, info: &RequestInfo, provider: &LoginOption) -> Result<Endpoints, Refusal> {
     let now = console.backend.now();
-    if let Some(endpoints) = console.discovery.get(&issuer.url, now) {
+    if let Some(endpoints) = console.discovery.get(&provider.url, now) {
         return Ok(endpoints);
     }
-    let url = format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
-    let request = IssuerRequest { issuer, url: &url, form: None, source: info.source };
-    let document = console.backend.call_issuer(request).await?;
-    let endpoints = Endpoints::parse(&document, &issuer.url).ok_or_else(|| {
+    let url = format!("{}/.well-known/openid-configuration", provider.url.trim_end_matches('/'));
+    let request = ProviderRequest { provider, url: &url, form: None, source: info.source };
+    let document = console.backend.call_provider(request).await?;
+    let endpoints = Endpoints::parse(&document, &provider.url).ok_or_else(|| {
         rejected(
-            "the issuer's discovery document names another issuer or lacks HTTPS endpoints: check the issuer's URL",
+            "the identity provider's discovery document names another issuer or lacks HTTPS endpoints: check the \
+             provider's URL",
         )
     })?;
-    console.discovery.0.lock().insert(issuer.url.clone(), (endpoints.clone(), now.after(DISCOVERY_CACHE_TTL)));
+    console.discovery.0.lock().insert(provider.url.clone(), (endpoints.clone(), now.after(DISCOVERY_CACHE_TTL)));
     Ok(endpoints)
 }
 
 impl DiscoveryCache {
-    /// Returns an issuer's endpoints, and forgets all that have expired.
+    /// Returns a provider's endpoints, and forgets all that have expired.
     fn get(&self, issuer_url: &str, now: Time) -> Option<Endpoints> {
         let mut cached = self.0.lock();
         cached.retain(|_, (_, expires)| now < *expires);
@@ -191,11 +194,11 @@ impl Endpoints {
 impl Attempt {
     fn decode(cookie: &str) -> Option<Self> {
         let get = |name: &str| field(cookie.as_bytes(), name);
-        Some(Self { secret: get("secret")?, issuer: get("issuer")?, next: next_in(cookie) })
+        Some(Self { secret: get("secret")?, provider: get("provider")?, next: next_in(cookie) })
     }
 
     fn encode(&self) -> String {
-        let fields = [("secret", &self.secret), ("issuer", &self.issuer), ("next", &self.next)];
+        let fields = [("secret", &self.secret), ("provider", &self.provider), ("next", &self.next)];
         form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
     }
 
@@ -207,7 +210,7 @@ impl Attempt {
         self.derive("verifier")
     }
 
-    /// Names the cluster, so that the ID token cannot be used at another cluster with the same issuer.
+    /// Names the cluster, so that the ID token cannot be used at another cluster with the same provider.
     fn nonce(&self, info: &RequestInfo) -> String {
         format!("{}{:.32}", info.cluster.key_hash.login_nonce_prefix(), self.derive("nonce"))
     }
@@ -217,15 +220,15 @@ impl Attempt {
     }
 }
 
-fn find_issuer<'a>(info: &'a RequestInfo, name: &str) -> Result<&'a LoginOption, Refusal> {
-    let issuer = info.cluster.issuers.iter().find(|issuer| issuer_name(issuer) == name);
-    issuer.ok_or_else(|| Refusal::new(Reason::NotFound, "no issuer of that name allows logins"))
+fn find_provider<'a>(info: &'a RequestInfo, name: &str) -> Result<&'a LoginOption, Refusal> {
+    let provider = info.cluster.providers.iter().find(|provider| provider_name(provider) == name);
+    provider.ok_or_else(|| Refusal::new(Reason::NotFound, "no identity provider of that name allows logins"))
 }
 
-/// Each issuer has its own, because many do not name themselves in their response. A hostile issuer could otherwise
-/// pass the user on to an honest one, and receive that issuer's code (RFC 9700 §4.4.2.2).
-fn redirect_uri(info: &RequestInfo, issuer: &LoginOption) -> String {
-    format!("{}{CALLBACK_PATH}/{}", info.origin, issuer_name(issuer))
+/// Each provider has its own, because many do not name themselves in their response. A hostile provider could otherwise
+/// pass the user on to an honest one, and receive that provider's code (RFC 9700 §4.4.2.2).
+fn redirect_uri(info: &RequestInfo, provider: &LoginOption) -> String {
+    format!("{}{CALLBACK_PATH}/{}", info.origin, provider_name(provider))
 }
 
 /// Returns a string field of a JSON object.

@@ -44,7 +44,7 @@ pub(crate) async fn explain(context: Context) -> Response {
     let text = |name: &'static str, label: &'static str| Field::text(name, label, context.param(name));
     let assume = Field::lines("assume", "Context", context.param("assume"));
     let form = Form::get(EXPLAIN_PATH, "Explain")
-        .field(text("principal", "Principal").required().hint("operators/NAME, users/ISSUER/NAME or a SPIFFE ID."))
+        .field(text("principal", "Principal").required().hint("operators/NAME, users/PROVIDER/NAME or a SPIFFE ID."))
         .field(text("action", "Action").required().hint("For example Decrypt or HttpRequest."))
         .field(text("resource", "Resource").required().hint("namespaces/NS/keys/NAME, cluster, or a SPIFFE ID."))
         .field(text("ns", "Namespace").hint("Optional. The owner of a service whose ID is not under /ns/."))

@@ -58,8 +58,8 @@ pub(crate) async fn grant(context: Context) -> Response {
     let roles = Role::ALL.into_iter().filter(|role| is_cluster_wide || *role != Role::Admin);
     let choices: Vec<_> = [("", "Select a role")].into_iter().chain(roles.map(|r| (r.as_str(), r.as_str()))).collect();
     let role = Field::select("role", "Role", context.param("role"), &choices);
-    let principals = "operators/NAME, users/ISSUER/NAME, groups/NAME, agents/NAME, or a workload's SPIFFE ID, such as \
-                      spiffe://example.org/ns/default/billing. A user who can register workloads in its namespace \
+    let principals = "operators/NAME, users/PROVIDER/NAME, groups/NAME, agents/NAME, or a workload's SPIFFE ID, such \
+                      as spiffe://example.org/ns/default/billing. A user who can register workloads in its namespace \
                       can obtain that ID.";
     let command = if is_cluster_wide { "chancery role grant --cluster-wide" } else { "chancery role grant" };
     let mut form = context

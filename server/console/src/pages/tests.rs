@@ -23,7 +23,7 @@ use proto::security::v1::{Chart, Evidence, Finding, ListFindingsResponse, Servic
 use tower::ServiceExt as _;
 use types::{Action, Reason, Refusal, RequestId, SpkiHash, Time};
 
-use crate::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+use crate::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 
 const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
 const NOW: Time = Time(1_800_000_000_000);
@@ -38,7 +38,7 @@ struct FakeNode {
 
 impl Backend for FakeNode {
     fn cluster(&self) -> Result<ClusterInfo, Refusal> {
-        Ok(ClusterInfo { key_hash: SpkiHash([0xab; 32]), issuers: Vec::new() })
+        Ok(ClusterInfo { key_hash: SpkiHash([0xab; 32]), providers: Vec::new() })
     }
 
     fn now(&self) -> Time {
@@ -50,8 +50,8 @@ impl Backend for FakeNode {
         Box::pin(ready(self.replies.lock().get(&call.action).cloned().unwrap_or(Ok(Vec::new()))))
     }
 
-    fn call_issuer<'a>(&'a self, _request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
-        Box::pin(ready(Err(Refusal::new(Reason::Unimplemented, "no issuer"))))
+    fn call_provider<'a>(&'a self, _request: ProviderRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(ready(Err(Refusal::new(Reason::Unimplemented, "no identity provider"))))
     }
 }
 

@@ -10,8 +10,8 @@ use http::StatusCode;
 #[derive(Template)]
 #[template(path = "login.html")]
 pub(crate) struct LoginPage {
-    /// The short names of the issuers that offer a browser login.
-    pub(crate) issuers: Vec<String>,
+    /// The short names of the identity providers that offer a browser login.
+    pub(crate) providers: Vec<String>,
     /// Why the previous attempt failed.
     pub(crate) error: Option<String>,
     /// The path to open after the login.

@@ -4,8 +4,8 @@ use ca::{Parent, Serial};
 use types::name::NameError;
 use types::{
     AcmeAccountId, AcmeKeyId, AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName,
-    EntryName, GroupName, HoldName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash,
-    SubjectHash,
+    EntryName, GroupName, HoldName, IdentityProviderName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
+    SpkiHash, SubjectHash,
 };
 
 fn malformed(given: &str, shape: &str) -> Refusal {
@@ -149,13 +149,13 @@ pub fn group(name: &str) -> Result<GroupName, Refusal> {
     GroupName::parse(id).map_err(invalid_name)
 }
 
-/// Parses `issuers/{name}`.
+/// Parses `identityProviders/{name}`.
 ///
 /// # Errors
 /// Returns `InvalidArgument` if the name is malformed.
-pub fn issuer(name: &str) -> Result<IssuerName, Refusal> {
-    let id = name.strip_prefix("issuers/").ok_or_else(|| malformed(name, "issuers/{issuer}"))?;
-    IssuerName::parse(id).map_err(invalid_name)
+pub fn identity_provider(name: &str) -> Result<IdentityProviderName, Refusal> {
+    let id = name.strip_prefix("identityProviders/").ok_or_else(|| malformed(name, "identityProviders/{provider}"))?;
+    IdentityProviderName::parse(id).map_err(invalid_name)
 }
 
 /// Parses `certificateIssuers/{name}`.

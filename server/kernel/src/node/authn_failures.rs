@@ -14,7 +14,7 @@ use types::{Action, NodeId, Principal, Reason, Time};
 /// Maximum number of distinct counters per minute. Further failures are counted without their source address.
 const SOURCES_MAX: usize = 1_024;
 /// How many of the counters for credentials can go to JWTs without a principal. Anyone can obtain any number of those
-/// from a shared issuer, and must not hide the use of a revoked credential.
+/// from a shared identity provider, and must not hide the use of a revoked credential.
 const UNAUTHENTICATED_JWTS_MAX: usize = 64;
 
 /// The action, the source address, and the node whose identity key was used, if any.

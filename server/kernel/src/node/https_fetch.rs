@@ -1,4 +1,4 @@
-//! Fetches documents from other organizations over HTTPS, for `federation`, `issuer_keys` and console logins.
+//! Fetches documents from other organizations over HTTPS, for `federation`, `provider_keys` and console logins.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::node::unsealed::UnsealedNode;
 /// Timeout for resolving a host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Fetches the documents of one OpenID Connect issuer. The issuer chooses the URL of its keys and any redirects, so only
-/// its own host, which an admin chose, may have an internal address.
-pub struct IssuerFetcher {
+/// Fetches the documents of one OpenID Connect identity provider. The provider chooses the URL of its keys and any
+/// redirects, so only its own host, which an admin chose, may have an internal address.
+pub struct ProviderFetcher {
     tls: Arc<ClientConfig>,
-    issuer: Url,
+    provider: Url,
 }
 
-impl IssuerFetcher {
+impl ProviderFetcher {
     /// Uses the node's CAs for the Web PKI unless `ca_certificates` has any.
     pub fn new(node: &Node, state: &State, url: &str, ca_certificates: &[Vec<u8>]) -> Result<Self, String> {
         let tls = if ca_certificates.is_empty() {
@@ -36,16 +36,16 @@ impl IssuerFetcher {
             let roots = ca_certificates.iter().cloned().map(CertificateDer::from);
             https::tls_from_roots(roots).map_err(|error| error.to_string())?
         };
-        Ok(Self { tls, issuer: Url::parse(url).map_err(|error| format!("invalid issuer URL: {error}"))? })
+        Ok(Self { tls, provider: Url::parse(url).map_err(|error| format!("invalid issuer URL: {error}"))? })
     }
 
     /// Fetches a document like [`fetch`].
     pub async fn fetch(&self, url: &str) -> Result<String, String> {
-        follow_redirects(&self.tls, &web_endpoint(url)?, Some(&self.issuer)).await
+        follow_redirects(&self.tls, &web_endpoint(url)?, Some(&self.provider)).await
     }
 
-    /// Returns the claims that the issuer's UserInfo endpoint has for an access token (OpenID Connect Core §5.3), or
-    /// none if its discovery document names no such endpoint. Redirects are not followed.
+    /// Returns the claims that the identity provider's UserInfo endpoint has for an access token (OpenID Connect Core
+    /// §5.3), or none if its discovery document names no such endpoint. Redirects are not followed.
     pub async fn user_info(&self, url: &str, access_token: &str) -> Result<Map<String, Value>, String> {
         let parse = |json: &[u8]| {
             let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
@@ -60,7 +60,7 @@ impl IssuerFetcher {
         web_endpoint(url)?;
         let (tls, bearer_token) = (Arc::clone(&self.tls), Some(access_token));
         let request = GetRequest { url, tls, bearer_token, max_bytes: FEDERATED_BUNDLE_BYTES_MAX };
-        let response = send_for_issuer(request, None, &self.issuer).await?;
+        let response = send_for_provider(request, None, &self.provider).await?;
         if response.status != 200 {
             return Err(format!("the server returned HTTP status {}", response.status));
         }
@@ -74,7 +74,7 @@ impl IssuerFetcher {
         web_endpoint(url)?;
         let tls = Arc::clone(&self.tls);
         let request = GetRequest { url, tls, bearer_token: None, max_bytes: FEDERATED_BUNDLE_BYTES_MAX };
-        send_for_issuer(request, Some(form), &self.issuer).await
+        send_for_provider(request, Some(form), &self.provider).await
     }
 }
 
@@ -94,7 +94,7 @@ fn web_endpoint(url: &str) -> Result<Endpoint, String> {
 async fn follow_redirects(
     tls: &Arc<ClientConfig>,
     endpoint: &Endpoint,
-    issuer: Option<&Url>,
+    provider: Option<&Url>,
 ) -> Result<String, String> {
     let mut target = endpoint.clone();
     for _ in 0..=BUNDLE_REDIRECTS_MAX {
@@ -104,8 +104,8 @@ async fn follow_redirects(
             bearer_token: None,
             max_bytes: FEDERATED_BUNDLE_BYTES_MAX,
         };
-        let response = match issuer {
-            Some(issuer) => send_for_issuer(request, None, issuer).await?,
+        let response = match provider {
+            Some(provider) => send_for_provider(request, None, provider).await?,
             None => https::get(request).await.map_err(|error| error.to_string())?,
         };
         match (response.status, response.location) {
@@ -126,7 +126,11 @@ async fn follow_redirects(
 
 /// Checks the addresses of the request's host and connects only to those, so that a second DNS response cannot change
 /// them. Posts `form` if there is one.
-async fn send_for_issuer(request: GetRequest<'_>, form: Option<Vec<u8>>, issuer: &Url) -> Result<HttpResponse, String> {
+async fn send_for_provider(
+    request: GetRequest<'_>,
+    form: Option<Vec<u8>>,
+    provider: &Url,
+) -> Result<HttpResponse, String> {
     let url = Url::parse(request.url).map_err(|error| format!("invalid URL: {error}"))?;
     let port = url.port_or_known_default().unwrap_or_default();
     let addresses: Vec<SocketAddr> = match url.host().ok_or("the URL has no host")? {
@@ -138,9 +142,11 @@ async fn send_for_issuer(request: GetRequest<'_>, form: Option<Vec<u8>>, issuer:
             Ok(Err(_)) | Err(_) => Vec::new(),
         },
     };
-    let (host, is_issuer_host) = (url.host_str().unwrap_or_default(), url.host_str() == issuer.host_str());
-    if !addresses.iter().all(|address| is_allowed_target(address.ip(), is_issuer_host)) {
-        return Err(format!("`{host}` has a link-local address, or an internal one and is not the issuer's host"));
+    let (host, is_provider_host) = (url.host_str().unwrap_or_default(), url.host_str() == provider.host_str());
+    if !addresses.iter().all(|address| is_allowed_target(address.ip(), is_provider_host)) {
+        return Err(format!(
+            "`{host}` has a link-local address, or an internal one and is not the identity provider's host"
+        ));
     }
     let response = match form {
         Some(form) => https::post_form_at(request, form, host, &addresses).await,
@@ -153,23 +159,23 @@ async fn send_for_issuer(request: GetRequest<'_>, form: Option<Vec<u8>>, issuer:
     )
 }
 
-/// Returns whether an issuer's documents may be fetched from `ip`. Link-local addresses, which include the metadata
-/// services of cloud providers, are never allowed.
-fn is_allowed_target(ip: IpAddr, is_issuer_host: bool) -> bool {
+/// Returns whether an identity provider's documents may be fetched from `ip`. Link-local addresses, which include the
+/// metadata services of cloud providers, are never allowed.
+fn is_allowed_target(ip: IpAddr, is_provider_host: bool) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
             // The IANA registry of special-purpose addresses (RFC 6890).
             let is_reserved =
                 matches!(ip.octets(), [0 | 224..=255, ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]);
-            !ip.is_link_local() && (is_issuer_host || !(ip.is_private() || ip.is_loopback() || is_reserved))
+            !ip.is_link_local() && (is_provider_host || !(ip.is_private() || ip.is_loopback() || is_reserved))
         }
         IpAddr::V6(ip) => match ip.segments() {
             // NAT64 (RFC 6052) and 6to4 (RFC 3056) addresses contain an IPv4 address.
             [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => {
-                is_allowed_target(IpAddr::V4(((u32::from(high) << 16) | u32::from(low)).into()), is_issuer_host)
+                is_allowed_target(IpAddr::V4(((u32::from(high) << 16) | u32::from(low)).into()), is_provider_host)
             }
             [0x2000..=0x3fff, ..] => true,
-            _ => is_issuer_host && !ip.is_unicast_link_local(),
+            _ => is_provider_host && !ip.is_unicast_link_local(),
         },
     }
 }
@@ -218,14 +224,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_issuer_host_may_be_internal() {
+    fn only_the_provider_host_may_be_internal() {
         let internal = ["127.0.0.1", "10.0.0.1", "100.64.0.1", "0.0.0.0", "::1", "fd00::1", "::ffff:10.0.0.1"];
         let link_local = ["169.254.169.254", "fe80::1", "::ffff:169.254.169.254", "64:ff9b::a9fe:a9fe"];
         let public = ["8.8.8.8", "2600::1", "64:ff9b::808:808"];
         for (ips, expected) in [(&internal[..], [true, false]), (&link_local[..], [false; 2]), (&public[..], [true; 2])]
         {
             for ip in ips {
-                let allowed = [true, false].map(|is_issuer| is_allowed_target(ip.parse().expect("an IP"), is_issuer));
+                let allowed =
+                    [true, false].map(|is_provider| is_allowed_target(ip.parse().expect("an IP"), is_provider));
                 assert_eq!(allowed, expected, "{ip}");
             }
         }

@@ -88,9 +88,11 @@ impl Access {
             Resource::Key { namespace: namespace.clone(), name, labels, algorithm }
         };
         match &self.target {
-            Target::Cluster | Target::Agent(_) | Target::Operator(_) | Target::Issuer(_) | Target::Named(_) => {
-                Resource::Cluster
-            }
+            Target::Cluster
+            | Target::Agent(_)
+            | Target::Operator(_)
+            | Target::IdentityProvider(_)
+            | Target::Named(_) => Resource::Cluster,
             Target::Namespace(ns) => Resource::Namespace(ns.clone()),
             Target::Key(ns, key) | Target::Aliased(ns, _, Some(key)) | Target::Ciphertext(ns, Some(key)) => {
                 key_resource(ns, key.clone(), state.key(ns, key))

@@ -99,7 +99,7 @@ pub fn admit_traffic<'a>(
 pub(super) fn record_bytes(event: &Event) -> u64 {
     let principal = match &event.principal {
         Principal::Workload(id) => id.trust_domain().as_str().len() + id.path().len(),
-        Principal::User(user) => user.issuer().as_str().len() + user.name().len(),
+        Principal::User(user) => user.provider().as_str().len() + user.name().len(),
         _ => 0,
     };
     let credential = event.credential.as_ref().map_or(0, |text| r#","credential":"""#.len() + text.as_str().len());

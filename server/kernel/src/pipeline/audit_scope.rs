@@ -8,7 +8,7 @@ use types::{Action, Reason, Refusal, RequestId};
 
 use super::authn::{Caller, Credentials, identify_rejected};
 use super::denied_versions::DeniedVersions;
-use super::issuer_jwts::describe_rejected;
+use super::provider_jwts::describe_rejected;
 use super::target::Target;
 use crate::common::trace;
 use crate::node::Node;

@@ -7,22 +7,23 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use access::provider::VerifiedUser;
 use audit::{Event, Tenant, Text};
 use ca::acme::Thumbprint;
-use ca::issuer::VerifiedUser;
 use ca::{AuthorityState, Bundle, Bundles};
 use http::HeaderMap;
 use proto::member::v1::ForwardRequest;
 use rustls::pki_types::CertificateDer;
 use state::{CredentialError, State, TokenGrant, TokenOrigin};
 use types::{
-    Action, Authentication, CredentialKind, FrontEnd, IssuerName, Principal, Reason, Refusal, SpkiHash, Time, TokenId,
+    Action, Authentication, CredentialKind, FrontEnd, IdentityProviderName, Principal, Reason, Refusal, SpkiHash, Time,
+    TokenId,
 };
 
 use crate::common::clock;
 use crate::node::rate_limits::Admission;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
-use crate::node::{Node, issuer_keys};
+use crate::node::{Node, provider_keys};
 use crate::pipeline::authz::Authorization;
 use crate::pipeline::bearer::{Bearer, Holder, token_credential};
 use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
@@ -138,9 +139,13 @@ impl Caller {
     }
 
     /// Returns the caller of a security event whose signature has been verified.
-    pub fn for_issuer(name: IssuerName, credentials: &Credentials) -> Self {
+    pub fn for_provider(name: IdentityProviderName, credentials: &Credentials) -> Self {
         let authentication = Authentication { kind: CredentialKind::Jwt, ..Authentication::default() };
-        Self { authentication, is_from_message: true, ..Self::new(Principal::Issuer(name), None, credentials) }
+        Self {
+            authentication,
+            is_from_message: true,
+            ..Self::new(Principal::IdentityProvider(name), None, credentials)
+        }
     }
 
     /// Returns the caller of an ACME request whose signature by `key` has been verified.
@@ -186,7 +191,7 @@ impl Caller {
         if self.is_from_message {
             return Ok(self.clone());
         }
-        // A change to an issuer can map the same JWT to another user.
+        // A change to an identity provider can map the same JWT to another user.
         let caller = authenticate(state, &self.credentials)?;
         if caller.principal == self.principal { Ok(caller) } else { Err(rejected()) }
     }
@@ -235,7 +240,7 @@ impl Credentials {
             bearer.is_unknown(&state, effective_time(&state))
         };
         if is_unknown && node.rate_limits.allow_unknown_caller_read(self.source) {
-            Box::pin(issuer_keys::refresh_if_unknown(unsealed, bearer.expose())).await;
+            Box::pin(provider_keys::refresh_if_unknown(unsealed, bearer.expose())).await;
             // Without a quorum, the credential stays unknown and is rejected.
             let _unconfirmed = Box::pin(unsealed.fresh_state()).await;
         }
@@ -381,6 +386,6 @@ fn bearer_rejected() -> Refusal {
     Refusal::new(
         Reason::CredentialRejected,
         "the bearer token is invalid, revoked or expired: run `chancery auth login` or get a new token; for a JWT, \
-         check its issuer, audience and required claims",
+         check its identity provider, audience and required claims",
     )
 }

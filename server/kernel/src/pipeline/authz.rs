@@ -4,8 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use audit::Detail;
 use policy::roles::{
-    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE,
-    SEAL, SUSPENDED_APPROVER,
+    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, IDENTITY_PROVIDER, JOIN_TOKEN,
+    LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
@@ -112,8 +112,8 @@ pub fn request(
 }
 
 /// Decides a request. Cedar governs operators, users, workloads, the delivery of SVIDs and the certificates of ACME
-/// accounts. Fixed tables govern the calls of nodes, issuers and joining machines, an ACME client's other calls, and an
-/// agent's calls about itself, so that no policy can break them.
+/// accounts. Fixed tables govern the calls of nodes, identity providers and joining machines, an ACME client's other
+/// calls, and an agent's calls about itself, so that no policy can break them.
 pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
     let built_in = |actions: &[Action]| match actions.contains(&request.action) {
         true => Decision::Permit(Arc::clone(&BUILT_IN)),
@@ -135,7 +135,7 @@ pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Deci
         // Only a valid code authenticates the caller of this action, and creating the link was authorized.
         _ if request.action == Action::RedeemLoginLink => built_in(&[Action::RedeemLoginLink]),
         Principal::Node(_) => built_in(NODE),
-        Principal::Issuer(_) => built_in(ISSUER),
+        Principal::IdentityProvider(_) => built_in(IDENTITY_PROVIDER),
         Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),
         Principal::Agent(_) | Principal::Operator(_) | Principal::User(_) | Principal::Workload(_) => {
             match authorizer.decide(request) {
@@ -274,19 +274,19 @@ fn build_request(
     Request { principal: principal.clone(), groups, roles, action, resource, context }
 }
 
-/// Confines an agent to itself and the entries that it delivers (invariant 13), an issuer to itself, and an ACME client
-/// to its namespace.
+/// Confines an agent to itself and the entries that it delivers (invariant 13), an identity provider to itself, and an
+/// ACME client to its namespace.
 pub fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
     match (principal, &access.target) {
         (Principal::Agent(agent), Target::Agent(name)) => agent == name,
         (Principal::Agent(agent), Target::Entry(ns, name)) => {
             state.entry(ns, name).is_some_and(|entry| state.is_parent(agent, ns, entry))
         }
-        (Principal::Issuer(issuer), Target::Issuer(name)) => issuer == name,
+        (Principal::IdentityProvider(provider), Target::IdentityProvider(name)) => provider == name,
         (Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own), target) => {
             target.containing_namespace() == Some(own)
         }
-        (Principal::Agent(_) | Principal::Issuer(_), _) => ANY_AUTHENTICATED.contains(&access.action),
+        (Principal::Agent(_) | Principal::IdentityProvider(_), _) => ANY_AUTHENTICATED.contains(&access.action),
         _ => true,
     }
 }

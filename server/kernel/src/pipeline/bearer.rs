@@ -1,4 +1,4 @@
-//! Bearer credentials: the cluster's own tokens, its JWT-SVIDs, and the JWTs of trusted issuers
+//! Bearer credentials: the cluster's own tokens, its JWT-SVIDs, and the JWTs of identity providers
 //! (docs/spec/authentication.md).
 //!
 //! A JWT's signature is verified once for each connection and set of keys. Expiry and revocation are checked on every
@@ -7,17 +7,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use access::provider::UnverifiedJwt;
 use audit::Text;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ca::issuer::UnverifiedJwt;
 use ca::{AuthorityState, Bundle, JwtKey};
 use crypto::Secret;
 use crypto::hash::sha256;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
-use state::rows::Issuer;
+use state::rows::IdentityProvider;
 use state::{AccessTokenKind, AwsSession, State, TokenOrigin, codec};
 use types::limits::BEARER_BYTES_MAX;
 use types::{Authentication, CredentialKind, Millis, Principal, Revision, SpiffeId, Time, TokenId};
@@ -68,8 +68,8 @@ enum Form {
 
 /// The cached result of verifying a JWT.
 struct Verification {
-    /// The bundle's sequence, and the number and latest revision of the issuers with the JWT's URL. They identify the
-    /// keys and settings that were used.
+    /// The bundle's sequence, and the number and latest revision of the identity providers with the JWT's URL. They
+    /// identify the keys and settings that were used.
     inputs: (u64, usize, Option<Revision>),
     /// A failure is cached only for this second, because the JWT may not have been valid yet.
     unix_seconds: u64,
@@ -233,24 +233,25 @@ impl Bearer {
         }
     }
 
-    /// Returns whether the credential names a token or an issuer's key that `state` lacks, but a newer state may have.
+    /// Returns whether the credential names a token or an identity provider's key that `state` lacks, but a newer state
+    /// may have.
     pub(super) fn is_unknown(&self, state: &State, now: Time) -> bool {
         match &self.form {
             Form::Token { id, .. } => state.access_token(id).is_none(),
             Form::AwsSession(session, _) => {
                 state.index() < session.created.0 && state.aws_session_rejection(session, now).is_some()
             }
-            Form::Jwt(jwt) => named_issuers(state, jwt).any(|row| {
-                row.issuer.accepts_bearer_jwts
+            Form::Jwt(jwt) => named_providers(state, jwt).any(|row| {
+                row.config.accepts_bearer_jwts
                     && self.verify_cached(state, jwt, now).is_none()
-                    && row.issuer.may_discover_key(jwt.key_id.as_deref())
+                    && row.config.may_discover_key(jwt.key_id.as_deref())
             }),
             Form::Malformed => false,
         }
     }
 
     fn verify_cached(&self, state: &State, jwt: &UnverifiedJwt, now: Time) -> Option<Holder> {
-        let revisions = || named_issuers(state, jwt).map(|row| row.revision);
+        let revisions = || named_providers(state, jwt).map(|row| row.revision);
         let inputs = (state.bundle_sequence(), revisions().count(), revisions().max());
         let unix_seconds = now.as_unix_seconds();
         if let Some(cached) = self.verification.lock().as_ref()
@@ -272,7 +273,8 @@ impl Bearer {
         let cluster = state.cluster().ok_or("the cluster is not initialized")?;
         let audience = cluster.id.audience();
         let time = now.min(jwt.expires.ok_or("the token has no expiry time")?.before(Millis(1)));
-        // A subject in our trust domain is always verified as a JWT-SVID, so that no issuer can bypass its revocation.
+        // A subject in our trust domain is always verified as a JWT-SVID, so that no identity provider can bypass its
+        // revocation.
         let subject = jwt.subject.as_deref().and_then(|subject| SpiffeId::parse(subject).ok());
         if let Some(id) = subject.filter(|id| Some(id.trust_domain()) == state.trust_domain()) {
             let mut untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
@@ -292,9 +294,9 @@ impl Bearer {
                 origin: Some(TokenOrigin::Svid { serial: Some(serial), authority: signer.key }),
             });
         }
-        let issuer = state.issuer_of_token(&self.text).filter(|(_, issuer)| issuer.accepts_bearer_jwts);
-        let (name, issuer) = issuer.ok_or("no issuer with this URL and key accepts bearer JWTs")?;
-        let user = issuer.verify_user(name, &self.text, &[audience.as_str()], time)?;
+        let provider = state.provider_of_token(&self.text).filter(|(_, provider)| provider.accepts_bearer_jwts);
+        let (name, provider) = provider.ok_or("no identity provider with this URL and key accepts bearer JWTs")?;
+        let user = provider.verify_user(name, &self.text, &[audience.as_str()], time)?;
         Ok(Holder {
             principal: Principal::User(user.user),
             authentication: user.authentication,
@@ -330,9 +332,9 @@ impl std::fmt::Debug for Bearer {
     }
 }
 
-/// Returns the issuers whose URL is a JWT's `iss` claim.
-fn named_issuers<'a>(state: &'a State, jwt: &'a UnverifiedJwt) -> impl Iterator<Item = &'a Issuer> {
-    state.issuers_with_url(jwt.issuer.as_deref().unwrap_or_default()).map(|(_, row)| row)
+/// Returns the identity providers whose URL is a JWT's `iss` claim.
+fn named_providers<'a>(state: &'a State, jwt: &'a UnverifiedJwt) -> impl Iterator<Item = &'a IdentityProvider> {
+    state.providers_with_url(jwt.issuer.as_deref().unwrap_or_default()).map(|(_, row)| row)
 }
 
 /// Parses `{id}_{secret}`.

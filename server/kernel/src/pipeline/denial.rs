@@ -36,7 +36,7 @@ pub(crate) fn refusal(
     }
     let bindings = state.active_bindings(principal, &request.groups, request.context.now);
     // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
-    let is_cluster_wide = matches!(target, Target::Cluster | Target::Named(_) | Target::Issuer(_));
+    let is_cluster_wide = matches!(target, Target::Cluster | Target::Named(_) | Target::IdentityProvider(_));
     let is_visible = match principal {
         Principal::Agent(_) => has_own_target,
         _ => {
@@ -141,7 +141,7 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
 /// Returns the kind and name by which a refusal refers to `target`.
 fn describe_target(target: &Target) -> (&'static str, String) {
     match target {
-        Target::Cluster | Target::Named(_) | Target::Issuer(_) => ("resource", target.to_string()),
+        Target::Cluster | Target::Named(_) | Target::IdentityProvider(_) => ("resource", target.to_string()),
         Target::Namespace(ns) | Target::Ciphertext(ns, _) => ("namespace", ns.to_string()),
         Target::Key(_, key) => ("key", key.to_string()),
         Target::Entry(_, entry) => ("entry", entry.to_string()),

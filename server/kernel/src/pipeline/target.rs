@@ -1,7 +1,9 @@
 //! The resource that a request acts on. It is used for authorization, the audit record and revision checks.
 
 use state::State;
-use types::{AgentName, AliasName, EntryName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal};
+use types::{
+    AgentName, AliasName, EntryName, IdentityProviderName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
+};
 
 use crate::common::resource_name;
 use crate::common::resource_name::KeyOrAlias;
@@ -30,8 +32,8 @@ pub enum Target {
     Aliased(NamespaceName, AliasName, Option<KeyName>),
     /// The key that a ciphertext names, or `None` if the namespace has no such key. Refusals must not reveal which.
     Ciphertext(NamespaceName, Option<KeyName>),
-    /// `issuers/{name}`, with its provisioned users and groups.
-    Issuer(IssuerName),
+    /// `identityProviders/{name}`, with its provisioned users and groups.
+    IdentityProvider(IdentityProviderName),
     /// Another resource outside any namespace, such as `groups/sre`. It is authorized as the cluster.
     Named(String),
 }
@@ -85,7 +87,7 @@ impl Target {
             | Self::Alias(ns, _)
             | Self::Aliased(ns, ..)
             | Self::Ciphertext(ns, _) => Some(ns),
-            Self::Cluster | Self::Agent(_) | Self::Operator(_) | Self::Issuer(_) | Self::Named(_) => None,
+            Self::Cluster | Self::Agent(_) | Self::Operator(_) | Self::IdentityProvider(_) | Self::Named(_) => None,
         }
     }
 
@@ -109,7 +111,7 @@ impl std::fmt::Display for Target {
             Self::Entry(ns, entry) => write!(f, "namespaces/{ns}/entries/{entry}"),
             Self::Agent(agent) => write!(f, "agents/{agent}"),
             Self::Operator(operator) => write!(f, "operators/{operator}"),
-            Self::Issuer(issuer) => write!(f, "issuers/{issuer}"),
+            Self::IdentityProvider(provider) => write!(f, "identityProviders/{provider}"),
             Self::Named(name) => f.write_str(name),
             Self::Alias(ns, alias) | Self::Aliased(ns, alias, None) => write!(f, "namespaces/{ns}/aliases/{alias}"),
         }

@@ -11,13 +11,16 @@ impl Caller {
     /// authorized.
     ///
     /// This is the tenant of the audit log, with two exceptions. An admin is its own tenant, so that no namespace can
-    /// lock it out. Outside a namespace, an issuer's users are one tenant, because there can be any number of them.
+    /// lock it out. Outside a namespace, an identity provider's users are one tenant, because there can be any number
+    /// of them.
     pub fn tenant(&self, state: &State, namespace: Option<&NamespaceName>) -> Tenant {
         // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a share.
         let namespace = namespace.filter(|name| state.namespace(name).is_some());
         match (&self.principal, namespace) {
             _ if self.is_admin(state) => None,
-            (Principal::User(user), None) => Some(Tenant::Principal(Principal::Issuer(user.issuer().clone()))),
+            (Principal::User(user), None) => {
+                Some(Tenant::Principal(Principal::IdentityProvider(user.provider().clone())))
+            }
             (principal, _) => Tenant::of_call(principal, namespace, state.path_prefixes()),
         }
         .unwrap_or_else(|| Tenant::Principal(self.principal.clone()))

@@ -2,8 +2,8 @@
 
 use types::approvals::ApprovalKind;
 use types::{
-    AcmeAccountId, Action, AgentName, IssuerName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time,
-    TokenId,
+    AcmeAccountId, Action, AgentName, IdentityProviderName, NamespaceName, NodeId, OperatorName, Principal, Revision,
+    Time, TokenId,
 };
 
 use crate::model::Proposal;
@@ -102,8 +102,8 @@ pub(crate) enum Actor<'a> {
     Node(NodeId),
     /// Only this agent.
     Agent(&'a AgentName),
-    /// Only this issuer.
-    Issuer(&'a IssuerName),
+    /// Only this identity provider.
+    IdentityProvider(&'a IdentityProviderName),
     /// Only this ACME account.
     AcmeAccount(&'a NamespaceName, AcmeAccountId),
     /// The holder of the key of one of this namespace's certificates.
@@ -130,7 +130,7 @@ impl Actor<'_> {
             Self::AnyNode => is_node,
             Self::Node(node) => *actor == Principal::Node(node),
             Self::Agent(name) => matches!(actor, Principal::Agent(agent) if agent == name),
-            Self::Issuer(name) => matches!(actor, Principal::Issuer(issuer) if issuer == name),
+            Self::IdentityProvider(name) => matches!(actor, Principal::IdentityProvider(provider) if provider == name),
             Self::AcmeAccount(namespace, id) => *actor == Principal::AcmeAccount(namespace.clone(), id),
             Self::CertificateHolder(namespace) => *actor == Principal::CertificateHolder(namespace.clone()),
             Self::Joiner => *actor == Principal::JoinToken,

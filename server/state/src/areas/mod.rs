@@ -113,7 +113,7 @@ routes! {
     Audit => audit_logs,
     Policy => access::policies,
     Group => access::groups,
-    Issuer => access::issuers,
+    IdentityProvider => access::identity_providers,
     AccessToken => access::access_tokens,
     Scim => access::scim,
     Signal => access::signals,

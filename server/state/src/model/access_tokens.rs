@@ -71,7 +71,7 @@ pub enum AccessTokenCommand {
 pub enum TokenOrigin {
     /// An ID token: the token is a login.
     IdToken,
-    /// None: an admin created the token for an issuer's SCIM client.
+    /// None: an admin created the token for an identity provider's SCIM client.
     Scim,
     /// The login with this ID.
     Login(TokenId),
@@ -84,7 +84,7 @@ pub enum TokenOrigin {
         /// The authority that signed the SVID.
         authority: SpkiHash,
     },
-    /// A trusted issuer's JWT.
+    /// An identity provider's JWT.
     Jwt {
         /// The ID of the key that signed the JWT.
         key_id: String,
@@ -100,7 +100,7 @@ pub enum TokenOrigin {
     },
     /// The secret ID with this ID. The login ends with it.
     SecretIdLogin(TokenId),
-    /// A trusted issuer's JWT that a login role accepted. The login outlasts it.
+    /// An identity provider's JWT that a login role accepted. The login outlasts it.
     JwtLogin {
         /// The user that the JWT identified.
         user: UserId,
@@ -170,7 +170,7 @@ pub enum AccessTokenKind {
     Login,
     /// A token that a principal created for itself.
     Created,
-    /// The token of an issuer's SCIM client.
+    /// The token of an identity provider's SCIM client.
     Scim,
     /// A program's login with a login role.
     RoleLogin,

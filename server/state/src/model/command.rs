@@ -10,10 +10,10 @@ use super::{
     AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand,
     ClusterCommand, ComplianceCommand, CompromiseCommand, DetectionCommand, EntryCommand, ExternalAuthoritiesCommand,
-    FederationCommand, FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand,
-    KeyCommand, LoginRoleCommand, MountCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand,
-    PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand,
-    SignalCommand, SubjectCommand, UsageCommand,
+    FederationCommand, FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IdentityProviderCommand,
+    JoinTokenCommand, KeyCommand, LoginRoleCommand, MountCommand, NamespaceCommand, NodeCommand, OperatorCommand,
+    PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand,
+    ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -66,11 +66,11 @@ impl RequestOrigin {
 }
 
 macro_rules! commands {
-    ($($(#[$doc:meta])* $variant:ident($area:ty),)*) => {
+    ($($(#[$attribute:meta])* $variant:ident($area:ty),)*) => {
         /// A change to the replicated state. Each area's command converts to it with `into`.
         #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
         pub enum Command {
-            $($(#[$doc])* $variant($area),)*
+            $($(#[$attribute])* $variant($area),)*
         }
 
         $(impl From<$area> for Command {
@@ -126,11 +126,12 @@ commands! {
     Policy(PolicyCommand),
     /// Groups and their members.
     Group(GroupCommand),
-    /// Trusted issuers of JWTs.
-    Issuer(IssuerCommand),
+    /// Identity providers of JWTs.
+    #[serde(rename = "Issuer")]
+    IdentityProvider(IdentityProviderCommand),
     /// Logins and access tokens.
     AccessToken(AccessTokenCommand),
-    /// Users and groups that issuers provision.
+    /// Users and groups that identity providers provision.
     Scim(ScimCommand),
     /// Risk levels, device compliance and revoked sessions.
     Signal(SignalCommand),

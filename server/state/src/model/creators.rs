@@ -4,7 +4,8 @@ use ca::Serial;
 use serde::{Deserialize, Serialize};
 use types::{
     AcmeAccountId, AcmeKeyId, AgentName, AttestorName, Binding, CertificateProfileName, EntryName, GroupName,
-    IssuerName, LoginRoleName, Member, NamespaceName, NodeId, OperatorName, PolicyName, Scope, TokenId, TrustDomain,
+    IdentityProviderName, LoginRoleName, Member, NamespaceName, NodeId, OperatorName, PolicyName, Scope, TokenId,
+    TrustDomain,
 };
 
 use super::AccessTokenKind;
@@ -16,8 +17,9 @@ pub enum AccessItem {
     Operator(OperatorName),
     /// A node.
     Node(NodeId),
-    /// A trusted issuer.
-    Issuer(IssuerName),
+    /// An identity provider.
+    #[serde(rename = "Issuer")]
+    IdentityProvider(IdentityProviderName),
     /// A SCIM token. Logins and other access tokens end with the credential that obtained them.
     ScimToken(TokenId),
     /// An unused join token.
@@ -81,7 +83,7 @@ impl AccessItem {
         match self {
             Self::Operator(_) => "operator",
             Self::Node(_) => "node",
-            Self::Issuer(_) => "issuer",
+            Self::IdentityProvider(_) => "identity-provider",
             Self::ScimToken(_) => "scim-token",
             Self::JoinToken(_) => "join-token",
             Self::GroupMember(..) => "group-member",
@@ -114,7 +116,7 @@ impl std::fmt::Display for AccessItem {
         match self {
             Self::Operator(name) => write!(f, "operators/{name}"),
             Self::Node(id) => write!(f, "nodes/{}", id.0),
-            Self::Issuer(name) => write!(f, "issuers/{name}"),
+            Self::IdentityProvider(name) => write!(f, "identityProviders/{name}"),
             Self::LoginRole(name) => write!(f, "loginRoles/{name}"),
             Self::ScimToken(id) | Self::LoginSecret(id) => write!(f, "accessTokens/{id}"),
             Self::JoinToken(id) => write!(f, "tokens/{id}"),

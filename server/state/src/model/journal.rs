@@ -87,7 +87,7 @@ pub enum RevokedItem {
     SvidsRevoked(NamespaceName, ca::RevocationTarget, Option<u64>),
     /// A profile was denied in a namespace.
     ProfileDenied(NamespaceName, Profile),
-    /// A change to users, groups, issuers or policies.
+    /// A change to users, groups, identity providers or policies.
     Access(AccessEvent),
     /// A data subject's key was erased.
     SubjectErased(ErasedSubject),

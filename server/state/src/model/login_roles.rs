@@ -1,9 +1,9 @@
 //! Login roles, with which programs log in without an agent.
 
-use ca::issuer::JwtConditions;
+use access::provider::JwtConditions;
 use ca::pki::IpRange;
 use serde::{Deserialize, Serialize};
-use types::{IssuerName, LoginRoleName, Millis, NamespaceName, Revision, Time};
+use types::{IdentityProviderName, LoginRoleName, Millis, NamespaceName, Revision, Time};
 
 /// A change to a login role.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -62,8 +62,9 @@ pub struct LoginMethod {
 /// The JWTs that a login role accepts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginJwts {
-    /// Their trusted issuer.
-    pub issuer: IssuerName,
+    /// Their identity provider.
+    #[serde(rename = "issuer")]
+    pub provider: IdentityProviderName,
     /// What they must show.
     pub conditions: JwtConditions,
     /// Whether a login that names no role uses this one.

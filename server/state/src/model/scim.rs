@@ -1,17 +1,18 @@
-//! Users and groups that issuers provision through SCIM (RFC 7643). An attribute that is not set is empty.
+//! Users and groups that identity providers provision through SCIM (RFC 7643). An attribute that is not set is empty.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::{IssuerName, Time};
+use types::{IdentityProviderName, Time};
 
-/// A change to an issuer's users or groups. Updates name only what changes, so concurrent ones lose nothing.
+/// A change to a provider's users or groups. Updates name only what changes, so concurrent ones lose nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ScimCommand {
     /// Creates a user, who is active unless `change` says otherwise.
     CreateUser {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The user's SCIM ID.
         id: String,
         /// The attributes.
@@ -19,8 +20,9 @@ pub enum ScimCommand {
     },
     /// Changes a user. Deactivation ends the user's access, and a rename ends that of the old name.
     UpdateUser {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The user's SCIM ID.
         id: String,
         /// The attributes to change.
@@ -28,15 +30,17 @@ pub enum ScimCommand {
     },
     /// Deletes a user and ends their access.
     DeleteUser {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The user's SCIM ID.
         id: String,
     },
     /// Creates a group.
     CreateGroup {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The group's SCIM ID.
         id: String,
         /// The attributes and members.
@@ -44,8 +48,9 @@ pub enum ScimCommand {
     },
     /// Changes a group.
     UpdateGroup {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The group's SCIM ID.
         id: String,
         /// The attributes and members to change.
@@ -53,8 +58,9 @@ pub enum ScimCommand {
     },
     /// Deletes a group.
     DeleteGroup {
-        /// The issuer.
-        issuer: IssuerName,
+        /// The provider.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The group's SCIM ID.
         id: String,
     },
@@ -93,15 +99,15 @@ pub struct ScimGroupChange {
 /// A provisioned user.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScimUser {
-    /// The value of the issuer's username claim. Unique within the issuer, ignoring ASCII case.
+    /// The value of the provider's username claim. Unique within the provider, ignoring ASCII case.
     pub user_name: String,
-    /// The issuer's own ID for the user.
+    /// The provider's own ID for the user.
     pub external_id: String,
     /// The name to show.
     pub display_name: String,
     /// Whether the user may authenticate.
     pub is_active: bool,
-    /// Whether the issuer removed the `active` attribute, so that SCIM responses omit it.
+    /// Whether the provider removed the `active` attribute, so that SCIM responses omit it.
     pub is_active_unassigned: bool,
     /// IDs of the user's groups. They are stored here so that changing a large group rewrites only small rows.
     pub groups: BTreeSet<String>,
@@ -114,9 +120,9 @@ pub struct ScimUser {
 /// A provisioned group. Its members are in [`ScimUser::groups`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScimGroup {
-    /// The name that group mappings refer to. Unique within the issuer, ignoring ASCII case.
+    /// The name that group mappings refer to. Unique within the provider, ignoring ASCII case.
     pub display_name: String,
-    /// The issuer's own ID for the group.
+    /// The provider's own ID for the group.
     pub external_id: String,
     /// When the group was created.
     pub created: Time,

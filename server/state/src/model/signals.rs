@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 pub use types::Signals;
-use types::{IssuerName, Principal, RiskLevel, Time};
+use types::{IdentityProviderName, Principal, RiskLevel, Time};
 
 /// A change to the signals of principals.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SignalCommand {
     /// Applies a security event whose signature the leader has verified.
     Receive {
-        /// The issuer that signed the event.
-        issuer: IssuerName,
+        /// The identity provider that signed the event.
+        #[serde(rename = "issuer")]
+        provider: IdentityProviderName,
         /// The event.
         event: SecurityEvent,
     },
@@ -34,7 +35,7 @@ pub struct SecurityEvent {
     pub id: String,
     /// The last segment of the event's type, such as `session-revoked`.
     pub kind: String,
-    /// When the event happened, according to the issuer.
+    /// When the event happened, according to the identity provider.
     pub time: Time,
     /// The keys of the rows to change, from [`Signals::key`] and its variants.
     pub subjects: BTreeSet<Principal>,

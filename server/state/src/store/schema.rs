@@ -8,9 +8,9 @@ use ca::{RevocationTarget, Serial};
 use types::detection::Window;
 use types::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, AgentName, AliasName, AttestorName, Binding, CertificateIssuerName,
-    CertificateProfileName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName,
-    KeyId, KeyName, LoginRoleName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision,
-    RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
+    CertificateProfileName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IdentityProviderName,
+    IndicatorListName, KeyId, KeyName, LoginRoleName, NamespaceName, NodeId, OperatorName, PostureReport, Principal,
+    RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
 };
 
 use super::codec::{DecodeError, decode_row};
@@ -21,10 +21,10 @@ use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
     CheckStatus, Cluster, ComplianceException, CompromiseRecovery, Destruction, ErasureReport, Federation, Finding,
-    FindingId, GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node,
-    Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response,
-    RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token,
-    Version, VersionKey,
+    FindingId, GenerationHistory, Group, Hold, IdempotencyRecord, IdentityProvider, JournalRow, LastUse, Namespace,
+    Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report,
+    Response, RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation,
+    Token, Version, VersionKey,
 };
 
 /// The table number of [`Progress`]. That row changes with every entry, so it is kept outside a [`Table`] and hashed on
@@ -185,13 +185,14 @@ tables! {
     /// Keyed by the cluster or a namespace. A row is kept when its last policy is deleted, so its revision only grows.
     42 policy_set_table: Table<Scope, PolicySet>, plain(put_policy_set, remove_policy_set);
     43 group_table: Table<GroupName, Group>, custom(State::put_group);
-    44 issuer_table: Table<IssuerName, Issuer>, plain(put_issuer, remove_issuer);
-    /// Logins, and the tokens that principals and issuers use as bearer credentials.
+    44 identity_provider_table: Table<IdentityProviderName, IdentityProvider>,
+        plain(put_identity_provider, remove_identity_provider);
+    /// Logins, and the tokens that principals and identity providers use as bearer credentials.
     45 access_token_table: HotTable<TokenId, AccessToken>, custom(State::put_access_token);
-    /// Keyed by issuer and SCIM ID.
-    46 scim_user_table: Table<(IssuerName, String), ScimUser>, custom(State::put_scim_user);
-    /// Keyed by issuer and SCIM ID.
-    47 scim_group_table: Table<(IssuerName, String), ScimGroup>, custom(State::put_scim_group);
+    /// Keyed by identity provider and SCIM ID.
+    46 scim_user_table: Table<(IdentityProviderName, String), ScimUser>, custom(State::put_scim_user);
+    /// Keyed by identity provider and SCIM ID.
+    47 scim_group_table: Table<(IdentityProviderName, String), ScimGroup>, custom(State::put_scim_group);
     48 signals_table: HotTable<Principal, Signals>, custom(State::put_signals);
     49 posture_table: HotTable<AgentName, PostureReport>, plain(put_posture, remove_posture);
     50 rule_table: Table<RuleName, Authored<String>>, plain(put_rule, remove_rule);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use ca::Serial;
 use kms::key::ChangeStamp;
 use types::{
-    AcmeOrderId, AgentName, AliasName, Binding, EntryName, GroupName, IssuerName, KeyId, KeyName, LoginRoleName,
-    NamespaceName, NodeId, OperatorName, Principal, RequestId, Revision, SpkiHash, SubjectHash, TokenId,
+    AcmeOrderId, AgentName, AliasName, Binding, EntryName, GroupName, IdentityProviderName, KeyId, KeyName,
+    LoginRoleName, NamespaceName, NodeId, OperatorName, Principal, RequestId, Revision, SpkiHash, SubjectHash, TokenId,
 };
 
 use super::State;
@@ -296,25 +296,25 @@ impl State {
         }
     }
 
-    pub(crate) fn put_scim_user(&mut self, key: (IssuerName, String), row: ScimUser) {
+    pub(crate) fn put_scim_user(&mut self, key: (IdentityProviderName, String), row: ScimUser) {
         self.remove_scim_user(&key);
         self.indexes.scim.set_user(&key, &row, true);
         self.scim_user_table.put(key, row);
     }
 
-    pub(crate) fn remove_scim_user(&mut self, key: &(IssuerName, String)) {
+    pub(crate) fn remove_scim_user(&mut self, key: &(IdentityProviderName, String)) {
         if let Some(old) = self.scim_user_table.remove(key) {
             self.indexes.scim.set_user(key, &old, false);
         }
     }
 
-    pub(crate) fn put_scim_group(&mut self, key: (IssuerName, String), row: ScimGroup) {
+    pub(crate) fn put_scim_group(&mut self, key: (IdentityProviderName, String), row: ScimGroup) {
         self.remove_scim_group(&key);
         self.indexes.scim.set_group(&key, &row, true);
         self.scim_group_table.put(key, row);
     }
 
-    pub(crate) fn remove_scim_group(&mut self, key: &(IssuerName, String)) {
+    pub(crate) fn remove_scim_group(&mut self, key: &(IdentityProviderName, String)) {
         if let Some(old) = self.scim_group_table.remove(key) {
             self.indexes.scim.set_group(key, &old, false);
         }

@@ -1,15 +1,15 @@
 //! Tests of the lifetime, limits and revocation of logins and access tokens.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::issuer::{LoginSettings, TrustedIssuer};
+use access::provider::{LoginSettings, ProviderConfig};
 use state::{
-    AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, IssuerCommand, NamespaceCommand, OperatorCommand,
-    Reply, RevocationAction, TokenGrant, TokenOrigin,
+    AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, IdentityProviderCommand, NamespaceCommand,
+    OperatorCommand, Reply, RevocationAction, TokenGrant, TokenOrigin,
 };
 use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_LINK_TTL, LOGINS_PER_USER_MAX};
 use types::{
-    Authentication, CredentialKind, IssuerName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason,
-    SpkiHash, Time, TokenId,
+    Authentication, CredentialKind, IdentityProviderName, Millis, NamespaceName, NodeId, OperatorName, Principal,
+    Reason, SpkiHash, Time, TokenId,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
@@ -19,21 +19,23 @@ use crate::trust::{revocation_command, svid_serial};
 const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
 const ALICE: &str = "users/corp/alice";
 
-fn corp() -> IssuerName {
-    IssuerName::parse("corp").expect("valid name")
+fn corp() -> IdentityProviderName {
+    IdentityProviderName::parse("corp").expect("valid name")
 }
 
-fn issuer() -> TrustedIssuer {
-    TrustedIssuer { login: Some(LoginSettings::new("cli")), ..TrustedIssuer::new("https://corp.example", KEYS) }
+fn provider() -> ProviderConfig {
+    ProviderConfig { login: Some(LoginSettings::new("cli")), ..ProviderConfig::new("https://corp.example", KEYS) }
 }
 
-fn set_issuer(cluster: &mut Cluster, issuer: TrustedIssuer) {
-    cluster.execute(IssuerCommand::Set { name: corp(), issuer: Box::new(issuer) }).expect("sets the issuer");
+fn set_provider(cluster: &mut Cluster, provider: ProviderConfig) {
+    cluster
+        .execute(IdentityProviderCommand::Set { name: corp(), provider: Box::new(provider) })
+        .expect("sets the identity provider");
 }
 
-fn cluster_with_issuer() -> Cluster {
+fn cluster_with_provider() -> Cluster {
     let mut cluster = Cluster::initialized();
-    set_issuer(&mut cluster, issuer());
+    set_provider(&mut cluster, provider());
     cluster
 }
 
@@ -59,7 +61,7 @@ fn rejection(cluster: &Cluster, id: u8, now: Time) -> Option<&'static str> {
 
 #[test]
 fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let (id, revision) = (TokenId([1; 16]), cluster.state.global_revision());
     assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
     assert_eq!(create(&mut cluster, ALICE, 2, TokenOrigin::Login(id)), Ok(()));
@@ -82,7 +84,7 @@ fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
 
 /// Logs Alice in with the ID 1, and creates links from that login. The code hash of each is the complement of its ID.
 fn cluster_with_links(ids: &[u8]) -> Cluster {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, ALICE, 1, TokenOrigin::IdToken).expect("logs in");
     let login = cluster.state.access_token(&TokenId([1; 16])).expect("row exists").grant.clone();
     for &id in ids {
@@ -134,7 +136,7 @@ fn login_links_and_their_sessions_end_with_the_creating_login() {
 
 #[test]
 fn one_user_cannot_use_up_the_logins() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     for id in (0..=u8::MAX).take(LOGINS_PER_USER_MAX) {
         assert_eq!(create(&mut cluster, ALICE, id, TokenOrigin::IdToken), Ok(()));
     }
@@ -146,33 +148,33 @@ fn one_user_cannot_use_up_the_logins() {
 fn each_alternative_of_a_required_claim_is_validated() {
     for (condition, is_valid) in [("hd=a || hd=b", true), ("hd=a || b", false), ("hd=a* || hd=b", true), ("hd=*", true)]
     {
-        let issuer = Box::new(TrustedIssuer { required_claims: vec![condition.to_owned()], ..issuer() });
-        let reply = Cluster::initialized().execute(IssuerCommand::Set { name: corp(), issuer });
+        let provider = Box::new(ProviderConfig { required_claims: vec![condition.to_owned()], ..provider() });
+        let reply = Cluster::initialized().execute(IdentityProviderCommand::Set { name: corp(), provider });
         assert_eq!(reply.is_ok(), is_valid, "{condition}");
     }
 }
 
 #[test]
-fn issuer_changes_end_the_logins_that_they_affect() {
+fn provider_changes_end_the_logins_that_they_affect() {
     let login = |client_id, ttl| Some(LoginSettings { ttl, ..LoginSettings::new(client_id) });
     for (changed, expected) in [
-        (TrustedIssuer { mesh_audiences: vec!["shop".to_owned()], ..issuer() }, None),
-        (TrustedIssuer { login: login("cli", Millis::from_hours(2)), ..issuer() }, None),
-        (TrustedIssuer { login: login("cli", Millis::from_secs(60)), ..issuer() }, Some("revoked")),
-        (TrustedIssuer { login: None, ..issuer() }, Some("revoked")),
-        (TrustedIssuer { username_claim: "email".to_owned(), ..issuer() }, Some("revoked")),
-        (TrustedIssuer { keys: KEYS.replace("11qY", "22qY"), ..issuer() }, Some("revoked")),
+        (ProviderConfig { mesh_audiences: vec!["shop".to_owned()], ..provider() }, None),
+        (ProviderConfig { login: login("cli", Millis::from_hours(2)), ..provider() }, None),
+        (ProviderConfig { login: login("cli", Millis::from_secs(60)), ..provider() }, Some("revoked")),
+        (ProviderConfig { login: None, ..provider() }, Some("revoked")),
+        (ProviderConfig { username_claim: "email".to_owned(), ..provider() }, Some("revoked")),
+        (ProviderConfig { keys: KEYS.replace("11qY", "22qY"), ..provider() }, Some("revoked")),
     ] {
-        let mut cluster = cluster_with_issuer();
+        let mut cluster = cluster_with_provider();
         assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
-        set_issuer(&mut cluster, changed.clone());
+        set_provider(&mut cluster, changed.clone());
         assert_eq!(rejection(&cluster, 1, INIT_TIME), expected, "{changed:?}");
     }
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
-    cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deletes");
-    set_issuer(&mut cluster, issuer());
-    assert_eq!(rejection(&cluster, 1, INIT_TIME), Some("revoked"), "a new issuer should not inherit logins");
+    cluster.execute(IdentityProviderCommand::Delete { name: corp() }).expect("deletes");
+    set_provider(&mut cluster, provider());
+    assert_eq!(rejection(&cluster, 1, INIT_TIME), Some("revoked"), "a new identity provider should not inherit logins");
 }
 
 #[test]

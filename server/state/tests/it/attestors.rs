@@ -1,7 +1,7 @@
 //! Tests of the issuer keys and fetch errors that are stored for an attestor.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::attest::{TokenIssuer};
+use ca::attest::TokenIssuer;
 use ca::{Attestor, Template, TrustSource};
 use state::{AttestorCommand, Command, Reply};
 use types::{AttestorName, NamespaceName, NodeId, Principal, Reason, Revision};

@@ -2,14 +2,11 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::ProviderConfig;
-use state::{
-    AccessTokenCommand, AwsSession, Command, IdentityProviderCommand,
-    TokenOrigin,
-};
+use state::{AccessTokenCommand, AwsSession, Command, IdentityProviderCommand, TokenOrigin};
 use types::limits::AWS_REVOCATIONS_MAX;
-use types::{Authentication, IdentityProviderName, Revision, };
+use types::{Authentication, IdentityProviderName, Revision};
 
-use crate::common::{Cluster, INIT_TIME, default_ns};
+use crate::common::{Cluster, INIT_TIME, default_ns, key};
 use crate::compromise::remove_compromised;
 use crate::membership::join;
 use crate::responses::{HOUR, NODES, alert, as_leader, enforcing, principal};
@@ -18,17 +15,19 @@ use crate::signals::at;
 const ALICE: &str = "users/corp/Alice";
 const BOB: &str = "users/corp/bob";
 
-fn corp() -> IssuerName {
-    IssuerName::parse("corp").expect("valid name")
+fn corp() -> IdentityProviderName {
+    IdentityProviderName::parse("corp").expect("valid name")
 }
 
-fn issuer() -> TrustedIssuer {
-    let (required_claims, base) = (vec!["hd=corp".to_owned()], TrustedIssuer::new("https://corp.example", ""));
-    TrustedIssuer { uses_discovery: true, accepts_bearer_jwts: true, required_claims, ..base }
+fn provider() -> ProviderConfig {
+    let (required_claims, base) = (vec!["hd=corp".to_owned()], ProviderConfig::new("https://corp.example", ""));
+    ProviderConfig { uses_discovery: true, accepts_bearer_jwts: true, required_claims, ..base }
 }
 
-fn set_issuer(cluster: &mut Cluster, issuer: TrustedIssuer) {
-    cluster.execute(IssuerCommand::Set { name: corp(), issuer: Box::new(issuer) }).expect("sets the issuer");
+fn set_provider(cluster: &mut Cluster, provider: ProviderConfig) {
+    cluster
+        .execute(IdentityProviderCommand::Set { name: corp(), provider: Box::new(provider) })
+        .expect("sets the identity provider");
 }
 
 /// Returns a JWK set with these IDs and keys.
@@ -38,19 +37,19 @@ fn jwks(keys: &[(&str, u8)]) -> String {
 }
 
 fn discover(cluster: &mut Cluster, keys: &[(&str, u8)]) {
-    let revision = cluster.state.issuer(&corp()).expect("exists").set_revision;
-    let command = IssuerCommand::UpdateKeys { name: corp(), revision, keys: jwks(keys) };
-    as_leader(cluster, 0, Command::Issuer(command)).expect("updates the keys");
+    let revision = cluster.state.identity_provider(&corp()).expect("exists").set_revision;
+    let command = IdentityProviderCommand::UpdateKeys { name: corp(), revision, keys: jwks(keys) };
+    as_leader(cluster, 0, Command::IdentityProvider(command)).expect("updates the keys");
 }
 
 fn revoke_all(cluster: &mut Cluster, holder: &str) {
     cluster.execute(AccessTokenCommand::RevokeAll { principal: principal(holder) }).expect("revokes");
 }
 
-/// Returns a cluster whose issuer has the keys `a` and `b`.
-fn cluster_with_issuer() -> Cluster {
+/// Returns a cluster whose identity provider has the keys `a` and `b`.
+fn cluster_with_provider() -> Cluster {
     let mut cluster = enforcing();
-    set_issuer(&mut cluster, issuer());
+    set_provider(&mut cluster, provider());
     discover(&mut cluster, &[("a", 1), ("b", 2)]);
     cluster
 }
@@ -79,7 +78,7 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
     /// Checks whether `change` revokes Alice's session from the key `a`, and Bob's from the key `b`.
     #[track_caller]
     fn check(expected: [bool; 2], change: fn(&mut Cluster)) {
-        let mut cluster = cluster_with_issuer();
+        let mut cluster = cluster_with_provider();
         let sessions = [session(&cluster, ALICE, "a"), session(&cluster, BOB, "b")];
         change(&mut cluster);
         assert_eq!(sessions.map(|session| is_revoked(&cluster, &session)), expected);
@@ -91,7 +90,7 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
     check([false, false], |cluster| revoke_all(cluster, "users/corp/carol"));
     check([false, false], |cluster| discover(cluster, &[("a", 1), ("b", 2), ("c", 3)]));
     check([false, false], |cluster| {
-        set_issuer(cluster, TrustedIssuer { mesh_audiences: vec!["shop".to_owned()], ..issuer() });
+        set_provider(cluster, ProviderConfig { mesh_audiences: vec!["shop".to_owned()], ..provider() });
     });
 
     check([true, false], |cluster| revoke_all(cluster, ALICE));
@@ -104,7 +103,9 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
         discover(cluster, &[("b", 2)]);
         discover(cluster, &[("a", 3), ("b", 2)]);
     });
-    check([true, true], |cluster| set_issuer(cluster, TrustedIssuer { groups_claim: "teams".to_owned(), ..issuer() }));
+    check([true, true], |cluster| {
+        set_provider(cluster, ProviderConfig { groups_claim: "teams".to_owned(), ..provider() })
+    });
     check([true, true], |cluster| {
         let node = join(cluster, 2, false);
         remove_compromised(cluster, node);
@@ -112,23 +113,23 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
 
     // A later change does not bring a session back.
     check([true, true], |cluster| {
-        set_issuer(cluster, TrustedIssuer { accepts_bearer_jwts: false, ..issuer() });
-        set_issuer(cluster, issuer());
+        set_provider(cluster, ProviderConfig { accepts_bearer_jwts: false, ..provider() });
+        set_provider(cluster, provider());
     });
     check([true, true], |cluster| {
-        cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deletes");
-        set_issuer(cluster, issuer());
+        cluster.execute(IdentityProviderCommand::Delete { name: corp() }).expect("deletes");
+        set_provider(cluster, provider());
         discover(cluster, &[("a", 1), ("b", 2)]);
     });
     check([true, false], |cluster| {
         discover(cluster, &[("b", 2)]);
-        set_issuer(cluster, TrustedIssuer { uses_discovery: false, keys: jwks(&[("b", 2)]), ..issuer() });
+        set_provider(cluster, ProviderConfig { uses_discovery: false, keys: jwks(&[("b", 2)]), ..provider() });
     });
 }
 
 #[test]
 fn full_table_applies_its_oldest_revocation_to_everyone() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let (of_alice, older) = (session(&cluster, ALICE, "a"), session(&cluster, BOB, "b"));
     revoke_all(&mut cluster, ALICE);
     let newer = session(&cluster, BOB, "b");

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use access::mesh::MeshChange;
 use ca::RevocationTarget;
-use ca::mesh::MeshChange;
 use state::{
     AccessTokenCommand, Command, MeshFeed, MeshSnapshot, ResponseCommand, RevocationAction, RevocationCommand,
     SignalCommand, TokenGrant, TokenOrigin,

@@ -1,15 +1,12 @@
 //! Tests of the table of creators, through what a revoked operator leaves behind.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
+use access::provider::{LoginSettings, ProviderConfig};
 use ca::Parent;
-use ca::issuer::{LoginSettings, TrustedIssuer};
-use state::{
-    Command, EntryBody, EntryCommand, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand,
-};
+use state::{Command, EntryBody, EntryCommand, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand};
 use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use types::{
-    Binding, EntryName, GroupName, IdentityProviderName, Member, Millis, OperatorName, Principal, Role,
-    Scope, SpkiHash,
+    Binding, EntryName, GroupName, IdentityProviderName, Member, Millis, OperatorName, Principal, Role, Scope, SpkiHash,
 };
 
 use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, snapshot_bytes};
@@ -31,14 +28,14 @@ fn enroll(name: &str, key: u8) -> OperatorCommand {
     OperatorCommand::Enroll { name: operator(name), spki: SpkiHash([key; 32]), expires }
 }
 
-fn issuer(name: &str) -> IssuerName {
-    IssuerName::parse(name).expect("valid name")
+fn identity_provider(name: &str) -> IdentityProviderName {
+    IdentityProviderName::parse(name).expect("valid name")
 }
 
-fn set_issuer(name: &str, client: &str) -> IssuerCommand {
+fn set_provider(name: &str, client: &str) -> IdentityProviderCommand {
     let login = Some(LoginSettings::new(client));
-    let config = TrustedIssuer { login, ..TrustedIssuer::new(&format!("https://{name}.example"), KEYS) };
-    IssuerCommand::Set { name: issuer(name), issuer: Box::new(config) }
+    let config = ProviderConfig { login, ..ProviderConfig::new(&format!("https://{name}.example"), KEYS) };
+    IdentityProviderCommand::Set { name: identity_provider(name), provider: Box::new(config) }
 }
 
 fn entry(name: &str) -> (EntryName, EntryBody) {
@@ -59,9 +56,9 @@ fn left_by_mallory(cluster: &Cluster) -> Vec<String> {
 fn deleting_a_link_of_the_chain_hides_nothing() {
     let mut cluster = Cluster::initialized();
     run(&mut cluster, MALLORY, enroll("second", 10));
-    run(&mut cluster, "operators/second", set_issuer("own", "cli"));
+    run(&mut cluster, "operators/second", set_provider("own", "cli"));
     run(&mut cluster, "users/own/anyone", enroll("third", 11));
-    run(&mut cluster, "operators/third", IssuerCommand::Delete { name: issuer("own") });
+    run(&mut cluster, "operators/third", IdentityProviderCommand::Delete { name: identity_provider("own") });
     run(&mut cluster, "operators/third", OperatorCommand::Revoke { name: operator("second") });
     assert_eq!(left_by_mallory(&cluster), ["operators/third (indirect)"]);
 }
@@ -69,7 +66,7 @@ fn deleting_a_link_of_the_chain_hides_nothing() {
 #[test]
 fn holder_of_a_role_that_she_granted_acts_for_her() {
     let mut cluster = Cluster::initialized();
-    run(&mut cluster, ROOT, set_issuer("corp", "cli"));
+    run(&mut cluster, ROOT, set_provider("corp", "cli"));
     let principal = Principal::parse("users/corp/mallory").expect("valid principal");
     let binding = Binding { principal, role: Role::Admin, scope: Scope::Cluster };
     run(&mut cluster, MALLORY, RoleCommand::Grant(binding.clone()));
@@ -136,17 +133,17 @@ fn member_that_replaces_itself_in_one_command_hides_nothing() {
 fn her_change_counts_until_the_item_is_deleted() {
     let mut cluster = Cluster::initialized();
     for (actor, client) in [(ROOT, "a"), (MALLORY, "b"), (ROOT, "c")] {
-        run(&mut cluster, actor, set_issuer("corp", client));
+        run(&mut cluster, actor, set_provider("corp", client));
     }
     run(&mut cluster, ROOT, create_entry("api"));
     let (name, body) = entry("api");
     let body = EntryBody { selectors: vec!["unix:uid:666".to_owned()], ..body };
     run(&mut cluster, MALLORY, EntryCommand::Update { namespace: default_ns(), name: name.clone(), body });
-    assert_eq!(left_by_mallory(&cluster), ["issuers/corp", "namespaces/default/entries/api"]);
+    assert_eq!(left_by_mallory(&cluster), ["identityProviders/corp", "namespaces/default/entries/api"]);
 
     run(&mut cluster, ROOT, EntryCommand::Delete { namespace: default_ns(), name });
     run(&mut cluster, ROOT, create_entry("api"));
-    assert_eq!(left_by_mallory(&cluster), ["issuers/corp"]);
+    assert_eq!(left_by_mallory(&cluster), ["identityProviders/corp"]);
 }
 
 /// The table is filled by comparing trees, whose shape differs between a node that loaded a snapshot and one that did not.

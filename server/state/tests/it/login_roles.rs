@@ -1,18 +1,18 @@
 //! Tests of login roles, and of renewable and child tokens.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::issuer::JwtConditions;
+use access::provider::JwtConditions;
 use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings};
 use state::{
-    AccessTokenCommand, IssuerCommand, LoginRoleCommand, OperatorCommand, RevocationAction, State, TokenGrant,
-    TokenOrigin,
+    AccessTokenCommand, IdentityProviderCommand, LoginRoleCommand, OperatorCommand, RevocationAction, State,
+    TokenGrant, TokenOrigin,
 };
 use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
 use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, TokenId, UserId};
 
 use crate::common::{Cluster, default_ns, proposal, refusal_reason, root};
 use crate::journal::{build_journal, open_next_generation, reconcile};
-use crate::signals::{at, cluster_with_issuer, corp, jump_to};
+use crate::signals::{at, cluster_with_provider, corp, jump_to};
 use crate::trust::revocation_command;
 
 const SECRET_ID: u16 = 1;
@@ -63,7 +63,7 @@ fn renewable(cluster: &mut Cluster, holder: Principal, number: u16, origin: Toke
 }
 
 fn populated() -> Cluster {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     set(&mut cluster, settings(None));
     let imported = TokenOrigin::SecretId { is_imported: true };
     for (number, origin) in [(SECRET_ID, imported), (FIXED_TOKEN, TokenOrigin::FixedToken)] {
@@ -154,18 +154,18 @@ fn quarantine_suspends_every_credential_of_a_login_role() {
 }
 
 #[test]
-fn narrowing_a_role_or_its_issuer_ends_its_logins() {
+fn narrowing_a_role_or_its_provider_ends_its_logins() {
     let role = |accounts: &[&str]| {
         let service_accounts = accounts.iter().map(ToString::to_string).collect();
         let conditions = JwtConditions { service_accounts, ..JwtConditions::default() };
-        settings(Some(LoginJwts { issuer: corp(), conditions, is_default: false }))
+        settings(Some(LoginJwts { provider: corp(), conditions, is_default: false }))
     };
     let log_in = |cluster: &mut Cluster, number| {
         let (holder, user) = (workload(cluster), UserId::new(corp(), "job").expect("valid name"));
         let origin = TokenOrigin::JwtLogin { user, authentication: Box::default() };
         assert_eq!(renewable(cluster, holder, number, origin), None);
     };
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     set(&mut cluster, role(&["pay/a"]));
     log_in(&mut cluster, 1);
     set(&mut cluster, role(&["pay/a", "pay/b"]));
@@ -179,11 +179,11 @@ fn narrowing_a_role_or_its_issuer_ends_its_logins() {
     assert!(!works(&cluster.state, 3));
 
     log_in(&mut cluster, 2);
-    let mut issuer = Box::new(cluster.state.issuer(&corp()).expect("exists").issuer.clone());
-    issuer.required_claims.push("org=acme".to_owned());
-    cluster.execute(IssuerCommand::Set { name: corp(), issuer }).expect("sets the issuer");
+    let mut provider = Box::new(cluster.state.identity_provider(&corp()).expect("exists").config.clone());
+    provider.required_claims.push("org=acme".to_owned());
+    cluster.execute(IdentityProviderCommand::Set { name: corp(), provider }).expect("sets the identity provider");
     assert!(!works(&cluster.state, 2));
-    cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deletes the issuer");
+    cluster.execute(IdentityProviderCommand::Delete { name: corp() }).expect("deletes the identity provider");
     assert_eq!(cluster.state.selected_login_role("approle", "id"), None);
 }
 
@@ -221,7 +221,7 @@ fn restore_ends_role_logins_and_revives_no_secret() {
 
 #[test]
 fn revoking_an_operator_lists_its_login_roles_and_revokes_their_secrets() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let (name, eve) = (OperatorName::parse("eve").expect("valid name"), Principal::parse("operators/eve"));
     let enroll = OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([0x61; 32]), expires: at(86_400) };
     cluster.execute(enroll).expect("enrolls");

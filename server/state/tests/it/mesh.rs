@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use access::mesh::{MeshChange, MeshGroup};
+use access::provider::ProviderConfig;
 use ca::RevocationTarget;
-use ca::issuer::TrustedIssuer;
-use ca::mesh::{MeshChange, MeshGroup};
 use state::{
-    AgentCommand, Command, GroupCommand, IssuerCommand, JoinKind, JoinTokenCommand, MeshFeed, MeshSnapshot, Outcome,
-    PolicyCommand, PostureCommand, RevocationAction, RevocationCommand, ScimCommand, ScimGroupChange, SignalCommand,
-    State,
+    AgentCommand, Command, GroupCommand, IdentityProviderCommand, JoinKind, JoinTokenCommand, MeshFeed, MeshSnapshot,
+    Outcome, PolicyCommand, PostureCommand, RevocationAction, RevocationCommand, ScimCommand, ScimGroupChange,
+    SignalCommand, State,
 };
 use types::{
     AgentName, GroupName, Member, Millis, NamespaceName, PolicyName, Posture, Principal, Reason, RiskLevel, SpkiHash,
@@ -19,7 +19,7 @@ use types::{
 
 use crate::common::{Cluster, INIT_TIME, edge, proposal};
 use crate::journal::{build_journal, open_next_generation, reconcile};
-use crate::signals::{cluster_with_issuer, corp, send};
+use crate::signals::{cluster_with_provider, corp, send};
 use crate::{roles, scim};
 
 /// An agent's feed on a node that has no other agents.
@@ -166,7 +166,7 @@ fn restore_drops_posture() {
 
 #[test]
 fn feed_follows_the_members_of_provisioned_groups() {
-    let (mut cluster, mut feed) = (cluster_with_issuer(), Feed::default());
+    let (mut cluster, mut feed) = (cluster_with_provider(), Feed::default());
     let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
     let mut next_members = |cluster: &Cluster| {
         feed.advance(&cluster.state, &namespaces).iter().find_map(|change| {
@@ -179,12 +179,12 @@ fn feed_follows_the_members_of_provisioned_groups() {
     }
     send(&mut cluster, 0, scim::create_group(["1", "2", "3"].map(str::to_owned).into())).expect("created");
     assert_eq!(next_members(&cluster), None, "no group maps the provisioned group");
-    cluster.execute(roles::create_group("sre", &["issuers/corp/groups/Engineering"])).expect("created");
+    cluster.execute(roles::create_group("sre", &["identityProviders/corp/groups/Engineering"])).expect("created");
     assert_eq!(next_members(&cluster).as_deref(), Some("alice bob carol"));
 
     let rename_group = |name: &str| {
         let change = ScimGroupChange { display_name: Some(name.to_owned()), ..ScimGroupChange::default() };
-        ScimCommand::UpdateGroup { issuer: corp(), id: "g".into(), change }
+        ScimCommand::UpdateGroup { provider: corp(), id: "g".into(), change }
     };
     for (command, expected) in [
         (scim::update("4", None, Some(false)), None),
@@ -195,7 +195,7 @@ fn feed_follows_the_members_of_provisioned_groups() {
         (scim::delete("3"), Some("alicia")),
         // The mapping follows the group.
         (rename_group("Sales"), Some("alicia")),
-        (ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }, Some("")),
+        (ScimCommand::DeleteGroup { provider: corp(), id: "g".into() }, Some("")),
     ] {
         send(&mut cluster, 0, command.clone()).expect("accepted");
         assert_eq!(next_members(&cluster).as_deref(), expected, "{command:?}");
@@ -203,18 +203,21 @@ fn feed_follows_the_members_of_provisioned_groups() {
 }
 
 #[test]
-fn feed_adds_and_removes_issuers_and_signals() {
-    let (mut cluster, mut feed) = (cluster_with_issuer(), Feed::default());
+fn feed_adds_and_removes_providers_and_signals() {
+    let (mut cluster, mut feed) = (cluster_with_provider(), Feed::default());
     let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
     let mut next = |cluster: &Cluster| feed.advance(&cluster.state, &namespaces);
-    assert!(!next(&cluster).iter().any(|change| matches!(change, MeshChange::Issuer(..))), "it has no mesh audience");
+    assert!(
+        !next(&cluster).iter().any(|change| matches!(change, MeshChange::IdentityProvider(..))),
+        "it has no mesh audience"
+    );
 
-    let plain = cluster.state.issuer(&corp()).expect("exists").issuer.clone();
-    let for_mesh = TrustedIssuer { mesh_audiences: vec!["shop".to_owned()], ..plain.clone() };
-    for (issuer, is_sent) in [(&for_mesh, true), (&plain, false), (&for_mesh, true)] {
-        let issuer = Box::new(issuer.clone());
-        cluster.execute(IssuerCommand::Set { name: corp(), issuer: issuer.clone() }).expect("set");
-        assert_eq!(next(&cluster), [MeshChange::Issuer(corp(), is_sent.then_some(issuer))]);
+    let plain = cluster.state.identity_provider(&corp()).expect("exists").config.clone();
+    let for_mesh = ProviderConfig { mesh_audiences: vec!["shop".to_owned()], ..plain.clone() };
+    for (provider, is_sent) in [(&for_mesh, true), (&plain, false), (&for_mesh, true)] {
+        let provider = Box::new(provider.clone());
+        cluster.execute(IdentityProviderCommand::Set { name: corp(), provider: provider.clone() }).expect("set");
+        assert_eq!(next(&cluster), [MeshChange::IdentityProvider(corp(), is_sent.then_some(provider))]);
     }
 
     let alice = Principal::parse("users/corp/alice").expect("valid principal");
@@ -223,6 +226,6 @@ fn feed_adds_and_removes_issuers_and_signals() {
         next(&cluster).as_slice(),
         [MeshChange::Signals(key, Some(row))] if *key == alice && row.risk == RiskLevel::High
     ));
-    cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deleted");
-    assert_eq!(next(&cluster), [MeshChange::Issuer(corp(), None), MeshChange::Signals(alice, None)]);
+    cluster.execute(IdentityProviderCommand::Delete { name: corp() }).expect("deleted");
+    assert_eq!(next(&cluster), [MeshChange::IdentityProvider(corp(), None), MeshChange::Signals(alice, None)]);
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ca::mesh::MeshChange;
+use access::mesh::MeshChange;
 use state::{
     EntryBody, EntryCommand, NamespaceCommand, NamespaceSettings, RevocationAction, RevocationCommand, RoleCommand,
 };

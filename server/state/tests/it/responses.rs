@@ -13,7 +13,7 @@ use types::{
 };
 
 use crate::common::{Cluster, INIT_TIME, agent, proposal, root};
-use crate::signals::{at, cluster_with_issuer};
+use crate::signals::{at, cluster_with_provider};
 
 pub(crate) const API: &str = "spiffe://example.org/ns/default/api";
 /// The source of evidence that a node authenticated. Any other name is that of an agent, which may be followed by
@@ -22,9 +22,9 @@ pub(crate) const NODES: &str = "nodes";
 /// The default duration of a response, in seconds.
 pub(crate) const HOUR: u64 = 3_600;
 
-/// Returns a cluster in enforce mode, with the issuer `corp` and the agents `a`, `b` and `c`.
+/// Returns a cluster in enforce mode, with the identity provider `corp` and the agents `a`, `b` and `c`.
 pub(crate) fn enforcing() -> Cluster {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     for (number, name) in [(0x51, "a"), (0x52, "b"), (0x53, "c")] {
         let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], at(HOUR));
         let (kind, allowed_namespaces) = (JoinKind::Agent(agent(name)), [NamespaceName::default_namespace()].into());
@@ -186,7 +186,7 @@ fn banned_agent_is_no_second_source() {
 fn protected_principals_are_never_contained() {
     let mut cluster = enforcing();
     let (foreign, node) = ("spiffe://other.org/ns/default/api", "spiffe://example.org/chancery/node");
-    for subject in ["nodes/1", "agents/a", "issuers/corp", "operators/root", "seal", foreign, node] {
+    for subject in ["nodes/1", "agents/a", "identityProviders/corp", "operators/root", "seal", foreign, node] {
         assert_eq!(state_after(&mut cluster, subject, NODES), "skipped", "{subject}");
     }
     assert_eq!(cluster.state.contained_count(), 0);
@@ -237,7 +237,7 @@ fn cap_limits_identities_and_each_tenant_gets_half() {
 }
 
 #[test]
-fn one_issuer_cannot_fill_the_cap() {
+fn one_provider_cannot_fill_the_cap() {
     let mut cluster = enforcing();
     configure(&mut cluster, ResponseMode::Enforce, 2);
     let states = ["users/corp/1", "users/corp/2", API].map(|subject| state_after(&mut cluster, subject, NODES));

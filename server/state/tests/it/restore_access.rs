@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use ca::issuer::TrustedIssuer;
-use ca::mesh::MeshChange;
+use access::mesh::MeshChange;
+use access::provider::ProviderConfig;
 use state::rows::QuarantineReason;
 use state::{
-    AccessTokenCommand, Command, GroupCommand, IssuerCommand, KeyCommand, NamespaceCommand, OperatorCommand,
+    AccessTokenCommand, Command, GroupCommand, IdentityProviderCommand, KeyCommand, NamespaceCommand, OperatorCommand,
     PendingReview, PolicyCommand, RoleCommand, ScimCommand, ScimGroupChange, ScimUserChange, SecurityEvent,
     SignalChange, SignalCommand, State, TokenGrant, TokenOrigin,
 };
@@ -20,7 +20,7 @@ use types::{
 use crate::common::{Cluster, orders, proposal, root};
 use crate::journal::{build_journal, create, open_next_generation, reconcile};
 use crate::mesh::Feed;
-use crate::signals::{at, cluster_with_issuer, corp, rejection, send};
+use crate::signals::{at, cluster_with_provider, corp, rejection, send};
 
 const LOGIN: TokenId = TokenId([1; 16]);
 const SCIM_TOKEN: TokenId = TokenId([2; 16]);
@@ -52,15 +52,15 @@ fn provision(cluster: &mut Cluster, command: impl Into<Command>) {
 
 fn create_user(id: &str, name: &str) -> ScimCommand {
     let change = ScimUserChange { user_name: Some(name.to_owned()), ..ScimUserChange::default() };
-    ScimCommand::CreateUser { issuer: corp(), id: id.to_owned(), change }
+    ScimCommand::CreateUser { provider: corp(), id: id.to_owned(), change }
 }
 
 fn update_alice(change: ScimUserChange) -> ScimCommand {
-    ScimCommand::UpdateUser { issuer: corp(), id: "1".into(), change }
+    ScimCommand::UpdateUser { provider: corp(), id: "1".into(), change }
 }
 
 fn update_engineering(change: ScimGroupChange) -> ScimCommand {
-    ScimCommand::UpdateGroup { issuer: corp(), id: "g".into(), change }
+    ScimCommand::UpdateGroup { provider: corp(), id: "g".into(), change }
 }
 
 fn update_sre(add: BTreeSet<Member>, remove: BTreeSet<Member>) -> GroupCommand {
@@ -70,7 +70,7 @@ fn update_sre(add: BTreeSet<Member>, remove: BTreeSet<Member>) -> GroupCommand {
 fn event(second: u64, change: SignalChange) -> SignalCommand {
     let (id, kind, subjects) = (format!("{second}"), "test".to_owned(), [user("alice")].into());
     let event = SecurityEvent { id, kind, time: at(second), subjects, change: Some(change) };
-    SignalCommand::Receive { issuer: corp(), event }
+    SignalCommand::Receive { provider: corp(), event }
 }
 
 fn policy_name() -> PolicyName {
@@ -83,10 +83,10 @@ fn apply_policy(namespace: Option<NamespaceName>, text: Option<&str>) -> PolicyC
     PolicyCommand::Apply { namespace, set, delete: text.is_none().then(policy_name).into_iter().collect() }
 }
 
-fn set_issuer(state: &State, change: impl FnOnce(&mut TrustedIssuer)) -> IssuerCommand {
-    let mut issuer = state.issuer(&corp()).expect("exists").issuer.clone();
-    change(&mut issuer);
-    IssuerCommand::Set { name: corp(), issuer: Box::new(issuer) }
+fn set_provider(state: &State, change: impl FnOnce(&mut ProviderConfig)) -> IdentityProviderCommand {
+    let mut provider = state.identity_provider(&corp()).expect("exists").config.clone();
+    change(&mut provider);
+    IdentityProviderCommand::Set { name: corp(), provider: Box::new(provider) }
 }
 
 fn create_token(cluster: &mut Cluster, actor: Principal, id: TokenId, principal: Principal, origin: TokenOrigin) {
@@ -98,17 +98,17 @@ fn create_token(cluster: &mut Cluster, actor: Principal, id: TokenId, principal:
 
 /// Alice is in the group `sre` through the provisioned group `Engineering`, and Bob is listed in it by name.
 fn populated() -> Cluster {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, "orders", 1);
     provision(&mut cluster, create_user("1", "alice"));
     provision(&mut cluster, create_user("2", "carol"));
     let (display_name, add) = (Some("Engineering".to_owned()), ["1".to_owned()].into());
     let change = ScimGroupChange { display_name, add, ..ScimGroupChange::default() };
-    provision(&mut cluster, ScimCommand::CreateGroup { issuer: corp(), id: "g".into(), change });
-    let members = &member("issuers/corp/groups/Engineering") | &member("users/corp/bob");
+    provision(&mut cluster, ScimCommand::CreateGroup { provider: corp(), id: "g".into(), change });
+    let members = &member("identityProviders/corp/groups/Engineering") | &member("users/corp/bob");
     run(&mut cluster, GroupCommand::Create { name: sre(), members, description: String::new() });
     create_token(&mut cluster, user("bob"), LOGIN, user("bob"), TokenOrigin::IdToken);
-    create_token(&mut cluster, root(), SCIM_TOKEN, Principal::Issuer(corp()), TokenOrigin::Scim);
+    create_token(&mut cluster, root(), SCIM_TOKEN, Principal::IdentityProvider(corp()), TokenOrigin::Scim);
     cluster
 }
 
@@ -157,28 +157,28 @@ fn alice(cluster: &Cluster) -> Signals {
 #[test]
 fn every_restore_ends_logins_and_drops_discovered_keys() {
     let mut cluster = populated();
-    let revision = cluster.state.issuer(&corp()).expect("exists").set_revision;
+    let revision = cluster.state.identity_provider(&corp()).expect("exists").set_revision;
     let keys = r#"{"keys":[{"kty":"RSA","kid":"1","n":"AQAB","e":"AQAB"}]}"#.to_owned();
-    let fetched = IssuerCommand::UpdateKeys { name: corp(), revision, keys };
+    let fetched = IdentityProviderCommand::UpdateKeys { name: corp(), revision, keys };
     cluster.propose(proposal(Principal::Node(NodeId(1)), fetched.into())).reply.expect("stored");
     assert!(is_active(&cluster, LOGIN));
     let restored = restore(&cluster.state, &cluster.state);
     assert!(!is_active(&restored, LOGIN) && is_active(&restored, SCIM_TOKEN));
-    assert_eq!(restored.state.issuer(&corp()).expect("exists").issuer.keys, "");
+    assert_eq!(restored.state.identity_provider(&corp()).expect("exists").config.keys, "");
     assert_eq!(restored.state.pending_review(), PendingReview::default());
 }
 
 #[test]
-fn restore_without_journal_rejects_users_until_the_issuer_is_set() {
+fn restore_without_journal_rejects_users_until_the_provider_is_set() {
     let mut cluster = populated();
     provision(&mut cluster, event(1, SignalChange::Risk(RiskLevel::High)));
     let mut restored = open_next_generation(cluster.state.reconcile_with_journals(&[]).expect("no journal"), 0x77);
     assert!(is_deactivated(&restored, "anyone") && !is_active(&restored, SCIM_TOKEN));
-    assert_eq!(restored.state.pending_review().quarantined_issuers, [corp()]);
+    assert_eq!(restored.state.pending_review().quarantined_identity_providers, [corp()]);
     provision(&mut restored, event(2, SignalChange::Risk(RiskLevel::Low)));
-    assert_eq!(alice(&restored).risk, RiskLevel::High, "a quarantined issuer cannot lower a risk level");
+    assert_eq!(alice(&restored).risk, RiskLevel::High, "a quarantined identity provider cannot lower a risk level");
 
-    let unchanged = set_issuer(&restored.state, |_| {});
+    let unchanged = set_provider(&restored.state, |_| {});
     run(&mut restored, unchanged);
     assert!(!is_deactivated(&restored, "anyone") && !is_active(&restored, LOGIN));
 }
@@ -188,7 +188,7 @@ fn scim_deactivation_is_replayed() {
     let deactivate = |cluster: &mut Cluster| {
         provision(cluster, update_alice(ScimUserChange { active: Some(false), ..ScimUserChange::default() }));
         provision(cluster, create_user("3", "later"));
-        provision(cluster, ScimCommand::DeleteUser { issuer: corp(), id: "3".into() });
+        provision(cluster, ScimCommand::DeleteUser { provider: corp(), id: "3".into() });
     };
     let mut restored = check(populated(), deactivate, |cluster| is_deactivated(cluster, "alice"));
     assert!(is_deactivated(&restored, "later") && !is_deactivated(&restored, "carol"));
@@ -200,7 +200,7 @@ fn scim_deactivation_is_replayed() {
 #[test]
 fn scim_deletion_and_rename_are_replayed() {
     let rename = update_alice(ScimUserChange { user_name: Some("alicia".into()), ..ScimUserChange::default() });
-    for command in [rename, ScimCommand::DeleteUser { issuer: corp(), id: "1".into() }] {
+    for command in [rename, ScimCommand::DeleteUser { provider: corp(), id: "1".into() }] {
         let is_gone =
             |cluster: &Cluster| is_deactivated(cluster, "alice") && cluster.state.scim_user(&corp(), "1").is_none();
         check(populated(), |cluster| provision(cluster, command), is_gone);
@@ -213,7 +213,7 @@ fn scim_group_removal_deletion_and_rename_are_replayed() {
         update_engineering(ScimGroupChange { remove: ["1".to_owned()].into(), ..ScimGroupChange::default() }),
         update_engineering(ScimGroupChange { replace_members: true, ..ScimGroupChange::default() }),
         update_engineering(ScimGroupChange { display_name: Some("Sales".into()), ..ScimGroupChange::default() }),
-        ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() },
+        ScimCommand::DeleteGroup { provider: corp(), id: "g".into() },
     ] {
         let restored =
             check(populated(), |cluster| provision(cluster, command), |cluster| !is_in_sre(cluster, "alice"));
@@ -311,16 +311,16 @@ fn relabeled_key_quarantines_a_namespace_with_label_bindings() {
 }
 
 #[test]
-fn changed_issuer_is_quarantined_and_deleted_issuer_is_deleted() {
+fn changed_provider_is_quarantined_and_deleted_provider_is_deleted() {
     let restrict = |cluster: &mut Cluster| {
-        let command = set_issuer(&cluster.state, |issuer| issuer.required_claims.push("org=acme".to_owned()));
+        let command = set_provider(&cluster.state, |provider| provider.required_claims.push("org=acme".to_owned()));
         run(cluster, command);
     };
     let restored = check(populated(), restrict, |cluster| is_deactivated(cluster, "anyone"));
     assert!(!is_quarantined(&restored));
 
-    let delete = |cluster: &mut Cluster| run(cluster, IssuerCommand::Delete { name: corp() });
-    let restored = check(populated(), delete, |cluster| cluster.state.issuer(&corp()).is_none());
+    let delete = |cluster: &mut Cluster| run(cluster, IdentityProviderCommand::Delete { name: corp() });
+    let restored = check(populated(), delete, |cluster| cluster.state.identity_provider(&corp()).is_none());
     assert!(restored.state.scim_user(&corp(), "1").is_none() && !is_in_sre(&restored, "bob"));
 }
 

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use ca::issuer::TrustedIssuer;
-use state::{Command, GroupCommand, IssuerCommand, OperatorCommand, RoleCommand};
+use access::provider::ProviderConfig;
+use state::{Command, GroupCommand, IdentityProviderCommand, OperatorCommand, RoleCommand};
 use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX, NAMESPACE_BINDINGS_LIMIT_DEFAULT};
 use types::{
-    Binding, GroupName, IssuerName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role,
-    Scope, SpkiHash, Time,
+    Binding, GroupName, IdentityProviderName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason,
+    Role, Scope, SpkiHash, Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal, refusal_reason};
@@ -98,7 +98,7 @@ fn invalid_grants_are_refused() {
         ("spiffe://example.org/ns/default/api admin cluster", None, invalid),
         ("groups/sre auditor cluster", None, missing),
         ("users/corp/alice auditor cluster", None, missing),
-        ("issuers/corp auditor cluster", None, invalid),
+        ("identityProviders/corp auditor cluster", None, invalid),
     ] {
         let command = match ttl {
             None => RoleCommand::Grant(binding(text)),
@@ -181,20 +181,23 @@ fn reused_names_inherit_nothing() {
 }
 
 #[test]
-fn mapped_groups_belong_to_one_issuer_and_end_with_it() {
+fn mapped_groups_belong_to_one_provider_and_end_with_it() {
     let mut cluster = Cluster::initialized();
-    let set_issuer = |name: &str| {
-        let issuer =
-            TrustedIssuer { uses_discovery: true, ..TrustedIssuer::new(&format!("https://{name}.example"), "") };
-        IssuerCommand::Set { name: IssuerName::parse(name).expect("valid name"), issuer: Box::new(issuer) }
+    let set_provider = |name: &str| {
+        let provider =
+            ProviderConfig { uses_discovery: true, ..ProviderConfig::new(&format!("https://{name}.example"), "") };
+        IdentityProviderCommand::Set {
+            name: IdentityProviderName::parse(name).expect("valid name"),
+            provider: Box::new(provider),
+        }
     };
     let is_admin = |cluster: &Cluster, user: &str, claim: &str| {
         let user = Principal::parse(user).expect("valid principal");
         cluster.state.holds_admin(&user, &BTreeSet::from([claim.to_owned()]), INIT_TIME)
     };
-    cluster.execute(set_issuer("corp")).expect("set");
-    cluster.execute(set_issuer("ci")).expect("set");
-    let members = ["issuers/corp/groups/SRE", "users/corp/bob", "users/ci/deploy"];
+    cluster.execute(set_provider("corp")).expect("set");
+    cluster.execute(set_provider("ci")).expect("set");
+    let members = ["identityProviders/corp/groups/SRE", "users/corp/bob", "users/ci/deploy"];
     cluster.execute(create_group("sre", &members)).expect("created");
     for text in ["groups/sre admin cluster", "users/corp/carol admin cluster"] {
         cluster.execute(RoleCommand::Grant(binding(text))).expect("granted");
@@ -203,10 +206,12 @@ fn mapped_groups_belong_to_one_issuer_and_end_with_it() {
     assert_eq!(admins.map(|(user, claim)| is_admin(&cluster, user, claim)), [true; 3]);
     assert!(!is_admin(&cluster, "users/corp/alice", "Sales") && !is_admin(&cluster, "users/ci/alice", "SRE"));
 
-    cluster.execute(IssuerCommand::Delete { name: IssuerName::parse("corp").expect("valid name") }).expect("deleted");
-    cluster.execute(set_issuer("corp")).expect("set again");
+    cluster
+        .execute(IdentityProviderCommand::Delete { name: IdentityProviderName::parse("corp").expect("valid name") })
+        .expect("deleted");
+    cluster.execute(set_provider("corp")).expect("set again");
     assert_eq!(admins.map(|(user, claim)| is_admin(&cluster, user, claim)), [false; 3]);
-    assert!(is_admin(&cluster, "users/ci/deploy", "Sales"), "another issuer's users are not affected");
+    assert!(is_admin(&cluster, "users/ci/deploy", "Sales"), "another identity provider's users are not affected");
     assert_eq!(cluster.state.check(), Ok(()));
 }
 
@@ -222,7 +227,7 @@ fn invalid_group_changes_are_refused() {
         (GroupCommand::Create { name: group("nested"), members, description: String::new() }, Reason::InvalidArgument),
         (update_group("other", &[WORKLOAD], &[]), Reason::NotFound),
         (update_group("sre", &["operators/unknown"], &[]), Reason::NotFound),
-        (update_group("sre", &["issuers/corp/groups/SRE"], &[]), Reason::NotFound),
+        (update_group("sre", &["identityProviders/corp/groups/SRE"], &[]), Reason::NotFound),
         (update_group("sre", &["attestors/fleet"], &[]), Reason::NotFound),
         (update_group("sre", &["spiffe://other.org/ns/default/api"], &[]), Reason::InvalidArgument),
         (update_group("sre", &[], &["operators/root"]), Reason::NotFound),

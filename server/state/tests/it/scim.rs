@@ -3,42 +3,42 @@
 
 use std::collections::BTreeSet;
 
-use ca::issuer::TrustedIssuer;
-use ca::mesh::MeshChange;
+use access::mesh::MeshChange;
+use access::provider::ProviderConfig;
 use state::{
-    Command, GroupCommand, IssuerCommand, RoleCommand, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange,
-    SignalCommand,
+    Command, GroupCommand, IdentityProviderCommand, RoleCommand, ScimAttribute, ScimCommand, ScimGroupChange,
+    ScimUserChange, SignalCommand,
 };
 use types::limits::SIGNAL_RETENTION;
 use types::{Binding, GroupName, Member, Millis, NodeId, Principal, Reason, Refusal, Role, Scope, UserId};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, proposal, refusal_reason};
 use crate::mesh::Feed;
-use crate::signals::{at, cluster_with_issuer, corp, jump_to, rejection, send};
+use crate::signals::{at, cluster_with_provider, corp, jump_to, rejection, send};
 
 pub(crate) fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
     let (user_name, external_id) = (Some(name.to_owned()), Some(external_id.to_owned()));
     let change = ScimUserChange { user_name, external_id, ..ScimUserChange::default() };
-    send(cluster, 0, ScimCommand::CreateUser { issuer: corp(), id: id.to_owned(), change })
+    send(cluster, 0, ScimCommand::CreateUser { provider: corp(), id: id.to_owned(), change })
 }
 
 pub(crate) fn update(id: &str, name: Option<&str>, active: Option<bool>) -> ScimCommand {
     let change = ScimUserChange { user_name: name.map(str::to_owned), active, ..ScimUserChange::default() };
-    ScimCommand::UpdateUser { issuer: corp(), id: id.to_owned(), change }
+    ScimCommand::UpdateUser { provider: corp(), id: id.to_owned(), change }
 }
 
 pub(crate) fn delete(id: &str) -> ScimCommand {
-    ScimCommand::DeleteUser { issuer: corp(), id: id.to_owned() }
+    ScimCommand::DeleteUser { provider: corp(), id: id.to_owned() }
 }
 
 pub(crate) fn create_group(add: BTreeSet<String>) -> ScimCommand {
     let change = ScimGroupChange { display_name: Some("Engineering".into()), add, ..ScimGroupChange::default() };
-    ScimCommand::CreateGroup { issuer: corp(), id: "g".into(), change }
+    ScimCommand::CreateGroup { provider: corp(), id: "g".into(), change }
 }
 
 pub(crate) fn remove_member(id: &str) -> ScimCommand {
     let change = ScimGroupChange { remove: [id.to_owned()].into(), ..ScimGroupChange::default() };
-    ScimCommand::UpdateGroup { issuer: corp(), id: "g".into(), change }
+    ScimCommand::UpdateGroup { provider: corp(), id: "g".into(), change }
 }
 
 fn is_engineer(cluster: &Cluster, name: &str) -> bool {
@@ -46,9 +46,9 @@ fn is_engineer(cluster: &Cluster, name: &str) -> bool {
 }
 
 fn set_case_rule(cluster: &mut Cluster, ignores_username_case: Option<bool>) -> Option<Reason> {
-    let issuer = TrustedIssuer::new("https://idp.example", "");
-    let issuer = Box::new(TrustedIssuer { uses_discovery: true, ignores_username_case, ..issuer });
-    refusal_reason(cluster.execute(IssuerCommand::Set { name: corp(), issuer }))
+    let provider = ProviderConfig::new("https://idp.example", "");
+    let provider = Box::new(ProviderConfig { uses_discovery: true, ignores_username_case, ..provider });
+    refusal_reason(cluster.execute(IdentityProviderCommand::Set { name: corp(), provider }))
 }
 
 fn eng() -> GroupName {
@@ -61,7 +61,7 @@ fn cluster_with_mapping() -> Cluster {
     assert_eq!(set_case_rule(&mut cluster, None), None);
     create(&mut cluster, "1", "Alice", "").expect("created");
     send(&mut cluster, 0, create_group(["1".to_owned()].into())).expect("created");
-    let members = ["Engineering", "Admins"].map(|group| Member::External { issuer: corp(), group: group.to_owned() });
+    let members = ["Engineering", "Admins"].map(|group| Member::External { provider: corp(), group: group.to_owned() });
     let create = GroupCommand::Create { name: eng(), members: members.into(), description: String::new() };
     cluster.execute(create).expect("created");
     cluster
@@ -88,10 +88,10 @@ fn a_mapping_stays_with_its_group() {
         add: ["2".to_owned()].into(),
         ..ScimGroupChange::default()
     };
-    let create = |id: &str, name| ScimCommand::CreateGroup { issuer: corp(), id: id.into(), change: named(name) };
+    let create = |id: &str, name| ScimCommand::CreateGroup { provider: corp(), id: id.into(), change: named(name) };
     let rename = |id: &str, name| {
         let change = ScimGroupChange { add: BTreeSet::new(), ..named(name) };
-        ScimCommand::UpdateGroup { issuer: corp(), id: id.into(), change }
+        ScimCommand::UpdateGroup { provider: corp(), id: id.into(), change }
     };
     send(&mut cluster, 0, create("h", "Book club")).expect("created");
     assert!(send(&mut cluster, 0, rename("h", "Admins")).is_err(), "mapped, but not provisioned");
@@ -99,7 +99,7 @@ fn a_mapping_stays_with_its_group() {
     send(&mut cluster, 0, rename("h", "Engineering")).expect("renamed");
     assert_eq!(["Alice", "eve"].map(|name| is_in_eng(&cluster, name)), [true, false]);
 
-    send(&mut cluster, 0, ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }).expect("deleted");
+    send(&mut cluster, 0, ScimCommand::DeleteGroup { provider: corp(), id: "g".into() }).expect("deleted");
     send(&mut cluster, 0, create("i", "R&D")).expect("created");
     assert!(!is_in_eng(&cluster, "eve"));
     cluster.state.check().expect("consistent");
@@ -147,7 +147,7 @@ fn ignoring_case_converts_existing_grants_and_refuses_other_spellings() {
 
 #[test]
 fn reactivation_revives_no_earlier_credential() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, "1", "Alice", "sub-1").expect("created");
     assert_eq!(rejection(&cluster, "alice", "x", 0), None);
     let revision = cluster.state.global_revision();
@@ -167,7 +167,7 @@ fn reactivation_revives_no_earlier_credential() {
 
 #[test]
 fn rename_blocks_the_old_name_and_its_sessions() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, "1", "alice", "").expect("created");
     assert_eq!(create(&mut cluster, "2", "ALICE", "").map_err(|refusal| refusal.reason), Err(Reason::AlreadyExists));
     send(&mut cluster, 10, update("1", Some("alicia"), None)).expect("renamed");
@@ -181,7 +181,7 @@ fn rename_blocks_the_old_name_and_its_sessions() {
 
 #[test]
 fn an_external_id_neither_blocks_nor_unblocks_another_user() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, "1", "alice", "").expect("created");
     create(&mut cluster, "2", "bob", "alice").expect("created");
     send(&mut cluster, 10, update("2", None, Some(false))).expect("deactivated");
@@ -193,7 +193,7 @@ fn an_external_id_neither_blocks_nor_unblocks_another_user() {
 
 #[test]
 fn only_a_deleted_name_expires() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, "1", "alice", "").expect("created");
     create(&mut cluster, "2", "bob", "").expect("created");
     send(&mut cluster, 10, delete("1")).expect("deleted");
@@ -210,7 +210,7 @@ fn only_a_deleted_name_expires() {
 
 #[test]
 fn a_group_of_ten_thousand_loses_removed_and_deleted_members() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let ids: BTreeSet<String> = (0..10_000).map(|number| number.to_string()).collect();
     for id in &ids {
         create(&mut cluster, id, &format!("u{id}"), "").expect("created");
@@ -223,10 +223,10 @@ fn a_group_of_ten_thousand_loses_removed_and_deleted_members() {
 }
 
 #[test]
-fn only_the_issuer_changes_its_users() {
-    let mut cluster = cluster_with_issuer();
+fn only_the_provider_changes_its_users() {
+    let mut cluster = cluster_with_provider();
     create(&mut cluster, "1", "alice", "").expect("created");
-    let other = Principal::parse("issuers/other").expect("valid principal");
+    let other = Principal::parse("identityProviders/other").expect("valid principal");
     for reply in [cluster.execute(delete("1")), cluster.propose(proposal(other, delete("1").into())).reply] {
         assert_eq!(reply.map_err(|refusal| refusal.reason), Err(Reason::PermissionDenied));
     }
@@ -235,7 +235,7 @@ fn only_the_issuer_changes_its_users() {
 
 #[test]
 fn changes_that_end_access_are_fenced_and_work_on_a_full_disk() {
-    let delete_group = ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() };
+    let delete_group = ScimCommand::DeleteGroup { provider: corp(), id: "g".into() };
     for command in [update("1", None, Some(false)), delete("1"), remove_member("1"), delete_group] {
         let command = Command::Scim(command);
         assert!(command.requires_fence() && !command.grows_state(), "{command:?}");

@@ -3,8 +3,8 @@
 
 use ca::Parent;
 use state::{
-    AttestorCommand, Command, DeliveryDiff, EntryBody, EntryCommand, GroupCommand, JoinKind,
-    JoinTokenCommand, NamespaceCommand, NamespaceSettings, RoleCommand,
+    AttestorCommand, Command, DeliveryDiff, EntryBody, EntryCommand, GroupCommand, JoinKind, JoinTokenCommand,
+    NamespaceCommand, NamespaceSettings, RoleCommand,
 };
 use types::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use types::{

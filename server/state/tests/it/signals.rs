@@ -1,23 +1,26 @@
 //! Tests of security events and risk levels: replays, order, clocks and expiry.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::issuer::TrustedIssuer;
-use state::{Command, IssuerCommand, Proposal, SecurityEvent, SignalChange, SignalCommand};
+use access::provider::ProviderConfig;
+use state::{Command, IdentityProviderCommand, Proposal, SecurityEvent, SignalChange, SignalCommand};
 use types::limits::SIGNAL_RETENTION;
 use types::{
-    Authentication, CredentialKind, IssuerName, Millis, NodeId, Principal, Reason, Refusal, RiskLevel, Signals, Time,
+    Authentication, CredentialKind, IdentityProviderName, Millis, NodeId, Principal, Reason, Refusal, RiskLevel,
+    Signals, Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
 
-pub(crate) fn corp() -> IssuerName {
-    IssuerName::parse("corp").expect("valid name")
+pub(crate) fn corp() -> IdentityProviderName {
+    IdentityProviderName::parse("corp").expect("valid name")
 }
 
-pub(crate) fn cluster_with_issuer() -> Cluster {
+pub(crate) fn cluster_with_provider() -> Cluster {
     let mut cluster = Cluster::initialized();
-    let issuer = TrustedIssuer { uses_discovery: true, ..TrustedIssuer::new("https://idp.example", "") };
-    cluster.execute(IssuerCommand::Set { name: corp(), issuer: Box::new(issuer) }).expect("issuer is set");
+    let provider = ProviderConfig { uses_discovery: true, ..ProviderConfig::new("https://idp.example", "") };
+    cluster
+        .execute(IdentityProviderCommand::Set { name: corp(), provider: Box::new(provider) })
+        .expect("identity provider is set");
     cluster
 }
 
@@ -34,9 +37,12 @@ pub(crate) fn jump_to(cluster: &mut Cluster, time: Time) {
     }
 }
 
-/// Applies a command as the issuer, with the leader's clock at the given second.
+/// Applies a command as the identity provider, with the leader's clock at the given second.
 pub(crate) fn send(cluster: &mut Cluster, second: u64, command: impl Into<Command>) -> Result<(), Refusal> {
-    cluster.propose(Proposal { at: at(second), ..proposal(Principal::Issuer(corp()), command.into()) }).reply.map(drop)
+    cluster
+        .propose(Proposal { at: at(second), ..proposal(Principal::IdentityProvider(corp()), command.into()) })
+        .reply
+        .map(drop)
 }
 
 /// Returns why a JWT with this name and `sub`, from an authentication in the given second, is rejected.
@@ -57,7 +63,7 @@ fn jwt(sub: &str, second: u64) -> Authentication {
 fn event_about(subjects: &[Principal], id: &str, second: u64, change: SignalChange) -> SignalCommand {
     let (id, kind, subjects) = (id.to_owned(), "test".to_owned(), subjects.iter().cloned().collect());
     let event = SecurityEvent { id, kind, time: at(second), subjects, change: Some(change) };
-    SignalCommand::Receive { issuer: corp(), event }
+    SignalCommand::Receive { provider: corp(), event }
 }
 
 /// Returns an event about `sub-1`, which is Alice.
@@ -71,7 +77,7 @@ fn alice(cluster: &Cluster) -> Signals {
 
 #[test]
 fn replayed_and_late_events_do_not_undo_newer_ones() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let (low, high) = (SignalChange::Risk(RiskLevel::Low), SignalChange::Risk(RiskLevel::High));
     for (id, second, change, expected) in [
         ("a", 10, low, RiskLevel::Low),
@@ -90,7 +96,7 @@ fn replayed_and_late_events_do_not_undo_newer_ones() {
 
 #[test]
 fn a_timestamp_in_the_future_revokes_only_earlier_sessions() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     for received in [10, 50] {
         send(&mut cluster, received, event("a", 1_000_000, SignalChange::RevokeSessions)).expect("accepted");
         assert_eq!(rejection(&cluster, "alice", "sub-1", 9), Some("session_revoked"));
@@ -102,7 +108,7 @@ fn a_timestamp_in_the_future_revokes_only_earlier_sessions() {
 
 #[test]
 fn revoking_one_session_spares_the_others() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let keys = [Signals::session_key(&corp(), "s1"), Signals::unknown_session_key(&corp(), "sub-1")];
     let keys = keys.map(|key| key.expect("valid key"));
     send(&mut cluster, 10, event_about(&keys, "a", 10, SignalChange::RevokeSessions)).expect("accepted");
@@ -115,7 +121,7 @@ fn revoking_one_session_spares_the_others() {
 
 #[test]
 fn an_admin_lowers_what_an_event_raised_under_another_identifier() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     let high = SignalChange::Risk(RiskLevel::High);
     send(&mut cluster, 0, event("a", 0, high)).expect("accepted");
     cluster.execute(SignalCommand::SetRisk { principal: user("ALICE"), risk: RiskLevel::Low }).expect("set");
@@ -132,20 +138,20 @@ fn an_admin_lowers_what_an_event_raised_under_another_identifier() {
 
 #[test]
 fn a_revocation_outlives_its_row() {
-    let mut cluster = cluster_with_issuer();
+    let mut cluster = cluster_with_provider();
     send(&mut cluster, 10, event("a", 10, SignalChange::RevokeSessions)).expect("accepted");
     jump_to(&mut cluster, at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
     cluster.propose(proposal(Principal::Node(NodeId(1)), SignalCommand::Prune.into())).reply.expect("pruned");
     let keys: Vec<_> = cluster.state.signals().map(|(key, _)| key.to_string()).collect();
-    assert_eq!(keys, ["issuers/corp"]);
+    assert_eq!(keys, ["identityProviders/corp"]);
     assert_eq!(rejection(&cluster, "alice", "sub-1", 9), Some("session_revoked"));
     assert_eq!(rejection(&cluster, "alice", "sub-1", 11), None);
 }
 
 #[test]
-fn an_event_reaches_only_the_users_of_its_issuer() {
-    let mut cluster = cluster_with_issuer();
-    for subject in ["users/other/alice", "operators/root", "issuers/corp"] {
+fn an_event_reaches_only_the_users_of_its_provider() {
+    let mut cluster = cluster_with_provider();
+    for subject in ["users/other/alice", "operators/root", "identityProviders/corp"] {
         let subjects = [Principal::parse(subject).expect("valid principal")];
         let result = send(&mut cluster, 0, event_about(&subjects, "a", 0, SignalChange::Risk(RiskLevel::High)));
         assert_eq!(result.map_err(|refusal| refusal.reason), Err(Reason::PermissionDenied), "{subject}");

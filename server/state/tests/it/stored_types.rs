@@ -60,9 +60,10 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
                     (&item.ident, &item.attrs, item.variants.iter().map(describe).collect())
                 }
                 Item::Macro(item) if item.mac.path.is_ident("commands") => {
-                    let tokens = item.mac.tokens.clone().into_iter();
-                    let names = tokens.filter(|token| matches!(token, proc_macro2::TokenTree::Ident(_)));
-                    definitions.insert((package, "Command".to_owned()), names.map(|name| name.to_string()).collect());
+                    let tokens = item.mac.tokens.clone().into_iter().map(|token| token.to_string());
+                    let names =
+                        tokens.filter(|text| text.starts_with(char::is_alphabetic) || text.starts_with("[serde"));
+                    definitions.insert((package, "Command".to_owned()), names.collect());
                     continue;
                 }
                 Item::Macro(item) if item.mac.path.is_ident("named_enum") => {
@@ -106,12 +107,15 @@ fn stored_types_are_unchanged() {
         ("types", "common/types"),
         ("kms", "kms/core"),
         ("ca", "ca/core"),
+        ("access", "access/core"),
         ("audit", "audit/core"),
         ("state", "server/state"),
     ] {
         collect(package, &root.join(dir).join("src"), &mut definitions);
     }
-    definitions.insert(("types", "Action".to_owned()), variants(Action::ALL));
+    let stored_name = |action| state::codec::decode(&state::codec::encode(action)).expect("is stored as a string");
+    let actions: BTreeSet<String> = Action::ALL.iter().map(stored_name).collect();
+    definitions.insert(("types", "Action".to_owned()), actions.into_iter().collect());
     definitions.insert(("types", "Reason".to_owned()), variants(Reason::ALL));
     definitions.insert(("ca", "ProblemType".to_owned()), variants(ca::acme::ProblemType::ALL));
     definitions.insert(("kms", "Algorithm".to_owned()), variants(kms::Algorithm::ALL));

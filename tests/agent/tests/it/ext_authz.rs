@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
+use access::mesh::{MeshChange, MeshDocument, MeshPolicies};
 use agent::upstream::UpstreamError;
 use agent::{Cache, ServeConfig};
 use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, own_uid};
-use ca::mesh::{MeshChange, MeshDocument, MeshPolicies};
 use crypto::SecretBytes;
 use proto::envoy_auth as wire;
 use proto::rpc::RpcChannel as _;

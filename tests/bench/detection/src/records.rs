@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ca::traffic::{Decision, Period, Tally};
+use access::traffic::{Decision, Period, Tally};
 use detect::{AuditFields, Outcome};
 use serde_json::Value;
 use types::{Action, Time};

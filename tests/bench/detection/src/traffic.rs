@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ca::traffic::{Summarizer, TICK};
+use access::traffic::{Summarizer, TICK};
 use detect::Config;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

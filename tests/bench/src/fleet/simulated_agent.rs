@@ -11,9 +11,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use access::mesh::MeshChange;
 use agent::Backoff;
 use agent::upstream::{heartbeat_timeout, mesh_request};
-use ca::mesh::MeshChange;
 use chancery_client::KeepAlive;
 use chancery_client::api::request_id;
 use crypto::sign::P256Signer;

@@ -88,7 +88,7 @@ impl Baseline {
             ("namespace", "tenant"),
             ("entry", "web"),
             ("auth operator", "former"),
-            ("auth issuer", "corp"),
+            ("auth identity-provider", "corp"),
             ("auth user", "corp"),
             ("security risk", "corp"),
             ("auth group", "team"),

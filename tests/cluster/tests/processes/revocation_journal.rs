@@ -180,14 +180,15 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     fixture.cluster.nodes[0].stop();
 }
 
-/// Trusts the issuer `corp`, and returns files with bearer JWTs for `alice` and `bob`.
-fn trust_issuer(fixture: &BackupFixture) -> [PathBuf; 2] {
+/// Trusts the identity provider `corp`, and returns files with bearer JWTs for `alice` and `bob`.
+fn trust_provider(fixture: &BackupFixture) -> [PathBuf; 2] {
     let (key, dir) = (P256Signer::generate(), fixture.cluster.scratch_dir());
     let point = key.public_point();
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
     let jwks = write_private_file(dir.join("jwks.json"), &jwks.to_string());
-    let create = ["auth", "issuer", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
+    let create =
+        ["auth", "identity-provider", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
     parse_json(&fixture.cli(&[&create[..], &["--accept-bearer-jwts", "--require-claim", "org=acme"]].concat()));
     let now = now().as_unix_seconds();
     let (audience, expires) = (fixture.cluster.id.audience(), now + 600);
@@ -201,9 +202,9 @@ fn trust_issuer(fixture: &BackupFixture) -> [PathBuf; 2] {
     })
 }
 
-/// Creates a SCIM token for the issuer `corp`, and connects with it.
+/// Creates a SCIM token for the identity provider `corp`, and connects with it.
 async fn scim_client(fixture: &BackupFixture) -> Client {
-    let created = parse_json(&fixture.cli(&["auth", "issuer", "create-scim-token", "corp", "-o", "json"]));
+    let created = parse_json(&fixture.cli(&["auth", "identity-provider", "create-scim-token", "corp", "-o", "json"]));
     let token = BearerToken::new(created["token"].as_str().expect("a token").as_bytes()).expect("valid token");
     let config = Config {
         timeout: WAIT_TIMEOUT,
@@ -217,12 +218,12 @@ async fn deactivated_user_stays_deactivated_after_restore() {
     let dir = tempfile::tempdir().expect("should create a temporary directory");
     let journal = dir.path().join("chancery.journal");
     let mut fixture = BackupFixture::with_settings(&format!("journal.file = \"{}\"\n", path_str(&journal))).await;
-    let [alice, bob] = trust_issuer(&fixture);
+    let [alice, bob] = trust_provider(&fixture);
     let is_accepted = |fixture: &BackupFixture, jwt: &Path| {
         fixture.cli(&["auth", "whoami", "--token-file", path_str(jwt)]).status.success()
     };
     let scim = scim_client(&fixture).await;
-    let put = access::PutUserRequest { parent: "issuers/corp".into(), ..Default::default() };
+    let put = access::PutUserRequest { parent: "identityProviders/corp".into(), ..Default::default() };
     let create = access::PutUserRequest { user_name: Some("alice".into()), ..put.clone() };
     let name = scim.scim().put_user(create).await.expect("creates").name;
     assert!(is_accepted(&fixture, &alice));
@@ -233,9 +234,13 @@ async fn deactivated_user_stays_deactivated_after_restore() {
     fixture.cluster.nodes[0].kill();
 
     let without_journal = parse_json(&restore(&fixture, 5, None).1);
-    assert_eq!(without_journal["quarantined_issuers"], json!(["issuers/corp"]), "{without_journal}");
+    assert_eq!(
+        without_journal["quarantined_identity_providers"],
+        json!(["identityProviders/corp"]),
+        "{without_journal}"
+    );
     let (mut restored_node, restored) = restore(&fixture, 6, Some(&journal));
-    assert_eq!(parse_json(&restored)["quarantined_issuers"], json!([]));
+    assert_eq!(parse_json(&restored)["quarantined_identity_providers"], json!([]));
     restored_node.start(&[]);
     fixture.cluster.nodes = vec![restored_node];
     wait_until("the other user to be accepted", async || is_accepted(&fixture, &bob)).await;

@@ -34,7 +34,7 @@ pub(super) const CLAIMS: Target = Target::new("ca-attest-claims", claims, || {
 })
 .tokens(&[b"\"nbf\":", b"\"node/uid\":", b"~1", b"1e308", b"null", b"[[[[", b"{\"a\":"]);
 
-/// The claims of a trusted issuer's JWT, signed by the target like [`CLAIMS`].
+/// The claims of an identity provider's JWT, signed by the target like [`CLAIMS`].
 pub(super) const USER_CLAIMS: Target = Target::new("ca-issuer-claims", user_claims, || {
     let with_groups = VALID_CLAIMS.replace(r#""sub""#, r#""groups":["a"],"amr":["pwd","otp"],"scope":"a b","sub""#);
     text_seeds(&[VALID_CLAIMS, with_groups.as_str()])
@@ -169,14 +169,14 @@ fn claims(input: &[u8]) {
 }
 
 fn user_claims(input: &[u8]) {
-    let (token, name) = (sign(input), ::types::IssuerName::parse("k8s").unwrap());
-    let mut issuer = ::ca::issuer::TrustedIssuer::new(ISSUER, &issuer_fixture().keys);
-    issuer.required_claims = vec!["sub=agent".to_owned()];
-    assert!(issuer.verify_event(&token, AUDIENCE).is_err(), "accepted a user's JWT as a security event");
-    let Ok(verified) = issuer.verify_user(&name, &token, &[AUDIENCE], NOW) else { return };
+    let (token, name) = (sign(input), ::types::IdentityProviderName::parse("k8s").unwrap());
+    let mut provider = access::provider::ProviderConfig::new(ISSUER, &issuer_fixture().keys);
+    provider.required_claims = vec!["sub=agent".to_owned()];
+    assert!(provider.verify_event(&token, AUDIENCE).is_err(), "accepted a user's JWT as a security event");
+    let Ok(verified) = provider.verify_user(&name, &token, &[AUDIENCE], NOW) else { return };
     let json: Value = serde_json::from_slice(input).unwrap();
     assert!(json["iss"] == ISSUER && claim_contains(&json["aud"], AUDIENCE), "accepted another party's JWT");
-    assert_eq!(::ca::issuer::unverified_issuer(&token).as_deref(), Some(ISSUER));
+    assert_eq!(access::provider::unverified_issuer(&token).as_deref(), Some(ISSUER));
     assert_eq!(verified.user.name(), "agent");
     assert!(verified.expires.after(JWT_LEEWAY) > NOW, "accepted an expired JWT");
 }

@@ -114,7 +114,8 @@ fn archive(input: &[u8]) {
 
 fn leaf(input: &[u8]) {
     if let Ok(record) = Record::from_leaf(input) {
-        assert_eq!(record.to_leaf(), input, "accepted a non-canonical record encoding");
+        let current = |leaf: &[u8]| types::former_names::update_words(&String::from_utf8_lossy(leaf));
+        assert_eq!(current(&record.to_leaf()), current(input), "accepted a non-canonical record encoding");
         let head = [(record.log, input)].map(|(log, leaf)| {
             let mut frontier = Frontier::new();
             frontier.push(leaf);

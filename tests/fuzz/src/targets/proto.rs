@@ -68,15 +68,16 @@ messages! {
     member: ListAuditRangesRequest;
     audit: AcceptGapRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
-    member: SignNodeSvidRequest RefreshIssuerKeysRequest FetchDetectorCheckpointRequest;
-    access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
-        ListGroupsRequest EvaluatePoliciesRequest SetIssuerRequest DeleteIssuerRequest ListIssuersRequest CreateScimTokenRequest
-        GetLoginOptionsRequest LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest
+    member: SignNodeSvidRequest RefreshIdentityProviderKeysRequest FetchDetectorCheckpointRequest;
+    access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest
+        GetGroupRequest ListGroupsRequest EvaluatePoliciesRequest SetIdentityProviderRequest
+        DeleteIdentityProviderRequest ListIdentityProvidersRequest CreateScimTokenRequest GetLoginOptionsRequest
+        LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest
         CreateAwsCredentialsRequest CreateLoginLinkRequest RedeemLoginLinkRequest RenewAccessTokenRequest
         SetLoginRoleRequest DeleteLoginRoleRequest ListLoginRolesRequest CreateLoginSecretRequest LoginWithRoleRequest
-        PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest ListScimGroupsRequest
-        ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest
-        ReportPostureRequest WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest;
+        PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest
+        ListScimGroupsRequest ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest ReportPostureRequest
+        WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

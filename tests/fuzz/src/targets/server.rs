@@ -163,7 +163,7 @@ fn scim(input: &[u8]) {
 
 fn security_event(input: &[u8]) {
     for principal in entry::security_event(input).unwrap_or_default() {
-        assert!(principal.to_string().starts_with("users/corp/"), "an event reached outside its issuer");
+        assert!(principal.to_string().starts_with("users/corp/"), "an event reached outside its identity provider");
     }
 }
 

@@ -1,18 +1,19 @@
-//! Generates commands for policies, groups, issuers, tokens, provisioned users, signals and posture.
+//! Generates commands for policies, groups, identity providers, tokens, provisioned users, signals and posture.
 
 use std::collections::BTreeSet;
 
-use ca::issuer::TrustedIssuer;
+use access::provider::ProviderConfig;
 use state::{
-    AccessTokenCommand, Command, GroupCommand, IssuerCommand, PolicyCommand, PostureCommand, RoleCommand, ScimCommand,
-    ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange, SignalCommand, State, TokenGrant, TokenOrigin,
+    AccessTokenCommand, Command, GroupCommand, IdentityProviderCommand, PolicyCommand, PostureCommand, RoleCommand,
+    ScimCommand, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange, SignalCommand, State, TokenGrant,
+    TokenOrigin,
 };
 use types::{
     Authentication, Binding, CredentialKind, Labels, Member, Millis, NodeId, Posture, Principal, Revision, RiskLevel,
     Role, Scope, Time, TokenId,
 };
 
-use super::{agent, group, issuer, key, namespace, operator, policy};
+use super::{agent, group, key, namespace, operator, policy, provider};
 use crate::access::{USER_NAMES, user};
 use crate::rng::Rng;
 
@@ -20,14 +21,14 @@ const EXTERNAL_GROUPS: [&str; 2] = ["Engineering", "Sales"];
 
 /// Generates a command. `clock` is the leader's clock.
 pub(super) fn command(rng: &mut Rng, view: &State, clock: Time) -> Command {
-    if view.issuers().next().is_none() && rng.chance(70) {
-        return set_issuer(rng).into();
+    if view.identity_providers().next().is_none() && rng.chance(70) {
+        return set_provider(rng).into();
     }
     match rng.below(30) {
         0..=1 => policy_command(rng, view).into(),
         2..=5 => group_command(rng, view).into(),
         6..=8 => role_command(rng, view).into(),
-        9..=11 => issuer_command(rng, view).into(),
+        9..=11 => provider_command(rng, view).into(),
         12..=15 => token_command(rng, view, clock).into(),
         16..=19 => scim_user_command(rng).into(),
         20..=23 => scim_group_command(rng).into(),
@@ -41,11 +42,11 @@ pub(super) fn actor(view: &State, command: &Command) -> Option<Principal> {
     match command {
         Command::Role(RoleCommand::Prune(_))
         | Command::Signal(SignalCommand::Prune)
-        | Command::Issuer(IssuerCommand::UpdateKeys { .. } | IssuerCommand::SetFetchError { .. }) => {
-            Some(Principal::Node(NodeId(1)))
-        }
+        | Command::IdentityProvider(
+            IdentityProviderCommand::UpdateKeys { .. } | IdentityProviderCommand::SetFetchError { .. },
+        ) => Some(Principal::Node(NodeId(1))),
         Command::Scim(_) | Command::Signal(SignalCommand::Receive { .. }) => {
-            Principal::parse(&format!("issuers/{}", crate::access::ISSUER))
+            Principal::parse(&format!("identityProviders/{}", crate::access::PROVIDER))
         }
         Command::AccessToken(AccessTokenCommand::Create { token, .. }) if token.origin != TokenOrigin::Scim => {
             Some(token.principal.clone())
@@ -83,7 +84,7 @@ fn member(rng: &mut Rng) -> Member {
     match rng.below(5) {
         0 => Member::Principal(Principal::Operator(operator(rng))),
         1..=2 => Member::Principal(any_user(rng)),
-        _ => Member::External { issuer: issuer(rng), group: text(rng, &EXTERNAL_GROUPS) },
+        _ => Member::External { provider: provider(rng), group: text(rng, &EXTERNAL_GROUPS) },
     }
 }
 
@@ -119,25 +120,29 @@ fn role_command(rng: &mut Rng, view: &State) -> RoleCommand {
     }
 }
 
-fn set_issuer(rng: &mut Rng) -> IssuerCommand {
-    let trusted = TrustedIssuer {
+fn set_provider(rng: &mut Rng) -> IdentityProviderCommand {
+    let trusted = ProviderConfig {
         uses_discovery: true,
         username_claim: text(rng, &["sub", "sub", "email"]),
-        ..TrustedIssuer::new("https://idp.example", "")
+        ..ProviderConfig::new("https://idp.example", "")
     };
-    IssuerCommand::Set { name: issuer(rng), issuer: Box::new(trusted) }
+    IdentityProviderCommand::Set { name: provider(rng), provider: Box::new(trusted) }
 }
 
-fn issuer_command(rng: &mut Rng, view: &State) -> IssuerCommand {
-    let name = issuer(rng);
-    let revision = view.issuer(&name).map_or(Revision::NONE, |row| row.set_revision);
+fn provider_command(rng: &mut Rng, view: &State) -> IdentityProviderCommand {
+    let name = provider(rng);
+    let revision = view.identity_provider(&name).map_or(Revision::NONE, |row| row.set_revision);
     match rng.below(7) {
-        0 => IssuerCommand::Delete { name },
-        1..=2 => set_issuer(rng),
-        3..=4 => IssuerCommand::SetFetchError { name, revision, error: rng.chance(70).then(|| "timeout".to_owned()) },
+        0 => IdentityProviderCommand::Delete { name },
+        1..=2 => set_provider(rng),
+        3..=4 => IdentityProviderCommand::SetFetchError {
+            name,
+            revision,
+            error: rng.chance(70).then(|| "timeout".to_owned()),
+        },
         _ => {
             let keys = format!(r#"{{"keys":[{{"kty":"RSA","kid":"{}","n":"AQAB","e":"AQAB"}}]}}"#, rng.below(3));
-            IssuerCommand::UpdateKeys { name, revision, keys }
+            IdentityProviderCommand::UpdateKeys { name, revision, keys }
         }
     }
 }
@@ -149,7 +154,7 @@ fn token_command(rng: &mut Rng, view: &State, clock: Time) -> AccessTokenCommand
         0 => return AccessTokenCommand::Logout { id: existing },
         1 => return AccessTokenCommand::Revoke { id: existing },
         2 => return AccessTokenCommand::RevokeAll { principal: any_user(rng) },
-        3 => (Principal::Issuer(issuer(rng)), TokenOrigin::Scim),
+        3 => (Principal::IdentityProvider(provider(rng)), TokenOrigin::Scim),
         4 => (any_user(rng), TokenOrigin::Jwt { key_id: "1".to_owned() }),
         _ => (any_user(rng), TokenOrigin::IdToken),
     };
@@ -165,29 +170,29 @@ fn scim_id(rng: &mut Rng) -> String {
 }
 
 fn scim_user_command(rng: &mut Rng) -> ScimCommand {
-    let (issuer, id, user_name) = (issuer(rng), scim_id(rng), Some(text(rng, &USER_NAMES)));
+    let (provider, id, user_name) = (provider(rng), scim_id(rng), Some(text(rng, &USER_NAMES)));
     let change = ScimUserChange { user_name, ..ScimUserChange::default() };
     match rng.below(8) {
-        0..=2 => ScimCommand::CreateUser { issuer, id, change },
-        3 => ScimCommand::DeleteUser { issuer, id },
-        4 => ScimCommand::UpdateUser { issuer, id, change },
+        0..=2 => ScimCommand::CreateUser { provider, id, change },
+        3 => ScimCommand::DeleteUser { provider, id },
+        4 => ScimCommand::UpdateUser { provider, id, change },
         _ => {
             let change = ScimUserChange { active: Some(rng.chance(50)), ..ScimUserChange::default() };
-            ScimCommand::UpdateUser { issuer, id, change }
+            ScimCommand::UpdateUser { provider, id, change }
         }
     }
 }
 
 fn scim_group_command(rng: &mut Rng) -> ScimCommand {
-    let (issuer, id, display_name) = (issuer(rng), scim_id(rng), Some(text(rng, &EXTERNAL_GROUPS)));
+    let (provider, id, display_name) = (provider(rng), scim_id(rng), Some(text(rng, &EXTERNAL_GROUPS)));
     let change = ScimGroupChange { display_name, add: [scim_id(rng)].into(), ..ScimGroupChange::default() };
     match rng.below(8) {
-        0..=2 => ScimCommand::CreateGroup { issuer, id, change },
-        3 => ScimCommand::DeleteGroup { issuer, id },
-        4..=5 => ScimCommand::UpdateGroup { issuer, id, change },
+        0..=2 => ScimCommand::CreateGroup { provider, id, change },
+        3 => ScimCommand::DeleteGroup { provider, id },
+        4..=5 => ScimCommand::UpdateGroup { provider, id, change },
         _ => {
             let change = ScimGroupChange { remove: [scim_id(rng)].into(), ..ScimGroupChange::default() };
-            ScimCommand::UpdateGroup { issuer, id, change }
+            ScimCommand::UpdateGroup { provider, id, change }
         }
     }
 }
@@ -204,7 +209,7 @@ fn signal_command(rng: &mut Rng, clock: Time) -> SignalCommand {
     let (id, kind, subjects) = (rng.below(20).to_string(), "test".to_owned(), [any_user(rng)].into());
     let time = clock.before(Millis::from_secs(rng.below(600)));
     SignalCommand::Receive {
-        issuer: issuer(rng),
+        provider: provider(rng),
         event: SecurityEvent { id, kind, time, subjects, change: Some(change) },
     }
 }

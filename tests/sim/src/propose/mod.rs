@@ -9,9 +9,9 @@ use state::{
     PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SubjectCommand, UsageCommand,
 };
 use types::{
-    AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, GroupName, IssuerName, KeyId, KeyName, Millis,
-    NamespaceName, NodeId, OperatorName, PolicyName, Principal, Profile, RequestId, Revision, Role, RootId, Scope,
-    SpiffeId, SpkiHash, Time, TrustDomain,
+    AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, GroupName, IdentityProviderName, KeyId, KeyName,
+    Millis, NamespaceName, NodeId, OperatorName, PolicyName, Principal, Profile, RequestId, Revision, Role, RootId,
+    Scope, SpiffeId, SpkiHash, Time, TrustDomain,
 };
 
 mod access;
@@ -49,7 +49,7 @@ named! {
     operator: OperatorName = ["root", "bob", "eve"];
     trust_domain: TrustDomain = [TRUST_DOMAIN];
     group: GroupName = ["sre", "dev"];
-    issuer: IssuerName = [crate::access::ISSUER];
+    provider: IdentityProviderName = [crate::access::PROVIDER];
     policy: PolicyName = ["base", "extra"];
 }
 

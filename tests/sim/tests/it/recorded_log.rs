@@ -10,10 +10,11 @@ use types::Action;
 const BASELINES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline");
 
 /// Commands that are rare in the simulation. The recording must not miss them.
-const RARE_COMMANDS: &str = "Policy.Apply Group.Create Group.Update Group.Delete Role.GrantUntil Role.Prune Issuer.Set \
-    Issuer.Delete Issuer.UpdateKeys Issuer.SetFetchError AccessToken.Create AccessToken.Logout AccessToken.Revoke \
-    AccessToken.RevokeAll Scim.CreateUser Scim.UpdateUser Scim.DeleteUser Scim.CreateGroup Scim.UpdateGroup \
-    Scim.DeleteGroup Signal.Receive Signal.SetRisk Signal.Prune Posture.Change Posture.Refresh";
+const RARE_COMMANDS: &str = "Policy.Apply Group.Create Group.Update Group.Delete Role.GrantUntil Role.Prune \
+    IdentityProvider.Set IdentityProvider.Delete IdentityProvider.UpdateKeys IdentityProvider.SetFetchError \
+    AccessToken.Create AccessToken.Logout AccessToken.Revoke AccessToken.RevokeAll Scim.CreateUser Scim.UpdateUser \
+    Scim.DeleteUser Scim.CreateGroup Scim.UpdateGroup Scim.DeleteGroup Signal.Receive Signal.SetRisk Signal.Prune \
+    Posture.Change Posture.Refresh";
 
 /// An entry, the fingerprint of its audit record, and the fingerprint of the state after it.
 type Step = (Entry, u32, u32);

@@ -5,7 +5,7 @@ use state::{ScimAttribute, State};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use types::limits::SCIM_FILTER_BYTES_MAX;
-use types::{IssuerName, Millis, Reason, Refusal, Time};
+use types::{IdentityProviderName, Millis, Reason, Refusal, Time};
 
 /// A SCIM resource type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +42,7 @@ pub(crate) enum Attribute {
 #[derive(Clone, Copy)]
 struct Resource<'a> {
     state: &'a State,
-    issuer: &'a IssuerName,
+    provider: &'a IdentityProviderName,
     kind: Kind,
     id: &'a str,
 }
@@ -63,27 +63,32 @@ impl ScimFilter {
         Self::from_filter(&filter)
     }
 
-    /// Returns, in order, the IDs of an issuer's users or groups that match.
-    pub(crate) fn select<'a>(&'a self, state: &'a State, issuer: &'a IssuerName, kind: Kind) -> Vec<&'a str> {
-        let mut ids = self.candidates(state, issuer, kind).unwrap_or_else(|| match kind {
-            Kind::User => state.scim_users(issuer).map(|(id, _)| id.as_str()).collect(),
-            Kind::Group => state.scim_groups(issuer).map(|(id, _)| id.as_str()).collect(),
+    /// Returns, in order, the IDs of a provider's users or groups that match.
+    pub(crate) fn select<'a>(
+        &'a self,
+        state: &'a State,
+        provider: &'a IdentityProviderName,
+        kind: Kind,
+    ) -> Vec<&'a str> {
+        let mut ids = self.candidates(state, provider, kind).unwrap_or_else(|| match kind {
+            Kind::User => state.scim_users(provider).map(|(id, _)| id.as_str()).collect(),
+            Kind::Group => state.scim_groups(provider).map(|(id, _)| id.as_str()).collect(),
         });
-        ids.retain(|id| self.matches(Resource { state, issuer, kind, id }));
+        ids.retain(|id| self.matches(Resource { state, provider, kind, id }));
         ids
     }
 
     /// Returns a superset of the matches, if an index provides one.
-    fn candidates<'a>(&'a self, state: &'a State, issuer: &IssuerName, kind: Kind) -> Option<Vec<&'a str>> {
+    fn candidates<'a>(&'a self, state: &'a State, provider: &IdentityProviderName, kind: Kind) -> Option<Vec<&'a str>> {
         let (attribute, value) = match self {
             Self::Compare(attribute, CompareOp::Eq, value) => (*attribute, value.as_str()),
-            Self::And(filters) => return filters.iter().find_map(|filter| filter.candidates(state, issuer, kind)),
+            Self::And(filters) => return filters.iter().find_map(|filter| filter.candidates(state, provider, kind)),
             _ => return None,
         };
         let indexed = match (kind, attribute) {
             (_, Attribute::Id) => return Some(vec![value]),
             (Kind::Group, Attribute::Members) => {
-                let user = state.scim_user(issuer, value);
+                let user = state.scim_user(provider, value);
                 return Some(user.iter().flat_map(|&user| &user.groups).map(String::as_str).collect());
             }
             (Kind::User, Attribute::UserName) => ScimAttribute::UserName,
@@ -93,7 +98,7 @@ impl ScimFilter {
             (Kind::Group, Attribute::DisplayName) => ScimAttribute::GroupDisplayName,
             _ => return None,
         };
-        Some(state.scim_ids(issuer, indexed, value).map(String::as_str).collect())
+        Some(state.scim_ids(provider, indexed, value).map(String::as_str).collect())
     }
 
     fn matches(&self, resource: Resource<'_>) -> bool {
@@ -167,9 +172,9 @@ impl Attribute {
     }
 
     /// Returns whether `test` accepts any of the attribute's values. Values that ignore case are in lowercase.
-    fn any_value(self, Resource { state, issuer, kind, id }: Resource<'_>, test: impl Fn(&str) -> bool) -> bool {
+    fn any_value(self, Resource { state, provider, kind, id }: Resource<'_>, test: impl Fn(&str) -> bool) -> bool {
         let value = match kind {
-            Kind::User => state.scim_user(issuer, id).map(|user| match self {
+            Kind::User => state.scim_user(provider, id).map(|user| match self {
                 Self::Id => id.to_owned(),
                 Self::UserName => user.user_name.to_ascii_lowercase(),
                 Self::ExternalId => user.external_id.clone(),
@@ -180,9 +185,9 @@ impl Attribute {
                 Self::Members => String::new(),
             }),
             Kind::Group if self == Self::Members => {
-                return state.scim_ids(issuer, ScimAttribute::UserGroup, id).any(|member| test(member));
+                return state.scim_ids(provider, ScimAttribute::UserGroup, id).any(|member| test(member));
             }
-            Kind::Group => state.scim_group(issuer, id).map(|group| match self {
+            Kind::Group => state.scim_group(provider, id).map(|group| match self {
                 Self::Id => id.to_owned(),
                 Self::ExternalId => group.external_id.clone(),
                 Self::DisplayName => group.display_name.to_ascii_lowercase(),
@@ -219,7 +224,7 @@ mod tests {
 
     #[test]
     fn lookups_that_providers_make_use_an_index() {
-        let (state, issuer) = (State::new(), IssuerName::parse("corp").expect("valid name"));
+        let (state, provider) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
         for (kind, text, is_indexed) in [
             (Kind::User, r#"USERNAME Eq "Alice""#, true),
             (Kind::User, r#"active eq true and externalId eq "1""#, true),
@@ -230,7 +235,7 @@ mod tests {
             (Kind::User, r#"not (userName eq "a")"#, false),
         ] {
             let filter = ScimFilter::parse(text).expect(text);
-            assert_eq!(filter.candidates(&state, &issuer, kind).is_some(), is_indexed, "{text}");
+            assert_eq!(filter.candidates(&state, &provider, kind).is_some(), is_indexed, "{text}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! `ScimService`: the users and groups that issuers provision. `http::scim` translates SCIM to these calls.
+//! `ScimService`: the users and groups that identity providers provision. `http::scim` translates SCIM to these calls.
 
 pub(crate) mod filter;
 
@@ -15,13 +15,13 @@ use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, State};
 use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
-use types::{Action, IssuerName, Reason, Refusal, RequestId};
+use types::{Action, IdentityProviderName, Reason, Refusal, RequestId};
 
 use self::filter::{Kind, ScimFilter};
 use crate::AccessFeature;
 
-/// The parent that lists the users or groups of every issuer (AIP-159).
-const ALL_ISSUERS: &str = "issuers/-";
+/// The parent that lists the users or groups of every provider (AIP-159).
+const ALL_PROVIDERS: &str = "identityProviders/-";
 /// Maximum length of a list of members.
 const MEMBERS_MAX: usize = SCIM_USERS_MAX as usize;
 
@@ -31,7 +31,7 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        resource_name::issuer(&self.parent).map(Target::Issuer)
+        resource_name::identity_provider(&self.parent).map(Target::IdentityProvider)
     }
 
     fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
@@ -39,7 +39,7 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
         let change = ScimUserChange {
             user_name: self.user_name.clone(),
             external_id: self.external_id.clone(),
@@ -48,15 +48,15 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
             unassign_active: self.unassign_active,
         };
         Ok(Command::Scim(if self.id.is_empty() {
-            ScimCommand::CreateUser { issuer, id, change }
+            ScimCommand::CreateUser { provider, id, change }
         } else {
-            ScimCommand::UpdateUser { issuer, id, change }
+            ScimCommand::UpdateUser { provider, id, change }
         }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimUser, Refusal> {
-        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
-        user(context.state, &issuer, &id, false).ok_or_else(|| Refusal::not_found("user", &id))
+        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
+        user(context.state, &provider, &id, false).ok_or_else(|| Refusal::not_found("user", &id))
     }
 }
 
@@ -66,7 +66,7 @@ impl Mutation<AccessFeature> for wire::DeleteUserRequest {
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        parse_name(&self.name, "/users/").map(|(issuer, _)| Target::Issuer(issuer))
+        parse_name(&self.name, "/users/").map(|(provider, _)| Target::IdentityProvider(provider))
     }
 
     fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
@@ -74,8 +74,8 @@ impl Mutation<AccessFeature> for wire::DeleteUserRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (issuer, id) = parse_name(&self.name, "/users/")?;
-        Ok(Command::Scim(ScimCommand::DeleteUser { issuer, id: parse_id(id)? }))
+        let (provider, id) = parse_name(&self.name, "/users/")?;
+        Ok(Command::Scim(ScimCommand::DeleteUser { provider, id: parse_id(id)? }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -111,7 +111,7 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        resource_name::issuer(&self.parent).map(Target::Issuer)
+        resource_name::identity_provider(&self.parent).map(Target::IdentityProvider)
     }
 
     fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
@@ -119,7 +119,7 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
         if self.add_members.len().max(self.remove_members.len()) > MEMBERS_MAX {
             let message = format!("the request lists more than {MEMBERS_MAX} members: split it");
             return Err(Refusal::new(Reason::InvalidArgument, message));
@@ -132,15 +132,15 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
             remove: self.remove_members.iter().cloned().collect(),
         };
         Ok(Command::Scim(if self.id.is_empty() {
-            ScimCommand::CreateGroup { issuer, id, change }
+            ScimCommand::CreateGroup { provider, id, change }
         } else {
-            ScimCommand::UpdateGroup { issuer, id, change }
+            ScimCommand::UpdateGroup { provider, id, change }
         }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimGroup, Refusal> {
-        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
-        group(context.state, &issuer, &id, self.omit_members).ok_or_else(|| Refusal::not_found("group", &id))
+        let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
+        group(context.state, &provider, &id, self.omit_members).ok_or_else(|| Refusal::not_found("group", &id))
     }
 }
 
@@ -150,7 +150,7 @@ impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        parse_name(&self.name, "/groups/").map(|(issuer, _)| Target::Issuer(issuer))
+        parse_name(&self.name, "/groups/").map(|(provider, _)| Target::IdentityProvider(provider))
     }
 
     fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
@@ -158,8 +158,8 @@ impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (issuer, id) = parse_name(&self.name, "/groups/")?;
-        Ok(Command::Scim(ScimCommand::DeleteGroup { issuer, id: parse_id(id)? }))
+        let (provider, id) = parse_name(&self.name, "/groups/")?;
+        Ok(Command::Scim(ScimCommand::DeleteGroup { provider, id: parse_id(id)? }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -195,7 +195,7 @@ struct Listing {
 }
 
 /// Builds the message for a user or group. The flag leaves out its groups or members.
-type Convert<T> = fn(&State, &IssuerName, &str, bool) -> Option<T>;
+type Convert<T> = fn(&State, &IdentityProviderName, &str, bool) -> Option<T>;
 
 impl Listing {
     /// Returns the items, the next page token and the number of matches. Runs on a blocking thread, because a filter
@@ -217,50 +217,52 @@ impl Listing {
         convert: Convert<T>,
         omit_memberships: bool,
     ) -> Result<(Vec<T>, String, u64), Refusal> {
-        let only = (self.parent != ALL_ISSUERS).then(|| resource_name::issuer(&self.parent)).transpose()?;
-        if let Some(issuer) = only.as_ref().filter(|issuer| state.issuer(issuer).is_none()) {
-            return Err(Refusal::not_found("issuer", issuer));
+        let only =
+            (self.parent != ALL_PROVIDERS).then(|| resource_name::identity_provider(&self.parent)).transpose()?;
+        if let Some(provider) = only.as_ref().filter(|provider| state.identity_provider(provider).is_none()) {
+            return Err(Refusal::not_found("identity provider", provider));
         }
         let (filter, size) = (ScimFilter::parse(&self.filter)?, page::size(self.page_size)?);
         let after = page::parse_token(&self.page_token, |text| {
-            let (issuer, id) = text.split_once('/')?;
-            Some((IssuerName::parse(issuer).ok()?, id.to_owned()))
+            let (provider, id) = text.split_once('/')?;
+            Some((IdentityProviderName::parse(provider).ok()?, id.to_owned()))
         })?;
-        let mut matches: Vec<(&IssuerName, &str)> = Vec::new();
-        for (issuer, _) in state.issuers() {
-            if only.as_ref().is_none_or(|only| only == issuer) {
-                matches.extend(filter.select(state, issuer, self.kind).into_iter().map(|id| (issuer, id)));
+        let mut matches: Vec<(&IdentityProviderName, &str)> = Vec::new();
+        for (provider, _) in state.identity_providers() {
+            if only.as_ref().is_none_or(|only| only == provider) {
+                matches.extend(filter.select(state, provider, self.kind).into_iter().map(|id| (provider, id)));
             }
         }
-        let start = after.map_or(0, |(issuer, id)| matches.partition_point(|key| *key <= (&issuer, id.as_str())));
+        let start = after.map_or(0, |(provider, id)| matches.partition_point(|key| *key <= (&provider, id.as_str())));
         let (mut items, mut bytes, mut last, mut next) = (Vec::new(), 0, None, None);
-        for (issuer, id) in matches.iter().copied().skip(start).skip(self.skip as usize) {
-            let Some(item) = convert(state, issuer, id, omit_memberships) else { continue };
+        for (provider, id) in matches.iter().copied().skip(start).skip(self.skip as usize) {
+            let Some(item) = convert(state, provider, id, omit_memberships) else { continue };
             bytes += item.encoded_len();
             if items.len() == size || (bytes > LIST_PAGE_BYTES && !items.is_empty()) {
                 next = last;
                 break;
             }
             items.push(item);
-            last = Some(format!("{issuer}/{id}"));
+            last = Some(format!("{provider}/{id}"));
         }
         Ok((items, page::token(next), matches.len() as u64))
     }
 }
 
 fn list_target(parent: &str) -> Result<Target, Refusal> {
-    if parent == ALL_ISSUERS {
+    if parent == ALL_PROVIDERS {
         Ok(Target::Named(parent.to_owned()))
     } else {
-        resource_name::issuer(parent).map(Target::Issuer)
+        resource_name::identity_provider(parent).map(Target::IdentityProvider)
     }
 }
 
-/// Splits `issuers/{issuer}{collection}{id}`.
-fn parse_name<'a>(name: &'a str, collection: &str) -> Result<(IssuerName, &'a str), Refusal> {
-    let invalid = || Refusal::new(Reason::InvalidArgument, format!("`name` must be `issuers/ISSUER{collection}ID`"));
+/// Splits `identityProviders/{provider}{collection}{id}`.
+fn parse_name<'a>(name: &'a str, collection: &str) -> Result<(IdentityProviderName, &'a str), Refusal> {
+    let invalid =
+        || Refusal::new(Reason::InvalidArgument, format!("`name` must be `identityProviders/PROVIDER{collection}ID`"));
     let (parent, id) = name.rsplit_once(collection).ok_or_else(invalid)?;
-    Ok((resource_name::issuer(parent)?, id))
+    Ok((resource_name::identity_provider(parent)?, id))
 }
 
 /// Returns the given ID, or else the ID of the new resource. That is the request ID, so a retry finds the resource.
@@ -285,13 +287,13 @@ fn display_name(text: &str) -> String {
     name
 }
 
-fn user(state: &State, issuer: &IssuerName, id: &str, omit_groups: bool) -> Option<wire::ScimUser> {
-    let row = state.scim_user(issuer, id)?;
-    let groups = row.groups.iter().take_while(|_| !omit_groups).filter_map(|id| state.scim_group(issuer, id));
-    let name = state.issuer(issuer)?.issuer.canonical_name(&row.user_name);
+fn user(state: &State, provider: &IdentityProviderName, id: &str, omit_groups: bool) -> Option<wire::ScimUser> {
+    let row = state.scim_user(provider, id)?;
+    let groups = row.groups.iter().take_while(|_| !omit_groups).filter_map(|id| state.scim_group(provider, id));
+    let name = state.identity_provider(provider)?.config.canonical_name(&row.user_name);
     Some(wire::ScimUser {
-        name: format!("issuers/{issuer}/users/{id}"),
-        principal: format!("users/{issuer}/{}", name.as_ref().unwrap_or(&row.user_name)),
+        name: format!("identityProviders/{provider}/users/{id}"),
+        principal: format!("users/{provider}/{}", name.as_ref().unwrap_or(&row.user_name)),
         user_name: row.user_name.clone(),
         external_id: row.external_id.clone(),
         display_name: row.display_name.clone(),
@@ -303,13 +305,17 @@ fn user(state: &State, issuer: &IssuerName, id: &str, omit_groups: bool) -> Opti
     })
 }
 
-fn group(state: &State, issuer: &IssuerName, id: &str, omit_members: bool) -> Option<wire::ScimGroup> {
-    let row = state.scim_group(issuer, id)?;
+fn group(state: &State, provider: &IdentityProviderName, id: &str, omit_members: bool) -> Option<wire::ScimGroup> {
+    let row = state.scim_group(provider, id)?;
     Some(wire::ScimGroup {
-        name: format!("issuers/{issuer}/groups/{id}"),
+        name: format!("identityProviders/{provider}/groups/{id}"),
         display_name: row.display_name.clone(),
         external_id: row.external_id.clone(),
-        members: state.scim_ids(issuer, ScimAttribute::UserGroup, id).take_while(|_| !omit_members).cloned().collect(),
+        members: state
+            .scim_ids(provider, ScimAttribute::UserGroup, id)
+            .take_while(|_| !omit_members)
+            .cloned()
+            .collect(),
         create_time: timestamp(row.created),
         update_time: timestamp(row.updated),
     })

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use state::{SecurityEvent, SignalChange};
 use types::limits::{SECURITY_EVENT_SUBJECTS_MAX, USER_NAME_BYTES_MAX};
-use types::{IssuerName, Millis, Principal, Reason, Refusal, RiskLevel, Signals, Time};
+use types::{IdentityProviderName, Millis, Principal, Reason, Refusal, RiskLevel, Signals, Time};
 
 const TYPE_PREFIX: &str = "https://schemas.openid.net/secevent/";
 const SESSION_REVOKED: &str = "caep/event-type/session-revoked";
@@ -14,11 +14,15 @@ const ALL_SESSIONS: &str = "ALL";
 /// A timestamp above this is in milliseconds, as in drafts of CAEP. As seconds, it would be after the year 5000.
 const SECONDS_MAX: u64 = 100_000_000_000;
 
-/// Converts the verified claims of a token from the issuer at `url`.
+/// Converts the verified claims of a token from the identity provider at `url`.
 ///
 /// # Errors
 /// Returns `InvalidArgument` if a claim is missing, or if a supported event cannot be applied as it was sent.
-pub(crate) fn parse(issuer: &IssuerName, url: &str, claims: &Map<String, Value>) -> Result<SecurityEvent, Refusal> {
+pub(crate) fn parse(
+    provider: &IdentityProviderName,
+    url: &str,
+    claims: &Map<String, Value>,
+) -> Result<SecurityEvent, Refusal> {
     let id = claims.get("jti").and_then(Value::as_str).filter(|id| (1..=USER_NAME_BYTES_MAX).contains(&id.len()));
     let id = id.ok_or_else(|| invalid("`jti` is missing or too long"))?;
     let mut events = Vec::new();
@@ -36,7 +40,7 @@ pub(crate) fn parse(issuer: &IssuerName, url: &str, claims: &Map<String, Value>)
     let mut subjects = BTreeSet::new();
     if change.is_some() {
         let subject = claims.get("sub_id").or_else(|| event.get("subject")).unwrap_or(&Value::Null);
-        subjects = subject_keys(issuer, url, subject, uri.strip_prefix(TYPE_PREFIX) == Some(SESSION_REVOKED))?;
+        subjects = subject_keys(provider, url, subject, uri.strip_prefix(TYPE_PREFIX) == Some(SESSION_REVOKED))?;
     }
     let kind = uri.rsplit('/').next().unwrap_or_default().chars().take(64).collect();
     Ok(SecurityEvent { id: id.to_owned(), kind, time, subjects, change })
@@ -45,7 +49,8 @@ pub(crate) fn parse(issuer: &IssuerName, url: &str, claims: &Map<String, Value>)
 /// Returns the effect of an event, or `None` if it has none here.
 fn change_of(uri: &str, event: &Value) -> Result<Option<SignalChange>, Refusal> {
     Ok(Some(match uri.strip_prefix(TYPE_PREFIX).unwrap_or_default() {
-        // The issuer itself refuses new logins to a disabled account, so `account-enabled` has nothing to undo.
+        // The identity provider itself refuses new logins to a disabled account, so `account-enabled` has nothing to
+        // undo.
         SESSION_REVOKED
         | "caep/event-type/credential-change"
         | "risc/event-type/account-disabled"
@@ -70,7 +75,7 @@ fn change_of(uri: &str, event: &Value) -> Result<Option<SignalChange>, Refusal> 
 /// Returns the keys of the signals that an event about `subject` changes. Only a session revocation can be limited to
 /// one session.
 fn subject_keys(
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     url: &str,
     subject: &Value,
     is_session_event: bool,
@@ -80,18 +85,18 @@ fn subject_keys(
     let users = if is_complex { member("user") } else { identifiers(url, subject) };
     let mut sessions = if is_complex && is_session_event { member("session") } else { Vec::new() };
     sessions.retain(|session| *session != ALL_SESSIONS);
-    let user_key: fn(&IssuerName, &str) -> Option<Principal> =
+    let user_key: fn(&IdentityProviderName, &str) -> Option<Principal> =
         if sessions.is_empty() { Signals::key } else { Signals::unknown_session_key };
-    let mut keys: Vec<_> = users.iter().map(|user| user_key(issuer, user)).collect();
-    keys.extend(sessions.iter().map(|session| Signals::session_key(issuer, session)));
+    let mut keys: Vec<_> = users.iter().map(|user| user_key(provider, user)).collect();
+    keys.extend(sessions.iter().map(|session| Signals::session_key(provider, session)));
     // A bare opaque subject may be a user or a session (CAEP 1.0 §3.1.2).
     if is_session_event && format_of(subject) == Some("opaque") {
-        keys.extend(users.iter().map(|session| Signals::session_key(issuer, session)));
+        keys.extend(users.iter().map(|session| Signals::session_key(provider, session)));
     }
     if !(1..=SECURITY_EVENT_SUBJECTS_MAX).contains(&keys.len()) {
         return Err(invalid(&format!(
-            "its subject must identify a user of this issuer by `iss_sub`, `email` or `opaque`, with at most \
-             {SECURITY_EVENT_SUBJECTS_MAX} identifiers"
+            "its subject must identify a user of this identity provider by `iss_sub`, `email` or `opaque`, with at \
+             most {SECURITY_EVENT_SUBJECTS_MAX} identifiers"
         )));
     }
     keys.into_iter().collect::<Option<_>>().ok_or_else(|| invalid("an identifier in its subject is empty or too long"))
@@ -103,7 +108,7 @@ fn identifiers<'a>(url: &str, subject: &'a Value) -> Vec<&'a str> {
         subject.get("identifiers").and_then(Value::as_array).filter(|_| format_of(subject) == Some("aliases"));
     let subjects = aliases.map_or(std::slice::from_ref(subject), Vec::as_slice);
     let identifiers = subjects.iter().filter_map(|subject| match format_of(subject)? {
-        // The same `sub` at another issuer is another person.
+        // The same `sub` at another provider is another person.
         "iss_sub" | "iss-sub" => text(subject, "sub").filter(|_| text(subject, "iss") == Some(url)),
         "email" => text(subject, "email"),
         "opaque" => text(subject, "id"),
@@ -144,7 +149,7 @@ mod tests {
         if !subject.is_null() {
             claims["sub_id"] = subject;
         }
-        parse(&IssuerName::parse("corp").expect("valid name"), URL, claims.as_object().expect("an object"))
+        parse(&IdentityProviderName::parse("corp").expect("valid name"), URL, claims.as_object().expect("an object"))
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `SignalService`: security events from issuers, and risk levels that admins set.
+//! `SignalService`: security events from identity providers, and risk levels that admins set.
 
 pub(crate) mod event;
 
@@ -15,7 +15,7 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, SignalCommand, State};
-use types::{Action, IssuerName, Principal, Reason, Refusal, RiskLevel, Signals};
+use types::{Action, IdentityProviderName, Principal, Reason, Refusal, RiskLevel, Signals};
 
 use crate::AccessFeature;
 use crate::security_event::verify_event;
@@ -26,9 +26,9 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
     request_fields!(dry);
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let issuer = resource_name::issuer(&self.issuer)?;
-        verify_event(state, &issuer, &self.token).map_err(|reason| rejected(&issuer, &reason))?;
-        Ok(Caller::for_issuer(issuer, credentials))
+        let provider = resource_name::identity_provider(&self.identity_provider)?;
+        verify_event(state, &provider, &self.token).map_err(|reason| rejected(&provider, &reason))?;
+        Ok(Caller::for_provider(provider, credentials))
     }
 
     fn jwt(&self) -> Option<&str> {
@@ -36,7 +36,7 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        resource_name::issuer(&self.issuer).map(Target::Issuer)
+        resource_name::identity_provider(&self.identity_provider).map(Target::IdentityProvider)
     }
 
     fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
@@ -44,12 +44,12 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let issuer = resource_name::issuer(&self.issuer)?;
-        // Verify again, because the issuer may have changed since authentication.
-        let verified = verify_event(context.state, &issuer, &self.token);
-        let (claims, url) = verified.map_err(|reason| rejected(&issuer, &reason))?;
-        let event = event::parse(&issuer, url, &claims)?;
-        Ok(Command::Signal(SignalCommand::Receive { issuer, event }))
+        let provider = resource_name::identity_provider(&self.identity_provider)?;
+        // Verify again, because the identity provider may have changed since authentication.
+        let verified = verify_event(context.state, &provider, &self.token);
+        let (claims, url) = verified.map_err(|reason| rejected(&provider, &reason))?;
+        let event = event::parse(&provider, url, &claims)?;
+        Ok(Command::Signal(SignalCommand::Receive { provider, event }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -96,16 +96,16 @@ impl Query<AccessFeature> for wire::ListSignalsRequest {
     }
 }
 
-fn rejected(issuer: &IssuerName, reason: &str) -> Refusal {
+fn rejected(provider: &IdentityProviderName, reason: &str) -> Refusal {
     // Any client can cause this line, so it is not a warning.
-    tracing::debug!(%issuer, reason, "rejected a security event");
+    tracing::debug!(%provider, reason, "rejected a security event");
     let message = "the security event was not accepted: check its `typ`, `iss`, `aud` and signing key against the \
-                   issuer's settings";
+                   identity provider's settings";
     Refusal::new(Reason::CredentialRejected, message)
 }
 
 fn parse_principal(text: &str) -> Result<Principal, Refusal> {
-    let message = "`principal` must be `operators/NAME`, `users/ISSUER/NAME`, `agents/NAME` or a SPIFFE ID";
+    let message = "`principal` must be `operators/NAME`, `users/PROVIDER/NAME`, `agents/NAME` or a SPIFFE ID";
     Principal::parse(text).ok_or_else(|| Refusal::new(Reason::InvalidArgument, message))
 }
 

@@ -1,5 +1,5 @@
-//! The documents that describe the endpoint (RFC 7644 §4). They are the same for every issuer, whether or not it
-//! exists, so they need no authentication.
+//! The documents that describe the endpoint (RFC 7644 §4). They are the same for every identity provider, whether or
+//! not it exists, so they need no authentication.
 
 use serde_json::{Value, json};
 use types::limits::PAGE_SIZE_MAX;
@@ -37,7 +37,7 @@ fn service_provider_config(base_url: &str) -> Value {
         "authenticationSchemes": [{
             "type": "oauthbearertoken",
             "name": "Bearer token",
-            "description": "The issuer's SCIM token",
+            "description": "The identity provider's SCIM token",
         }],
         "meta": { "resourceType": "ServiceProviderConfig", "location": format!("{base_url}/ServiceProviderConfig") },
     })

@@ -28,7 +28,10 @@ impl ScimError {
     }
 
     pub(super) fn no_such_path() -> Self {
-        Self::new(StatusCode::NOT_FOUND, "there is no such path: use /scim/v2/ISSUER/Users or /scim/v2/ISSUER/Groups")
+        Self::new(
+            StatusCode::NOT_FOUND,
+            "there is no such path: use /scim/v2/PROVIDER/Users or /scim/v2/PROVIDER/Groups",
+        )
     }
 
     pub(super) fn method_not_allowed(allowed: &'static str) -> Self {
@@ -72,7 +75,8 @@ impl From<HttpError> for ScimError {
             // Providers retry 429 forever, although only an admin can make room.
             Reason::LimitExceeded => Self { status: StatusCode::BAD_REQUEST, ..error },
             Reason::CredentialRejected => {
-                let detail = "send the issuer's current SCIM token in the header `Authorization: Bearer TOKEN`";
+                let detail =
+                    "send the identity provider's current SCIM token in the header `Authorization: Bearer TOKEN`";
                 let header = Some(Box::new((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))));
                 Self { header, ..Self::new(status, detail) }
             }

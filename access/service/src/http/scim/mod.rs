@@ -1,4 +1,4 @@
-//! The SCIM 2.0 endpoint (RFC 7644), `/scim/v2/{issuer}`. It translates each request to `ScimService`.
+//! The SCIM 2.0 endpoint (RFC 7644), `/scim/v2/{provider}`. It translates each request to `ScimService`.
 //!
 //! Every change is a single call that names only what changes. Nothing is read first, so no update can be lost.
 
@@ -23,7 +23,7 @@ use percent_encoding::percent_decode_str;
 use proto::access::v1 as wire;
 use serde_json::Value;
 use types::limits::{REQUEST_TIMEOUT, SCIM_USERS_MAX};
-use types::{FrontEnd, IssuerName, Principal, Reason, Refusal};
+use types::{FrontEnd, IdentityProviderName, Principal, Reason, Refusal};
 
 use self::changes::{Changes, Parsed};
 use self::error::ScimError;
@@ -47,13 +47,13 @@ pub fn parse_scim_body(body: &[u8]) -> bool {
     is_change(Kind::User) | is_change(Kind::Group) | Parameters::from_search(&body).is_ok()
 }
 
-/// One request to an issuer's endpoint.
+/// One request to a provider's endpoint.
 struct Call<'a> {
     api: &'a HttpApi,
     context: RequestContext,
-    /// `issuers/{issuer}`.
+    /// `identityProviders/{provider}`.
     parent: String,
-    /// The URL of the issuer's endpoint.
+    /// The URL of the provider's endpoint.
     base_url: String,
 }
 
@@ -63,18 +63,22 @@ async fn call(api: &HttpApi, request: Request) -> Result<Response, ScimError> {
     let segments: Vec<String> =
         segments.map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned()).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-    let (issuer, path) = segments.split_first().ok_or_else(ScimError::no_such_path)?;
-    let issuer = IssuerName::parse(issuer).map_err(|_| ScimError::no_such_path())?;
+    let (provider, path) = segments.split_first().ok_or_else(ScimError::no_such_path)?;
+    let provider = IdentityProviderName::parse(provider).map_err(|_| ScimError::no_such_path())?;
     let context = RequestContext::new(ApiConnection::credentials(&head.extensions, FrontEnd::Http), &head.headers);
-    // Only this issuer may make the node parse a large body.
-    let recognize =
-        || context.credentials.recognize(&api.node).filter(|(caller, _)| *caller == Principal::Issuer(issuer.clone()));
+    // Only this provider may make the node parse a large body.
+    let recognize = || {
+        context
+            .credentials
+            .recognize(&api.node)
+            .filter(|(caller, _)| *caller == Principal::IdentityProvider(provider.clone()))
+    };
     ApiConnection::protect_if(&head.extensions, || recognize().is_some());
     let body = api.read_body(body, context.credentials.source, recognize).await?;
     let host = head.uri.authority().map(|authority| authority.as_str());
     let host = host.or_else(|| head.headers.get(HOST)?.to_str().ok()).unwrap_or("localhost");
-    let base_url = format!("https://{host}/scim/v2/{issuer}");
-    Call { api, context, parent: format!("issuers/{issuer}"), base_url }.route(&head, path, &body).await
+    let base_url = format!("https://{host}/scim/v2/{provider}");
+    Call { api, context, parent: format!("identityProviders/{provider}"), base_url }.route(&head, path, &body).await
 }
 
 impl Call<'_> {
@@ -191,8 +195,9 @@ impl Call<'_> {
             Err(error) => error,
         };
         let revocation = {
-            let (issuer, state) = (resource_name::issuer(&self.parent)?, self.api.node.unsealed()?.state());
-            let is_member = |user: &str| state.scim_user(&issuer, user).is_some_and(|row| row.groups.contains(id));
+            let (provider, state) =
+                (resource_name::identity_provider(&self.parent)?, self.api.node.unsealed()?.state());
+            let is_member = |user: &str| state.scim_user(&provider, user).is_some_and(|row| row.groups.contains(id));
             changes.into_revocation(kind, is_member)
         };
         let Some(revocation) = revocation else { return Err(error) };

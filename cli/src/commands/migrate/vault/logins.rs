@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use chancery_client::proto::access::v1::{
-    ApplyPoliciesRequest, Issuer, ListIssuersRequest, ListLoginRolesRequest, ListPoliciesRequest, LoginRole,
-    PolicyChanges, SetIssuerRequest, SetLoginRoleRequest,
+    ApplyPoliciesRequest, IdentityProvider, ListIdentityProvidersRequest, ListLoginRolesRequest, ListPoliciesRequest,
+    LoginRole, PolicyChanges, SetIdentityProviderRequest, SetLoginRoleRequest,
 };
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest};
 use ipnet::IpNet;
@@ -45,14 +45,14 @@ struct Method {
     config: Data,
     /// Its default and longest token lifetimes.
     tuning: Data,
-    /// The `auth_path` and `issuer` of its login roles.
+    /// The `auth_path` and `identity_provider` of its login roles.
     template: LoginRole,
 }
 
 /// The access that exists here.
 struct Existing {
     roles: Vec<LoginRole>,
-    issuers: Vec<Issuer>,
+    providers: Vec<IdentityProvider>,
     bindings: Vec<Binding>,
     /// The text of each policy by name, for each namespace that has a mount.
     policies: BTreeMap<NamespaceName, BTreeMap<String, String>>,
@@ -99,9 +99,9 @@ impl Existing {
             let request = ListLoginRolesRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
             client.login_roles().list(request).await.map(|page| (page.login_roles, page.next_page_token))
         });
-        let issuers = fetch_all_pages(async |page_token| {
-            let request = ListIssuersRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
-            client.issuers().list(request).await.map(|page| (page.issuers, page.next_page_token))
+        let providers = fetch_all_pages(async |page_token| {
+            let request = ListIdentityProvidersRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
+            client.identity_providers().list(request).await.map(|page| (page.identity_providers, page.next_page_token))
         });
         let bindings = fetch_all_pages(async |page_token| {
             let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
@@ -114,7 +114,7 @@ impl Existing {
             let texts = stored.into_iter().map(|policy| (short_name(&policy.name).to_owned(), policy.text));
             policies.insert(namespace.clone(), texts.collect());
         }
-        Ok(Self { roles: roles.await?, issuers: issuers.await?, bindings: bindings.await?, policies })
+        Ok(Self { roles: roles.await?, providers: providers.await?, bindings: bindings.await?, policies })
     }
 }
 
@@ -133,8 +133,8 @@ async fn plan_method(plan: &mut Plan<'_>, name: &str, kind: &str, existing: &Exi
             Err(failure) if failure.exit() == Exit::NotFound => Data::default(),
             config => config?,
         };
-        let Some(issuer) = plan_issuer(plan, &method, &existing.issuers) else { return Ok(()) };
-        method.template.issuer = issuer;
+        let Some(provider) = plan_provider(plan, &method, &existing.providers) else { return Ok(()) };
+        method.template.provider = provider;
     }
     for name in names {
         if let Err(failure) = plan_role(plan, &method, &name, existing).await {
@@ -144,23 +144,27 @@ async fn plan_method(plan: &mut Plan<'_>, name: &str, kind: &str, existing: &Exi
     Ok(())
 }
 
-/// Finds or plans the issuer whose JWTs an auth method trusts, and returns its name. An existing one is not changed.
-fn plan_issuer(plan: &mut Plan<'_>, method: &Method, issuers: &[Issuer]) -> Option<String> {
+/// Finds or plans the identity provider whose JWTs an auth method trusts, and returns its name. An existing one is not
+/// changed.
+fn plan_provider(plan: &mut Plan<'_>, method: &Method, providers: &[IdentityProvider]) -> Option<String> {
     let id = unique_name(&format!("vault-{}", method.template.auth_path));
     let mut item = Item::new("auth-method", &method.path, Action::Create, "");
-    let wanted = to_issuer(format!("issuers/{id}"), &method.config);
-    // A URL identifies an issuer only if the keys come from it. Kubernetes clusters often share theirs.
-    let has_same_keys = |issuer: &&Issuer| {
+    let wanted = to_provider(format!("identityProviders/{id}"), &method.config);
+    // A URL identifies an identity provider only if the keys come from it. Kubernetes clusters often share theirs.
+    let has_same_keys = |provider: &&IdentityProvider| {
         wanted.as_ref().is_some_and(|it| {
-            it.url == issuer.url && if it.use_discovery { issuer.use_discovery } else { it.jwks == issuer.jwks }
+            it.url == provider.url && if it.use_discovery { provider.use_discovery } else { it.jwks == provider.jwks }
         })
     };
-    let existing =
-        issuers.iter().find(|issuer| short_name(&issuer.name) == id).or_else(|| issuers.iter().find(has_same_keys));
-    let Some(issuer) = existing.cloned().or(wanted.clone()) else {
+    let existing = providers
+        .iter()
+        .find(|provider| short_name(&provider.name) == id)
+        .or_else(|| providers.iter().find(has_same_keys));
+    let Some(provider) = existing.cloned().or(wanted.clone()) else {
         item.action = Action::Skip;
         item.detail = format!(
-            "its roles move once you trust their issuer: `chancery auth issuer create {id} --url ISSUER --jwks FILE`"
+            "its roles move once you trust their identity provider: `chancery auth identity-provider create {id} --url \
+             URL --jwks FILE`"
         );
         plan.note(item);
         return None;
@@ -168,27 +172,37 @@ fn plan_issuer(plan: &mut Plan<'_>, method: &Method, issuers: &[Issuer]) -> Opti
     if existing.is_some() {
         item.action = Action::Unchanged;
     }
-    (item.target, item.detail) = (issuer.name.clone(), format!("trusts the JWTs of {}", issuer.url));
-    let (client, name) = (&plan.migration.client, issuer.name.clone());
+    (item.target, item.detail) = (provider.name.clone(), format!("trusts the JWTs of {}", provider.url));
+    let (client, name) = (&plan.migration.client, provider.name.clone());
     plan.add(item, async move {
-        client.issuers().set(SetIssuerRequest { issuer: Some(issuer), ..Default::default() }).await?;
+        client
+            .identity_providers()
+            .set(SetIdentityProviderRequest { identity_provider: Some(provider), ..Default::default() })
+            .await?;
         Ok(())
     });
     Some(name)
 }
 
-/// Converts the configuration of a JWT auth method, if it has the issuer's name and a source of keys that works here.
-fn to_issuer(name: String, config: &Data) -> Option<Issuer> {
+/// Converts the configuration of a JWT auth method, if it has the identity provider's name and a source of keys that
+/// works here.
+fn to_provider(name: String, config: &Data) -> Option<IdentityProvider> {
     let (bound, discovery) = (config.text("bound_issuer"), config.text("oidc_discovery_url"));
     let url = [bound, discovery].into_iter().find(|url| !url.is_empty())?.to_owned();
     if url.trim_end_matches('/') == discovery.trim_end_matches('/') {
         let ca_certificates = crypto::pki_file::certificates(config.text("oidc_discovery_ca_pem").as_bytes());
         let ca_certificates = ca_certificates.unwrap_or_default();
-        return Some(Issuer { name, url, use_discovery: true, ca_certificates, ..Issuer::default() });
+        return Some(IdentityProvider {
+            name,
+            url,
+            use_discovery: true,
+            ca_certificates,
+            ..IdentityProvider::default()
+        });
     }
     let keys: Option<Vec<Value>> = config.list("jwt_validation_pubkeys").iter().map(|pem| to_jwk(pem)).collect();
     let jwks = json!({"keys": keys.filter(|keys| !keys.is_empty())?}).to_string();
-    Some(Issuer { name, url, jwks, ..Issuer::default() })
+    Some(IdentityProvider { name, url, jwks, ..IdentityProvider::default() })
 }
 
 fn to_jwk(pem: &str) -> Option<Value> {
@@ -216,7 +230,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
             return Ok(());
         }
     };
-    if role.issuer.is_empty() {
+    if role.identity_provider.is_empty() {
         let role_id = migration.vault.read(&format!("{}/role/{name}/role-id", method.path)).await?;
         role.role_id = role_id.text("role_id").to_owned();
     }
@@ -246,7 +260,7 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
     let Translation { grants, .. } = grants::translate(&rules, &plan.engines);
     let mut item = Item::new("login-role", &path, action_for(current, &role), grants::describe(&grants));
     (item.target, item.warnings) = (role.name.clone(), warnings);
-    if current.is_none() && role.issuer.is_empty() {
+    if current.is_none() && role.identity_provider.is_empty() {
         let (ttl, expiry) = match source.number("secret_id_ttl") {
             seconds @ 1..=TOKEN_SECONDS_MAX => (format!("{seconds}s"), ""),
             _ => ("730d".to_owned(), ", and replace it within that time"),
@@ -339,7 +353,7 @@ fn to_login_role(method: &Method, name: &str, source: &Data) -> Result<LoginRole
     let duration = |seconds: u64| Some(Duration { seconds: seconds.cast_signed(), nanos: 0 });
     role.token_ttl = duration(limits(&[ttl, longest]));
     role.token_max_ttl = duration(if period > 0 { limits(&[explicit_max]) } else { longest });
-    if role.issuer.is_empty() {
+    if role.identity_provider.is_empty() {
         return if source.flag("bind_secret_id") { Ok(role) } else { Err("it logs in without a secret ID".to_owned()) };
     }
     (role.vault_name, role.is_default) = (name.to_owned(), method.config.text("default_role") == name);
@@ -357,7 +371,8 @@ fn to_login_role(method: &Method, name: &str, source: &Data) -> Result<LoginRole
     }
     if source.text("role_type") != "jwt" {
         return Err(
-            "it is for logins in a browser: set up single sign-on with `chancery auth issuer create`".to_owned()
+            "it is for logins in a browser: set up single sign-on with `chancery auth identity-provider create`"
+                .to_owned(),
         );
     }
     role.audiences = source.list("bound_audiences");
@@ -397,9 +412,9 @@ fn claim_condition(claim: &str, values: &Value, is_glob: bool) -> Option<String>
 mod tests {
     use super::*;
 
-    fn convert(issuer: &str, source: Value) -> Result<LoginRole, String> {
+    fn convert(provider: &str, source: Value) -> Result<LoginRole, String> {
         let tuning = Data(json!({"default_lease_ttl": 600, "max_lease_ttl": 900}));
-        let template = LoginRole { issuer: issuer.to_owned(), ..LoginRole::default() };
+        let template = LoginRole { identity_provider: provider.to_owned(), ..LoginRole::default() };
         to_login_role(&Method { path: String::new(), config: Data::default(), tuning, template }, "ci", &Data(source))
     }
 
@@ -430,7 +445,7 @@ mod tests {
 
     #[test]
     fn role_with_an_unenforceable_restriction_stays() {
-        for (issuer, source) in [
+        for (provider, source) in [
             ("", json!({"bind_secret_id": false})),
             ("", json!({"bind_secret_id": true, "secret_id_num_uses": 1})),
             ("", json!({"bind_secret_id": true, "secret_id_bound_cidrs": ["::1/128"], "token_bound_cidrs": ["::/0"]})),
@@ -441,7 +456,7 @@ mod tests {
             ("i", json!({"role_type": "jwt", "bound_claims": {"a": "1 || b=2"}})),
             ("i", json!({"role_type": "jwt", "bound_claims": {"a": []}})),
         ] {
-            assert!(convert(issuer, source.clone()).is_err(), "{source}");
+            assert!(convert(provider, source.clone()).is_err(), "{source}");
         }
     }
 }

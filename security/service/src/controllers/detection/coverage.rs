@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ca::mesh::AgentEnforcement;
+use access::mesh::AgentEnforcement;
 use ca::{Entry, Parent};
 use detect::activity::{Edge, EdgeKind};
 use kernel::node::unsealed::UnsealedNode;

@@ -131,7 +131,7 @@ fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use audit::{LogName, Text};
-    use types::Principal;
+    use types::{Action, Principal};
 
     use super::*;
 

@@ -19,7 +19,7 @@ pub(super) fn document(routes: &[Route]) -> Value {
         }
     }
     schemas.0.insert("Error".to_owned(), error_schema());
-    let description = "A login, an access token, a JWT-SVID or a JWT of a trusted issuer.";
+    let description = "A login, an access token, a JWT-SVID or a JWT of an identity provider.";
     let bearer = json!({ "type": "http", "scheme": "bearer", "description": description });
     json!({
         "openapi": "3.0.3",

@@ -2,10 +2,10 @@
 //! formed through the public API.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-pub(crate) mod issuer;
 pub(crate) mod json_client;
 pub(crate) mod keys;
 mod node;
+pub(crate) mod provider;
 pub(crate) mod stolen;
 
 use std::path::{Path, PathBuf};

@@ -44,7 +44,7 @@ pub struct RateLimits {
     accounts: Accounts,
     restrictions: RwLock<Restrictions>,
     unknown_caller_reads: SourceLimiter,
-    /// Limits the requests to issuers' UserInfo endpoints.
+    /// Limits the requests to identity providers' UserInfo endpoints.
     pub user_info_reads: SourceLimiter,
     /// Limits the TokenReview requests to the Kubernetes API server.
     pub token_reviews: TokenReviewLimiter,
@@ -346,8 +346,9 @@ impl Restrictions {
             return Ok(false);
         }
         let kind = call.action.kind();
-        // An issuer's calls deactivate users and revoke sessions. The leader still refuses those that grow the state.
-        let is_issuer = !call.is_denied && matches!(call.principal, Principal::Issuer(_));
+        // An identity provider's calls deactivate users and revoke sessions. The leader still refuses those that grow
+        // the state.
+        let is_provider = !call.is_denied && matches!(call.principal, Principal::IdentityProvider(_));
         // Revocations reach workloads through these calls.
         let is_agent_sync = !call.is_denied
             && matches!(
@@ -361,7 +362,7 @@ impl Restrictions {
         };
         if let Some(reason) = disk_reason {
             let rejection = Rejection { limit: "disk_reserve", refusal: Refusal::new(reason, DISK_RESERVED) };
-            return if is_agent_sync || is_issuer { Ok(true) } else { Err(rejection) };
+            return if is_agent_sync || is_provider { Ok(true) } else { Err(rejection) };
         }
         // A tenant's operators must be able to find and stop a flood, and agents must stay enrolled.
         let is_management = !call.is_denied
@@ -382,7 +383,7 @@ impl Restrictions {
             match limiter.as_ref().map_or(Err(NO_SHARE_RETRY_DELAY), |limiter| limiter.check()) {
                 Ok(()) => throttles.extend(limiter.clone()),
                 // Revocations must keep flowing, however long the restriction lasts.
-                Err(_) if is_agent_sync || is_issuer => uses_reserve = true,
+                Err(_) if is_agent_sync || is_provider => uses_reserve = true,
                 Err(_) if is_management && reserve.check().is_ok() => {
                     throttles.push(Arc::clone(reserve));
                     uses_reserve = true;

@@ -138,7 +138,7 @@ pub(in crate::pipeline) async fn authenticate_fresh(
     let mut caller = match message.caller(&unsealed.keyring, &unsealed.state(), credentials) {
         Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read(credentials.source) => {
             if let Some(token) = token {
-                Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;
+                Box::pin(crate::node::provider_keys::refresh_if_unknown(unsealed, token)).await;
             }
             message.caller(&unsealed.keyring, &unsealed.fresh_state().await?, credentials)
         }

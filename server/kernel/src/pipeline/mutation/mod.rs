@@ -102,8 +102,8 @@ pub trait Mutation<F>: prost::Message + Default + Clone + 'static {
         ready(Ok(()))
     }
 
-    /// Returns the JWT in the message, if [`Mutation::caller`] verifies one. If its key is unknown, the issuer's keys
-    /// are fetched before the request is rejected.
+    /// Returns the JWT in the message, if [`Mutation::caller`] verifies one. If its key is unknown, the identity
+    /// provider's keys are fetched before the request is rejected.
     fn jwt(&self) -> Option<&str> {
         None
     }

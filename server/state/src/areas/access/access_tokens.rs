@@ -9,7 +9,7 @@ use types::approvals::ApprovalKind;
 use types::limits::{
     ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
     ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX,
-    LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX,
+    LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX,
 };
 use types::{Action, Authentication, Millis, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
 
@@ -199,7 +199,7 @@ impl State {
     ) -> Option<&'static str> {
         match (principal, origin) {
             _ if self.is_quarantined_by_response(principal) => Some("revoked"),
-            (Principal::User(user), _) if self.issuer(user.issuer()).is_none() => Some("revoked"),
+            (Principal::User(user), _) if self.identity_provider(user.provider()).is_none() => Some("revoked"),
             (Principal::User(_), TokenOrigin::Login(id)) => {
                 let login = self.access_token(id).filter(|row| row.grant.origin == TokenOrigin::IdToken);
                 login.map_or(Some("revoked"), |row| self.access_token_rejection(row, now))
@@ -207,7 +207,9 @@ impl State {
             (Principal::User(_), TokenOrigin::IdToken | TokenOrigin::Jwt { .. }) => {
                 self.signals_of(principal, authentication).rejects(authentication)
             }
-            (Principal::Issuer(name), TokenOrigin::Scim) => self.issuer(name).is_none().then_some("revoked"),
+            (Principal::IdentityProvider(name), TokenOrigin::Scim) => {
+                self.identity_provider(name).is_none().then_some("revoked")
+            }
             (Principal::Operator(_), TokenOrigin::Key(spki)) => match self.principal_by_spki(spki, now) {
                 Ok(holder) if holder == *principal => self.suspension_end(principal, now).map(|_| "suspended"),
                 Err(CredentialError::Expired) => Some("expired"),
@@ -249,7 +251,7 @@ impl State {
         let (what, max_ttl, max_count) = match kind {
             AccessTokenKind::Login => ("login", LOGIN_TTL_MAX, LOGINS_PER_USER_MAX),
             AccessTokenKind::Created => ("access token", ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX),
-            AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX),
+            AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX),
             AccessTokenKind::SecretId => ("secret ID", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::FixedToken => ("fixed token", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
@@ -282,7 +284,7 @@ impl State {
         let (holder, max) = if of_principal >= max_count {
             (format!("`{}`", grant.principal), max_count)
         } else if of_tenant >= ACCESS_TOKENS_PER_TENANT_MAX {
-            ("the issuer or namespace".to_owned(), ACCESS_TOKENS_PER_TENANT_MAX)
+            ("the identity provider or namespace".to_owned(), ACCESS_TOKENS_PER_TENANT_MAX)
         } else if total >= ACCESS_TOKENS_MAX {
             ("the cluster".to_owned(), ACCESS_TOKENS_MAX)
         } else {
@@ -423,10 +425,10 @@ fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) ->
     Ok(Reply::Done)
 }
 
-/// Returns whether both principals are users of one issuer, or workloads of one namespace.
+/// Returns whether both principals are users of one identity provider, or workloads of one namespace.
 fn is_same_tenant(state: &State, first: &Principal, second: &Principal) -> bool {
     match (first, second) {
-        (Principal::User(first), Principal::User(second)) => first.issuer() == second.issuer(),
+        (Principal::User(first), Principal::User(second)) => first.provider() == second.provider(),
         (Principal::Workload(first), Principal::Workload(second)) => {
             state.path_prefixes().owner(first) == state.path_prefixes().owner(second)
         }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::AWS_REVOCATIONS_MAX;
-use types::{Authentication, IssuerName, NamespaceName, Principal, Revision, Time};
+use types::{Authentication, IdentityProviderName, NamespaceName, Principal, Revision, Time};
 
 use crate::areas::context::ApplyContext;
 use crate::model::TokenOrigin;
@@ -23,7 +23,7 @@ pub struct AwsSession {
     pub authentication: Authentication,
     /// The credential with which they were obtained.
     pub origin: TokenOrigin,
-    /// If that is an issuer's JWT, the result of [`State::jwt_key_hash`].
+    /// If that is an identity provider's JWT, the result of [`State::jwt_key_hash`].
     pub key_hash: Option<[u8; 32]>,
     /// The caller's account, in which keys are created and short names are resolved.
     pub namespace: NamespaceName,
@@ -34,11 +34,11 @@ pub struct AwsSession {
 }
 
 impl State {
-    /// Identifies the issuer's key that signed a user's JWT. Returns `None` for other credentials.
+    /// Identifies the identity provider's key that signed a user's JWT. Returns `None` for other credentials.
     #[must_use]
     pub fn jwt_key_hash(&self, principal: &Principal, origin: &TokenOrigin) -> Option<[u8; 32]> {
         let (Principal::User(user), TokenOrigin::Jwt { key_id }) = (principal, origin) else { return None };
-        Some(self.issuer(user.issuer())?.issuer.key_hash(key_id))
+        Some(self.identity_provider(user.provider())?.config.key_hash(key_id))
     }
 
     /// Returns why authentic AWS credentials are not accepted at `now`, as the cause in an audit record.
@@ -46,17 +46,17 @@ impl State {
     pub fn aws_session_rejection(&self, session: &AwsSession, now: Time) -> Option<&'static str> {
         let AwsSession { principal, authentication, origin, key_hash, created, .. } = session;
         let is_revoked = |key: &Principal| self.aws_revocation_table().get(key).is_some_and(|entry| created < entry);
-        let has_lost_issuer = match (principal, origin) {
+        let has_lost_provider = match (principal, origin) {
             (Principal::User(user), TokenOrigin::Jwt { .. }) => {
-                let has_changed = self.issuer(user.issuer()).is_some_and(|row| *created < row.revision);
-                is_revoked(&Principal::Issuer(user.issuer().clone()))
+                let has_changed = self.identity_provider(user.provider()).is_some_and(|row| *created < row.revision);
+                is_revoked(&Principal::IdentityProvider(user.provider().clone()))
                     || (has_changed && self.jwt_key_hash(principal, origin) != *key_hash)
             }
             _ => false,
         };
         if now >= session.expires {
             Some("expired")
-        } else if has_lost_issuer || is_revoked(&EVERYONE) || is_revoked(&principal.lowercase()) {
+        } else if has_lost_provider || is_revoked(&EVERYONE) || is_revoked(&principal.lowercase()) {
             Some("revoked")
         } else {
             self.origin_rejection(principal, authentication, origin, now)
@@ -71,9 +71,9 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, principal: &Principal) {
     }
 }
 
-/// Revokes the AWS credentials that were created from an issuer's JWTs.
-pub(crate) fn revoke_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
-    record(ctx, Principal::Issuer(issuer.clone()));
+/// Revokes the AWS credentials that were created from an identity provider's JWTs.
+pub(crate) fn revoke_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
+    record(ctx, Principal::IdentityProvider(provider.clone()));
 }
 
 /// Revokes all AWS credentials.

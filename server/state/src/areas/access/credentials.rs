@@ -67,7 +67,7 @@ impl State {
             Principal::Workload(_)
             | Principal::User(_)
             | Principal::Group(_)
-            | Principal::Issuer(_)
+            | Principal::IdentityProvider(_)
             | Principal::AcmeAccount(..)
             | Principal::CertificateHolder(_)
             | Principal::LocalAdmin

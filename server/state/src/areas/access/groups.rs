@@ -10,7 +10,7 @@ use types::approvals::ApprovalKind;
 use types::limits::{
     GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
 };
-use types::{Action, Binding, GroupName, IssuerName, Member, Principal, Reason, Refusal, Role};
+use types::{Action, Binding, GroupName, IdentityProviderName, Member, Principal, Reason, Refusal, Role};
 
 use super::roles;
 use crate::areas::checks;
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Returns the groups that a principal is a member of: by name, through the attestor that admitted it, or through a
-    /// group at its issuer. `external_groups` is the groups claim of a user's credential.
+    /// group at its identity provider. `external_groups` is the groups claim of a user's credential.
     #[must_use]
     pub fn groups_of(&self, principal: &Principal, external_groups: &BTreeSet<String>) -> BTreeSet<GroupName> {
         let (memberships, mut groups) = (&self.indexes().memberships, BTreeSet::new());
@@ -87,7 +87,7 @@ impl State {
         match principal {
             Principal::User(user) => {
                 for group in external_groups.iter().cloned().chain(self.scim_groups_of(user)) {
-                    add(Member::External { issuer: user.issuer().clone(), group });
+                    add(Member::External { provider: user.provider().clone(), group });
                 }
             }
             Principal::Agent(name) => {
@@ -134,17 +134,17 @@ pub(super) fn rename_members(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Membe
     ctx.audit_changes(&Values::new(), &Values::new().list("groups", &groups));
 }
 
-/// Removes the group mappings of a deleted issuer, and the memberships and role bindings of its users.
-pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) {
-    let is_user = |principal: &Principal| matches!(principal, Principal::User(user) if user.issuer() == name);
-    let is_of_issuer = |member: &Member| match member {
+/// Removes the group mappings of a deleted identity provider, and the memberships and role bindings of its users.
+pub(crate) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName) {
+    let is_user = |principal: &Principal| matches!(principal, Principal::User(user) if user.provider() == name);
+    let is_of_provider = |member: &Member| match member {
         Member::Principal(principal) => is_user(principal),
-        Member::External { issuer, .. } => issuer == name,
+        Member::External { provider, .. } => provider == name,
         Member::Attestor(_) => false,
     };
-    let groups = ctx.state.groups().filter(|(_, row)| row.members.iter().any(is_of_issuer));
+    let groups = ctx.state.groups().filter(|(_, row)| row.members.iter().any(is_of_provider));
     let groups: BTreeSet<GroupName> = groups.map(|(group, _)| group.clone()).collect();
-    remove_from(ctx, &groups, is_of_issuer);
+    remove_from(ctx, &groups, is_of_provider);
     let bindings = ctx.state.binding_table().iter().map(|(binding, _)| binding);
     let bindings: Vec<Binding> = bindings.filter(|binding| is_user(&binding.principal)).cloned().collect();
     bindings.iter().for_each(|binding| roles::remove(ctx, binding));
@@ -152,8 +152,12 @@ pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) {
 }
 
 /// Journals that users joined a provisioned group, for each group that lists it.
-pub(super) fn journal_provisioned_additions(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, display_name: &str) {
-    let member = Member::External { issuer: issuer.clone(), group: display_name.to_owned() };
+pub(super) fn journal_provisioned_additions(
+    ctx: &mut ApplyContext<'_>,
+    provider: &IdentityProviderName,
+    display_name: &str,
+) {
+    let member = Member::External { provider: provider.clone(), group: display_name.to_owned() };
     for group in ctx.state.indexes().memberships.get(&member).cloned().unwrap_or_default() {
         ctx.add_to_journal(AccessEvent::GroupExtended { group });
     }
@@ -212,7 +216,8 @@ fn write(
     }
     if members.len() > GROUP_MEMBERS_MAX {
         let message = format!(
-            "a group can list at most {GROUP_MEMBERS_MAX} members: list an issuer's group or an attestor instead"
+            "a group can list at most {GROUP_MEMBERS_MAX} members: list an identity provider's group or an attestor \
+             instead"
         );
         return refuse(Reason::LimitExceeded, message);
     }
@@ -271,8 +276,8 @@ fn check_member(state: &State, member: &Member) -> Result<(), Refusal> {
     }
     match member {
         Member::Principal(principal) => roles::check_grantee(state, principal),
-        Member::External { issuer, .. } if !state.issuer_table().contains(issuer) => {
-            Err(Refusal::not_found("issuer", issuer))
+        Member::External { provider, .. } if !state.identity_provider_table().contains(provider) => {
+            Err(Refusal::not_found("identity provider", provider))
         }
         Member::Attestor(name) if state.attestor(name).is_none() => Err(Refusal::not_found("attestor", name)),
         Member::External { .. } | Member::Attestor(_) => Ok(()),

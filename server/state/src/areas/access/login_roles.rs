@@ -6,7 +6,9 @@ use std::net::IpAddr;
 use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
-use types::{Action, CredentialKind, IssuerName, LoginRoleName, Millis, Principal, Reason, Refusal, SpiffeId, TokenId};
+use types::{
+    Action, CredentialKind, IdentityProviderName, LoginRoleName, Millis, Principal, Reason, Refusal, SpiffeId, TokenId,
+};
 
 use super::access_tokens;
 use crate::areas::checks;
@@ -43,10 +45,10 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &LoginRoleCommand) -> H
     }
 }
 
-/// Deletes the login roles that accept the JWTs of an issuer that is being deleted.
-pub(super) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
+/// Deletes the login roles that accept the JWTs of an identity provider that is being deleted.
+pub(super) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
     let rows = ctx.state.login_role_table().iter();
-    let rows = rows.filter(|(_, row)| row.settings.jwt().is_some_and(|jwt| jwt.issuer == *issuer));
+    let rows = rows.filter(|(_, row)| row.settings.jwt().is_some_and(|jwt| jwt.provider == *provider));
     let names: Vec<LoginRoleName> = rows.map(|(name, _)| name.clone()).collect();
     for name in &names {
         remove(ctx, name);
@@ -168,7 +170,7 @@ fn is_of_role(grant: &TokenGrant, principal: &Principal) -> bool {
 /// Returns whether `new` allows every login that `old` does, for as long.
 fn allows_logins_of(new: &LoginRoleSettings, old: &LoginRoleSettings) -> bool {
     let accepts_same = match (new.jwt(), old.jwt()) {
-        (Some(new), Some(old)) => new.issuer == old.issuer && new.conditions.includes(&old.conditions),
+        (Some(new), Some(old)) => new.provider == old.provider && new.conditions.includes(&old.conditions),
         _ => new.is_approle() && old.is_approle(),
     };
     old.method.is_none() || (accepts_same && new.token_max_ttl >= old.token_max_ttl)
@@ -204,7 +206,7 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
     }
     if let Some(jwt) = &method.jwt {
         jwt.conditions.check()?;
-        state.issuer(&jwt.issuer).ok_or_else(|| Refusal::not_found("issuer", &jwt.issuer))?;
+        state.identity_provider(&jwt.provider).ok_or_else(|| Refusal::not_found("identity provider", &jwt.provider))?;
     }
     for (path, role) in settings.selectors() {
         if let Some((other, _)) = state.selected_login_role(&path, &role).filter(|(other, _)| *other != name) {
@@ -226,7 +228,7 @@ fn values(settings: &LoginRoleSettings) -> Values {
         .text("namespace", settings.namespace.as_str())
         .list("auth_path", method.map(|method| &method.auth_path))
         .list(if jwt.is_some() { "vault_name" } else { "role_id" }, method.map(|method| &method.role))
-        .list("issuer", jwt.map(|jwt| &jwt.issuer))
+        .list("identity_provider", jwt.map(|jwt| &jwt.provider))
         .list("default", jwt.filter(|jwt| jwt.is_default).map(|_| "on"))
         .list("audiences", conditions.into_iter().flat_map(|conditions| &conditions.audiences))
         .list("required_claims", conditions.into_iter().flat_map(|conditions| &conditions.required_claims))

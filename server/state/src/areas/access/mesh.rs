@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
+use access::mesh::{MeshChange, MeshDocument, MeshGroup, MeshPolicies};
 use ca::Parent;
-use ca::mesh::{MeshChange, MeshDocument, MeshGroup, MeshPolicies};
 use imbl::OrdMap;
-use types::{AgentName, GroupName, IssuerName, Member, NamespaceName, Principal, Reason, Refusal, Signals, UserId};
+use types::{
+    AgentName, GroupName, IdentityProviderName, Member, NamespaceName, Principal, Reason, Refusal, Signals, UserId,
+};
 
-use crate::model::{Issuer, PolicySet, Response, ScimAttribute};
+use crate::model::{IdentityProvider, PolicySet, Response, ScimAttribute};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
@@ -216,12 +218,12 @@ impl State {
         for member in self.group_table().get(name).into_iter().flat_map(|row| &row.members) {
             match member {
                 Member::Principal(Principal::User(_) | Principal::Workload(_)) => {}
-                Member::External { issuer, group: name } => {
-                    let users = self.scim_members(issuer, name).into_iter();
-                    if self.has_exact_names(issuer) {
+                Member::External { provider, group: name } => {
+                    let users = self.scim_members(provider, name).into_iter();
+                    if self.has_exact_names(provider) {
                         group.members.extend(users.map(|user| Member::Principal(Principal::User(user))));
                     } else {
-                        let lowercase = |user: UserId| UserId::new(issuer.clone(), &user.name().to_ascii_lowercase());
+                        let lowercase = |user: UserId| UserId::new(provider.clone(), &user.name().to_ascii_lowercase());
                         group.provisioned.extend(users.filter_map(lowercase));
                     }
                 }
@@ -233,12 +235,12 @@ impl State {
     }
 
     /// Returns the users for whom [`State::scim_groups_of`] includes `display_name`.
-    fn scim_members(&self, issuer: &IssuerName, display_name: &str) -> Vec<UserId> {
-        let ids = self.scim_ids(issuer, ScimAttribute::GroupDisplayName, display_name);
-        ids.filter(|id| self.scim_group(issuer, id).is_some_and(|row| row.display_name == display_name))
-            .flat_map(|id| self.scim_ids(issuer, ScimAttribute::UserGroup, id))
-            .filter_map(|id| self.scim_user(issuer, id).filter(|user| user.is_active))
-            .filter_map(|user| UserId::new(issuer.clone(), &user.user_name))
+    fn scim_members(&self, provider: &IdentityProviderName, display_name: &str) -> Vec<UserId> {
+        let ids = self.scim_ids(provider, ScimAttribute::GroupDisplayName, display_name);
+        ids.filter(|id| self.scim_group(provider, id).is_some_and(|row| row.display_name == display_name))
+            .flat_map(|id| self.scim_ids(provider, ScimAttribute::UserGroup, id))
+            .filter_map(|id| self.scim_user(provider, id).filter(|user| user.is_active))
+            .filter_map(|user| UserId::new(provider.clone(), &user.user_name))
             .collect()
     }
 
@@ -297,16 +299,16 @@ fn common_changes(old: &State, new: &State, agent: Option<&AgentName>) -> Vec<Me
 /// Returns the groups whose members differ, directly or through SCIM.
 fn group_changes(old: &State, new: &State) -> Vec<MeshChange> {
     let mut scim_groups = BTreeSet::new();
-    for ((issuer, id), _, _) in new.scim_group_table().changes_since(old.scim_group_table()) {
-        scim_groups.insert((issuer, id));
+    for ((provider, id), _, _) in new.scim_group_table().changes_since(old.scim_group_table()) {
+        scim_groups.insert((provider, id));
     }
-    for ((issuer, _), before, after) in new.scim_user_table().changes_since(old.scim_user_table()) {
-        scim_groups.extend(before.into_iter().chain(after).flat_map(|user| &user.groups).map(|id| (issuer, id)));
+    for ((provider, _), before, after) in new.scim_user_table().changes_since(old.scim_user_table()) {
+        scim_groups.extend(before.into_iter().chain(after).flat_map(|user| &user.groups).map(|id| (provider, id)));
     }
     let mut mappings = BTreeSet::new();
-    for (issuer, id) in scim_groups {
-        for row in old.scim_group(issuer, id).into_iter().chain(new.scim_group(issuer, id)) {
-            mappings.insert(Member::External { issuer: issuer.clone(), group: row.display_name.clone() });
+    for (provider, id) in scim_groups {
+        for row in old.scim_group(provider, id).into_iter().chain(new.scim_group(provider, id)) {
+            mappings.insert(Member::External { provider: provider.clone(), group: row.display_name.clone() });
         }
     }
     let mut names: BTreeSet<_> = new.group_table().changes_since(old.group_table()).map(|(name, _, _)| name).collect();
@@ -314,8 +316,8 @@ fn group_changes(old: &State, new: &State) -> Vec<MeshChange> {
         let mapped = new.group_table().iter().filter(|(_, row)| !row.members.is_disjoint(&mappings));
         names.extend(mapped.map(|(name, _)| name));
     }
-    let mut issuers = new.issuer_table().changes_since(old.issuer_table());
-    if issuers.any(|(name, _, _)| old.has_exact_names(name) != new.has_exact_names(name)) {
+    let mut providers = new.identity_provider_table().changes_since(old.identity_provider_table());
+    if providers.any(|(name, _, _)| old.has_exact_names(name) != new.has_exact_names(name)) {
         names.extend(new.group_table().iter().map(|(name, _)| name));
     }
     let change = |name: &GroupName| {
@@ -330,13 +332,13 @@ fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, c
     if new.path_prefixes() != old.path_prefixes() {
         changes.push(MeshChange::PathPrefixes(new.path_prefixes().clone()));
     }
-    let for_mesh = |row: Option<&Issuer>| {
-        row.filter(|row| !row.issuer.mesh_audiences.is_empty()).map(|row| Box::new(row.issuer.clone()))
+    let for_mesh = |row: Option<&IdentityProvider>| {
+        row.filter(|row| !row.config.mesh_audiences.is_empty()).map(|row| Box::new(row.config.clone()))
     };
-    for (name, before, after) in new.issuer_table().changes_since(old.issuer_table()) {
-        let issuer = for_mesh(after);
-        if issuer != for_mesh(before) {
-            changes.push(MeshChange::Issuer(name.clone(), issuer));
+    for (name, before, after) in new.identity_provider_table().changes_since(old.identity_provider_table()) {
+        let provider = for_mesh(after);
+        if provider != for_mesh(before) {
+            changes.push(MeshChange::IdentityProvider(name.clone(), provider));
         }
     }
     let signals = new.signals_table().changes_since(old.signals_table());
@@ -360,7 +362,7 @@ fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, c
         }
     }
     for principal in principals {
-        if matches!(principal, Principal::User(_) | Principal::Workload(_) | Principal::Issuer(_)) {
+        if matches!(principal, Principal::User(_) | Principal::Workload(_) | Principal::IdentityProvider(_)) {
             let signals = new.mesh_signals(&principal);
             changes.push(MeshChange::Signals(principal, signals));
         }

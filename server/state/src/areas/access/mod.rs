@@ -6,7 +6,7 @@ pub(crate) mod aws_sessions;
 pub(crate) mod break_glass;
 pub(crate) mod credentials;
 pub(crate) mod groups;
-pub(crate) mod issuers;
+pub(crate) mod identity_providers;
 pub(crate) mod join_tokens;
 pub(crate) mod login_roles;
 pub(crate) mod mesh;

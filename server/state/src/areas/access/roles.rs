@@ -269,12 +269,13 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
             Err(Refusal::not_found("operator", name))
         }
         Principal::Group(name) if state.group(name).is_none() => Err(Refusal::not_found("group", name)),
-        Principal::User(user) if !state.issuer_table().contains(user.issuer()) => {
-            Err(Refusal::not_found("issuer", user.issuer()))
+        Principal::User(user) if !state.identity_provider_table().contains(user.provider()) => {
+            Err(Refusal::not_found("identity provider", user.provider()))
         }
-        Principal::User(user) if state.canonical_user_name(user.issuer(), user.name())? != user.name() => {
-            refuse(Reason::InvalidArgument, format!("the issuer of `{principal}` ignores case: write it in lowercase"))
-        }
+        Principal::User(user) if state.canonical_user_name(user.provider(), user.name())? != user.name() => refuse(
+            Reason::InvalidArgument,
+            format!("the identity provider of `{principal}` ignores case: write it in lowercase"),
+        ),
         Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
             let own = state.trust_domain().map(ToString::to_string).unwrap_or_default();
             refuse(Reason::InvalidArgument, format!("`{id}` is not in this cluster's trust domain, `{own}`"))
@@ -288,7 +289,7 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
         | Principal::User(_)
         | Principal::Workload(_) => Ok(()),
         Principal::Node(_)
-        | Principal::Issuer(_)
+        | Principal::IdentityProvider(_)
         | Principal::AcmeAccount(..)
         | Principal::CertificateHolder(_)
         | Principal::LocalAdmin

@@ -1,4 +1,4 @@
-//! Users and groups that issuers provision.
+//! Users and groups that identity providers provision.
 //!
 //! Deactivation, deletion and renaming are copied to the signals table, which is all that authentication reads.
 //!
@@ -11,7 +11,7 @@ use audit::AccessEvent;
 use types::limits::{
     SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
 };
-use types::{Action, IssuerName, Member, Reason, Refusal, Signals, UserId};
+use types::{Action, IdentityProviderName, Member, Reason, Refusal, Signals, UserId};
 
 use super::{groups, signals};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -26,77 +26,91 @@ const USERS_PER_JOURNAL_LINE: usize = 100;
 const MEMBERSHIPS_MAX: usize = if cfg!(test) { 2 } else { SCIM_MEMBERSHIPS_MAX };
 
 pub(crate) fn describe(command: &ScimCommand) -> Description<'_> {
-    let (action, collection, issuer, id, impact) = match command {
-        ScimCommand::CreateUser { issuer, id, change } => {
+    let (action, collection, provider, id, impact) = match command {
+        ScimCommand::CreateUser { provider, id, change } => {
             let impact = if change.active == Some(false) { Impact::REVOKES } else { Impact::GROWS };
-            (Action::PutUser, "users", issuer, id, impact)
+            (Action::PutUser, "users", provider, id, impact)
         }
-        ScimCommand::UpdateUser { issuer, id, .. } => (Action::PutUser, "users", issuer, id, Impact::REVOKES),
-        ScimCommand::DeleteUser { issuer, id } => (Action::DeleteUser, "users", issuer, id, Impact::REVOKES),
+        ScimCommand::UpdateUser { provider, id, .. } => (Action::PutUser, "users", provider, id, Impact::REVOKES),
+        ScimCommand::DeleteUser { provider, id } => (Action::DeleteUser, "users", provider, id, Impact::REVOKES),
         // A new member can lose access too, because a policy can forbid a group.
-        ScimCommand::CreateGroup { issuer, id, .. } => {
-            (Action::PutScimGroup, "groups", issuer, id, Impact::REVOKES_AND_GROWS)
+        ScimCommand::CreateGroup { provider, id, .. } => {
+            (Action::PutScimGroup, "groups", provider, id, Impact::REVOKES_AND_GROWS)
         }
-        ScimCommand::UpdateGroup { issuer, id, change } => {
+        ScimCommand::UpdateGroup { provider, id, change } => {
             let only_adds = !change.add.is_empty() && change.remove.is_empty() && !change.replace_members;
             let impact = if only_adds { Impact::REVOKES_AND_GROWS } else { Impact::REVOKES };
-            (Action::PutScimGroup, "groups", issuer, id, impact)
+            (Action::PutScimGroup, "groups", provider, id, impact)
         }
-        ScimCommand::DeleteGroup { issuer, id } => (Action::DeleteScimGroup, "groups", issuer, id, Impact::REVOKES),
+        ScimCommand::DeleteGroup { provider, id } => (Action::DeleteScimGroup, "groups", provider, id, Impact::REVOKES),
     };
-    let target = Target::named(format!("issuers/{issuer}/{collection}/{id}"));
-    Description::new(action, target, Actor::Issuer(issuer), Approval::Never, impact)
+    let target = Target::named(format!("identityProviders/{provider}/{collection}/{id}"));
+    Description::new(action, target, Actor::IdentityProvider(provider), Approval::Never, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> HandlerResult {
     match command {
-        ScimCommand::CreateUser { issuer, id, change } => {
-            let count = ctx.state.indexes().scim.user_counts.get(issuer).copied();
-            check_new(ctx.state, issuer, "users", count, SCIM_USERS_MAX, ctx.state.scim_user(issuer, id).is_some())?;
-            put_user(ctx, issuer, id, None, change)
+        ScimCommand::CreateUser { provider, id, change } => {
+            let count = ctx.state.indexes().scim.user_counts.get(provider).copied();
+            check_new(
+                ctx.state,
+                provider,
+                "users",
+                count,
+                SCIM_USERS_MAX,
+                ctx.state.scim_user(provider, id).is_some(),
+            )?;
+            put_user(ctx, provider, id, None, change)
         }
-        ScimCommand::UpdateUser { issuer, id, change } => {
-            let old = find_user(ctx.state, issuer, id)?;
-            put_user(ctx, issuer, id, Some(&old), change)
+        ScimCommand::UpdateUser { provider, id, change } => {
+            let old = find_user(ctx.state, provider, id)?;
+            put_user(ctx, provider, id, Some(&old), change)
         }
-        ScimCommand::DeleteUser { issuer, id } => {
-            let old = find_user(ctx.state, issuer, id)?;
-            ctx.state.remove_scim_user(&(issuer.clone(), id.clone()));
+        ScimCommand::DeleteUser { provider, id } => {
+            let old = find_user(ctx.state, provider, id)?;
+            ctx.state.remove_scim_user(&(provider.clone(), id.clone()));
             ctx.audit_changes(&user_values(&old), &Values::new());
-            ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { issuer: issuer.clone(), id: id.clone() });
-            deactivate(ctx, issuer, &old);
+            ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { provider: provider.clone(), id: id.clone() });
+            deactivate(ctx, provider, &old);
             Ok(Reply::Done)
         }
-        ScimCommand::CreateGroup { issuer, id, change } => {
-            let count = ctx.state.indexes().scim.group_counts.get(issuer).copied();
-            check_new(ctx.state, issuer, "groups", count, SCIM_GROUPS_MAX, ctx.state.scim_group(issuer, id).is_some())?;
+        ScimCommand::CreateGroup { provider, id, change } => {
+            let count = ctx.state.indexes().scim.group_counts.get(provider).copied();
+            check_new(
+                ctx.state,
+                provider,
+                "groups",
+                count,
+                SCIM_GROUPS_MAX,
+                ctx.state.scim_group(provider, id).is_some(),
+            )?;
             let empty = ScimGroup { created: ctx.leader_time, ..ScimGroup::default() };
-            put_group(ctx, issuer, id, &empty, change)
+            put_group(ctx, provider, id, &empty, change)
         }
-        ScimCommand::UpdateGroup { issuer, id, change } => {
-            let old = find_group(ctx.state, issuer, id)?;
-            put_group(ctx, issuer, id, &old, change)
+        ScimCommand::UpdateGroup { provider, id, change } => {
+            let old = find_group(ctx.state, provider, id)?;
+            put_group(ctx, provider, id, &old, change)
         }
-        ScimCommand::DeleteGroup { issuer, id } => {
-            let old = find_group(ctx.state, issuer, id)?;
-            let members: Vec<String> = ctx.state.scim_ids(issuer, ScimAttribute::UserGroup, id).cloned().collect();
-            set_membership(ctx, issuer, id, &members, false);
-            ctx.state.remove_scim_group(&(issuer.clone(), id.clone()));
+        ScimCommand::DeleteGroup { provider, id } => {
+            let old = find_group(ctx.state, provider, id)?;
+            let members: Vec<String> = ctx.state.scim_ids(provider, ScimAttribute::UserGroup, id).cloned().collect();
+            set_membership(ctx, provider, id, &members, false);
+            ctx.state.remove_scim_group(&(provider.clone(), id.clone()));
             ctx.audit_changes(&group_values(&old), &Values::new());
-            ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.clone() });
-            groups::remove_member(ctx, &mapping(issuer, &old));
+            ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { provider: provider.clone(), id: id.clone() });
+            groups::remove_member(ctx, &mapping(provider, &old));
             Ok(Reply::Done)
         }
     }
 }
 
-/// Removes the users and groups of an issuer that is being deleted.
-pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
-    let users: Vec<_> = ctx.state.scim_users(issuer).map(|(id, _)| (issuer.clone(), id.clone())).collect();
+/// Removes the users and groups of a provider that is being deleted.
+pub(crate) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
+    let users: Vec<_> = ctx.state.scim_users(provider).map(|(id, _)| (provider.clone(), id.clone())).collect();
     for key in &users {
         ctx.state.remove_scim_user(key);
     }
-    let groups: Vec<_> = ctx.state.scim_groups(issuer).map(|(id, _)| (issuer.clone(), id.clone())).collect();
+    let groups: Vec<_> = ctx.state.scim_groups(provider).map(|(id, _)| (provider.clone(), id.clone())).collect();
     for key in &groups {
         ctx.state.remove_scim_group(key);
     }
@@ -106,72 +120,78 @@ impl State {
     /// Returns the display names of the provisioned groups of an active user.
     #[must_use]
     pub fn scim_groups_of(&self, user: &UserId) -> BTreeSet<String> {
-        let issuer = user.issuer();
-        self.scim_users_with(issuer, ScimAttribute::UserName, user.name())
-            .filter(|row| row.is_active && (row.user_name == user.name() || !self.has_exact_names(issuer)))
+        let provider = user.provider();
+        self.scim_users_with(provider, ScimAttribute::UserName, user.name())
+            .filter(|row| row.is_active && (row.user_name == user.name() || !self.has_exact_names(provider)))
             .flat_map(|row| &row.groups)
-            .filter_map(|id| self.scim_group(issuer, id))
+            .filter_map(|id| self.scim_group(provider, id))
             .map(|group| group.display_name.clone())
             .collect()
     }
 
     /// Returns the provisioned user with the given SCIM ID.
     #[must_use]
-    pub fn scim_user(&self, issuer: &IssuerName, id: &str) -> Option<&ScimUser> {
-        self.scim_user_table().get(&(issuer.clone(), id.to_owned()))
+    pub fn scim_user(&self, provider: &IdentityProviderName, id: &str) -> Option<&ScimUser> {
+        self.scim_user_table().get(&(provider.clone(), id.to_owned()))
     }
 
     /// Returns the provisioned group with the given SCIM ID.
     #[must_use]
-    pub fn scim_group(&self, issuer: &IssuerName, id: &str) -> Option<&ScimGroup> {
-        self.scim_group_table().get(&(issuer.clone(), id.to_owned()))
+    pub fn scim_group(&self, provider: &IdentityProviderName, id: &str) -> Option<&ScimGroup> {
+        self.scim_group_table().get(&(provider.clone(), id.to_owned()))
     }
 
-    /// Returns an issuer's provisioned users, ordered by SCIM ID.
-    pub fn scim_users<'a>(&'a self, issuer: &'a IssuerName) -> impl Iterator<Item = (&'a String, &'a ScimUser)> {
-        let rows = self.scim_user_table().range((issuer.clone(), String::new())..);
-        rows.take_while(move |(key, _)| key.0 == *issuer).map(|(key, row)| (&key.1, row))
+    /// Returns a provider's provisioned users, ordered by SCIM ID.
+    pub fn scim_users<'a>(
+        &'a self,
+        provider: &'a IdentityProviderName,
+    ) -> impl Iterator<Item = (&'a String, &'a ScimUser)> {
+        let rows = self.scim_user_table().range((provider.clone(), String::new())..);
+        rows.take_while(move |(key, _)| key.0 == *provider).map(|(key, row)| (&key.1, row))
     }
 
-    /// Returns an issuer's provisioned groups, ordered by SCIM ID.
-    pub fn scim_groups<'a>(&'a self, issuer: &'a IssuerName) -> impl Iterator<Item = (&'a String, &'a ScimGroup)> {
-        let rows = self.scim_group_table().range((issuer.clone(), String::new())..);
-        rows.take_while(move |(key, _)| key.0 == *issuer).map(|(key, row)| (&key.1, row))
+    /// Returns a provider's provisioned groups, ordered by SCIM ID.
+    pub fn scim_groups<'a>(
+        &'a self,
+        provider: &'a IdentityProviderName,
+    ) -> impl Iterator<Item = (&'a String, &'a ScimGroup)> {
+        let rows = self.scim_group_table().range((provider.clone(), String::new())..);
+        rows.take_while(move |(key, _)| key.0 == *provider).map(|(key, row)| (&key.1, row))
     }
 
     /// Returns, in order, the IDs of the users or groups whose `attribute` equals `value`, ignoring ASCII case.
     pub fn scim_ids<'a>(
         &'a self,
-        issuer: &IssuerName,
+        provider: &IdentityProviderName,
         attribute: ScimAttribute,
         value: &str,
     ) -> impl Iterator<Item = &'a String> + use<'a> {
-        self.indexes().scim.find(issuer, attribute, value)
+        self.indexes().scim.find(provider, attribute, value)
     }
 
     /// Returns the provisioned users whose name or external ID is `identifier`.
     pub(crate) fn scim_users_known_as<'a>(
         &'a self,
-        issuer: &'a IssuerName,
+        provider: &'a IdentityProviderName,
         identifier: &str,
     ) -> impl Iterator<Item = &'a ScimUser> + use<'a> {
-        let by_name = self.scim_users_with(issuer, ScimAttribute::UserName, identifier);
-        by_name.chain(self.scim_users_with(issuer, ScimAttribute::UserExternalId, identifier))
+        let by_name = self.scim_users_with(provider, ScimAttribute::UserName, identifier);
+        by_name.chain(self.scim_users_with(provider, ScimAttribute::UserExternalId, identifier))
     }
 
     fn scim_users_with<'a>(
         &'a self,
-        issuer: &'a IssuerName,
+        provider: &'a IdentityProviderName,
         attribute: ScimAttribute,
         value: &str,
     ) -> impl Iterator<Item = &'a ScimUser> + use<'a> {
-        self.scim_ids(issuer, attribute, value).filter_map(move |id| self.scim_user(issuer, id))
+        self.scim_ids(provider, attribute, value).filter_map(move |id| self.scim_user(provider, id))
     }
 }
 
 fn put_user(
     ctx: &mut ApplyContext<'_>,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     id: &str,
     old: Option<&ScimUser>,
     change: &ScimUserChange,
@@ -187,52 +207,54 @@ fn put_user(
         updated: ctx.leader_time,
         ..base.clone()
     };
-    check_name(ctx.state, issuer, id, "userName", ScimAttribute::UserName, &new.user_name)?;
+    check_name(ctx.state, provider, id, "userName", ScimAttribute::UserName, &new.user_name)?;
     let is_renamed = old.is_some_and(|old| !old.user_name.eq_ignore_ascii_case(&new.user_name));
     if old.is_none() || is_renamed {
-        check_new_user_name(ctx.state, issuer, &new.user_name)?;
+        check_new_user_name(ctx.state, provider, &new.user_name)?;
     }
     let has_new_identifier = is_renamed || !base.external_id.eq_ignore_ascii_case(&new.external_id);
     let is_deactivation = old.is_some_and(|old| old.is_active && !new.is_active);
     // Each identifier needs a row of signals once it is deactivated. A deactivation is never refused, so those rows are
     // bounded by refusing the changes that make another one possible.
     if (old.is_none() || has_new_identifier || new.is_active != base.is_active) && !is_deactivation {
-        signals::ensure_capacity(ctx, Some(issuer))?;
+        signals::ensure_capacity(ctx, Some(provider))?;
     }
 
-    ctx.state.put_scim_user((issuer.clone(), id.to_owned()), new.clone());
+    ctx.state.put_scim_user((provider.clone(), id.to_owned()), new.clone());
     ctx.audit_changes(&old.map(user_values).unwrap_or_default(), &user_values(&new));
     ctx.audit_text("user", &new.user_name);
     if is_renamed {
-        ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { issuer: issuer.clone(), id: id.to_owned() });
+        ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { provider: provider.clone(), id: id.to_owned() });
         // The new name joins the user's groups.
         for group in &new.groups {
-            let Some(name) = ctx.state.scim_group(issuer, group).map(|row| row.display_name.clone()) else { continue };
-            groups::journal_provisioned_additions(ctx, issuer, &name);
+            let Some(name) = ctx.state.scim_group(provider, group).map(|row| row.display_name.clone()) else {
+                continue;
+            };
+            groups::journal_provisioned_additions(ctx, provider, &name);
         }
     }
     // If case matters, the old spelling has left the user's groups, and the new one has joined them.
-    if !is_renamed && old.is_some_and(|old| old.user_name != new.user_name) && ctx.state.has_exact_names(issuer) {
+    if !is_renamed && old.is_some_and(|old| old.user_name != new.user_name) && ctx.state.has_exact_names(provider) {
         ctx.bump_global_revision();
     }
     if let Some(old) = old.filter(|_| is_renamed || (is_deactivation && has_new_identifier)) {
-        deactivate(ctx, issuer, old);
+        deactivate(ctx, provider, old);
     }
     if new.is_active {
-        signals::reactivate(ctx, issuer, &new.user_name);
-        if ctx.state.scim_users_with(issuer, ScimAttribute::UserName, &new.external_id).all(|user| user.is_active) {
-            signals::reactivate(ctx, issuer, &new.external_id);
+        signals::reactivate(ctx, provider, &new.user_name);
+        if ctx.state.scim_users_with(provider, ScimAttribute::UserName, &new.external_id).all(|user| user.is_active) {
+            signals::reactivate(ctx, provider, &new.external_id);
         }
     } else {
-        deactivate(ctx, issuer, &new);
+        deactivate(ctx, provider, &new);
     }
     Ok(Reply::Done)
 }
 
 /// Checks that a user can authenticate with a name, and would inherit nothing from its previous holder.
-fn check_new_user_name(state: &State, issuer: &IssuerName, name: &str) -> Result<(), Refusal> {
-    state.canonical_user_name(issuer, name)?;
-    let withdrawn = Signals::key(issuer, name).filter(|key| state.stored_signals(key).is_deactivated);
+fn check_new_user_name(state: &State, provider: &IdentityProviderName, name: &str) -> Result<(), Refusal> {
+    state.canonical_user_name(provider, name)?;
+    let withdrawn = Signals::key(provider, name).filter(|key| state.stored_signals(key).is_deactivated);
     if withdrawn.is_some_and(|key| state.granted_users().contains(&key)) {
         let message = format!(
             "the userName `{name}` belonged to a deleted or renamed user, and role bindings or groups still name it: \
@@ -243,17 +265,17 @@ fn check_new_user_name(state: &State, issuer: &IssuerName, name: &str) -> Result
     Ok(())
 }
 
-/// Ends all access under a user's name. Does the same for the external ID, which many issuers also send as `sub`,
+/// Ends all access under a user's name. Does the same for the external ID, which many providers also send as `sub`,
 /// unless it identifies an active user.
-fn deactivate(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, user: &ScimUser) {
-    let is_in_use = ctx.state.scim_users_known_as(issuer, &user.external_id).any(|other| other.is_active);
+fn deactivate(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, user: &ScimUser) {
+    let is_in_use = ctx.state.scim_users_known_as(provider, &user.external_id).any(|other| other.is_active);
     let identifiers = [Some(user.user_name.as_str()), (!is_in_use).then_some(user.external_id.as_str())];
-    signals::deactivate(ctx, issuer, identifiers.into_iter().flatten());
+    signals::deactivate(ctx, provider, identifiers.into_iter().flatten());
 }
 
 fn put_group(
     ctx: &mut ApplyContext<'_>,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     id: &str,
     old: &ScimGroup,
     change: &ScimGroupChange,
@@ -264,9 +286,9 @@ fn put_group(
         created: old.created,
         updated: ctx.leader_time,
     };
-    check_name(ctx.state, issuer, id, "displayName", ScimAttribute::GroupDisplayName, &new.display_name)?;
+    check_name(ctx.state, provider, id, "displayName", ScimAttribute::GroupDisplayName, &new.display_name)?;
     let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
-    if is_renamed && ctx.state.indexes().memberships.contains_key(&mapping(issuer, &new)) {
+    if is_renamed && ctx.state.indexes().memberships.contains_key(&mapping(provider, &new)) {
         let message = format!(
             "the displayName `{}` is mapped to a group, which a rename must not give to other users: choose another, \
              or ask an admin to remove the mapping",
@@ -276,7 +298,7 @@ fn put_group(
     }
     let (mut added, mut unknown) = (Vec::new(), 0);
     for member in change.add.difference(&change.remove) {
-        match ctx.state.scim_user(issuer, member) {
+        match ctx.state.scim_user(provider, member) {
             None => unknown += 1,
             Some(user) if user.groups.contains(id) => {}
             Some(user) if user.groups.len() < SCIM_GROUPS_PER_USER_MAX => added.push(member.clone()),
@@ -288,60 +310,69 @@ fn put_group(
         }
     }
     let removed: Vec<String> = if change.replace_members {
-        let members = ctx.state.scim_ids(issuer, ScimAttribute::UserGroup, id);
+        let members = ctx.state.scim_ids(provider, ScimAttribute::UserGroup, id);
         members.filter(|member| !change.add.contains(*member) || change.remove.contains(*member)).cloned().collect()
     } else {
-        let is_member = |member: &str| ctx.state.scim_user(issuer, member).is_some_and(|user| user.groups.contains(id));
+        let is_member =
+            |member: &str| ctx.state.scim_user(provider, member).is_some_and(|user| user.groups.contains(id));
         change.remove.iter().filter(|member| is_member(member)).cloned().collect()
     };
-    let memberships = ctx.state.indexes().scim.membership_counts.get(issuer).copied().unwrap_or_default();
+    let memberships = ctx.state.indexes().scim.membership_counts.get(provider).copied().unwrap_or_default();
     if memberships.saturating_add(added.len()).saturating_sub(removed.len()) > MEMBERSHIPS_MAX {
-        let message =
-            format!("issuer `{issuer}` can have at most {MEMBERSHIPS_MAX} group memberships: provision fewer groups");
+        let message = format!(
+            "identity provider `{provider}` can have at most {MEMBERSHIPS_MAX} group memberships: provision fewer \
+             groups"
+        );
         return refuse(Reason::LimitExceeded, message);
     }
 
-    set_membership(ctx, issuer, id, &added, true);
-    set_membership(ctx, issuer, id, &removed, false);
+    set_membership(ctx, provider, id, &added, true);
+    set_membership(ctx, provider, id, &removed, false);
     if unknown > 0 {
         ctx.audit_count("unknown_members", unknown);
     }
     for users in removed.chunks(USERS_PER_JOURNAL_LINE) {
-        let (issuer, id, users) = (issuer.clone(), id.to_owned(), users.to_vec());
-        ctx.add_to_journal(AccessEvent::ScimMembersRemoved { issuer, id, users });
+        let (provider, id, users) = (provider.clone(), id.to_owned(), users.to_vec());
+        ctx.add_to_journal(AccessEvent::ScimMembersRemoved { provider, id, users });
     }
     if is_renamed {
-        ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.to_owned() });
+        ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { provider: provider.clone(), id: id.to_owned() });
         ctx.bump_global_revision();
     }
     if is_renamed || !added.is_empty() {
-        groups::journal_provisioned_additions(ctx, issuer, &new.display_name);
+        groups::journal_provisioned_additions(ctx, provider, &new.display_name);
     }
     if is_renamed {
-        let (from, to) = (mapping(issuer, old), mapping(issuer, &new));
+        let (from, to) = (mapping(provider, old), mapping(provider, &new));
         groups::rename_members(ctx, |member| (*member == from).then(|| to.clone()));
     }
     ctx.audit_changes(&group_values(old), &group_values(&new));
     ctx.audit_text("group", &new.display_name);
-    ctx.state.put_scim_group((issuer.clone(), id.to_owned()), new);
+    ctx.state.put_scim_group((provider.clone(), id.to_owned()), new);
     Ok(Reply::Done)
 }
 
 /// Adds users to a group or removes them, and audits their number and as many of their names as fit.
-fn set_membership(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, group: &str, members: &[String], is_member: bool) {
+fn set_membership(
+    ctx: &mut ApplyContext<'_>,
+    provider: &IdentityProviderName,
+    group: &str,
+    members: &[String],
+    is_member: bool,
+) {
     if members.is_empty() {
         return;
     }
     let mut names = Vec::new();
     for id in members {
-        let Some(mut user) = ctx.state.scim_user(issuer, id).cloned() else { continue };
+        let Some(mut user) = ctx.state.scim_user(provider, id).cloned() else { continue };
         if is_member {
             user.groups.insert(group.to_owned());
         } else {
             user.groups.remove(group);
         }
         names.push(user.user_name.clone());
-        ctx.state.put_scim_user((issuer.clone(), id.clone()), user);
+        ctx.state.put_scim_user((provider.clone(), id.clone()), user);
     }
     let (list, count) = if is_member { ("added", "added_count") } else { ("removed", "removed_count") };
     ctx.audit_text(list, &names.join(" "));
@@ -350,29 +381,29 @@ fn set_membership(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, group: &str, 
 }
 
 /// Returns the member by which groups list a provisioned group.
-fn mapping(issuer: &IssuerName, group: &ScimGroup) -> Member {
-    Member::External { issuer: issuer.clone(), group: group.display_name.clone() }
+fn mapping(provider: &IdentityProviderName, group: &ScimGroup) -> Member {
+    Member::External { provider: provider.clone(), group: group.display_name.clone() }
 }
 
-fn find_user(state: &State, issuer: &IssuerName, id: &str) -> Result<ScimUser, Refusal> {
-    state.scim_user(issuer, id).cloned().ok_or_else(|| Refusal::not_found("user", &id))
+fn find_user(state: &State, provider: &IdentityProviderName, id: &str) -> Result<ScimUser, Refusal> {
+    state.scim_user(provider, id).cloned().ok_or_else(|| Refusal::not_found("user", &id))
 }
 
-fn find_group(state: &State, issuer: &IssuerName, id: &str) -> Result<ScimGroup, Refusal> {
-    state.scim_group(issuer, id).cloned().ok_or_else(|| Refusal::not_found("group", &id))
+fn find_group(state: &State, provider: &IdentityProviderName, id: &str) -> Result<ScimGroup, Refusal> {
+    state.scim_group(provider, id).cloned().ok_or_else(|| Refusal::not_found("group", &id))
 }
 
-/// Checks that an issuer that has `count` users or groups may create another.
+/// Checks that a provider that has `count` users or groups may create another.
 fn check_new(
     state: &State,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     kind: &str,
     count: Option<u64>,
     max: u64,
     is_id_taken: bool,
 ) -> Result<(), Refusal> {
-    if !state.issuer_table().contains(issuer) {
-        return Err(Refusal::not_found("issuer", issuer));
+    if !state.identity_provider_table().contains(provider) {
+        return Err(Refusal::not_found("identity provider", provider));
     }
     if is_id_taken {
         return refuse(Reason::AlreadyExists, "the SCIM ID is in use: try again with a new request ID");
@@ -380,7 +411,7 @@ fn check_new(
     if count.unwrap_or_default() >= max {
         return refuse(
             Reason::LimitExceeded,
-            format!("issuer `{issuer}` already has {max} {kind}: delete unused ones"),
+            format!("identity provider `{provider}` already has {max} {kind}: delete unused ones"),
         );
     }
     Ok(())
@@ -389,7 +420,7 @@ fn check_new(
 /// Checks that a required name is set, and that no user or group other than `id` has it.
 fn check_name(
     state: &State,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     id: &str,
     field: &str,
     attribute: ScimAttribute,
@@ -398,7 +429,7 @@ fn check_name(
     if name.is_empty() {
         return refuse(Reason::InvalidArgument, format!("`{field}` is required"));
     }
-    if state.scim_ids(issuer, attribute, name).any(|other| other != id) {
+    if state.scim_ids(provider, attribute, name).any(|other| other != id) {
         return refuse(Reason::AlreadyExists, format!("the {field} `{name}` is in use: choose another"));
     }
     Ok(())
@@ -433,13 +464,13 @@ mod tests {
 
     #[test]
     fn memberships_are_limited_but_can_be_removed() {
-        let (mut state, issuer) = (State::new(), IssuerName::parse("corp").expect("valid name"));
+        let (mut state, provider) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
         for id in ["a", "b", "c"] {
-            state.put_scim_user((issuer.clone(), id.to_owned()), ScimUser::default());
+            state.put_scim_user((provider.clone(), id.to_owned()), ScimUser::default());
         }
         let mut ctx = ApplyContext {
             state: &mut state,
-            actor: &Principal::Issuer(issuer.clone()),
+            actor: &Principal::IdentityProvider(provider.clone()),
             now: Time(1),
             leader_time: Time(1),
             revision: Revision(1),
@@ -457,7 +488,7 @@ mod tests {
                 [add, remove].map(|ids| ids.split_whitespace().map(str::to_owned).collect::<BTreeSet<_>>());
             let change =
                 ScimGroupChange { display_name: Some(group.to_owned()), add, remove, ..ScimGroupChange::default() };
-            let result = put_group(&mut ctx, &issuer, group, &ScimGroup::default(), &change);
+            let result = put_group(&mut ctx, &provider, group, &ScimGroup::default(), &change);
             assert_eq!(result.err().map(|refusal| refusal.reason), expected, "{change:?}");
         }
     }

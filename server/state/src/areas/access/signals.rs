@@ -1,14 +1,14 @@
 //! Risk levels, device compliance, revoked sessions and deactivated users.
 //!
 //! A session revocation is never forgotten. When its row expires, or there is no room for it, its time moves to the
-//! issuer's row, where it applies to all of that issuer's users.
+//! identity provider's row, where it applies to all of that provider's users.
 
 use std::collections::BTreeSet;
 
 use audit::AccessEvent;
 use types::limits::{SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use types::{
-    Action, Authentication, IssuerName, Member, Millis, Principal, Reason, Refusal, Revision, RiskLevel, Time,
+    Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, Revision, RiskLevel, Time,
 };
 
 use super::access_tokens;
@@ -18,7 +18,7 @@ use crate::areas::values::Values;
 use crate::model::{Reply, SecurityEvent, SignalChange, SignalCommand, Signals};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
-use crate::store::indexes::scim::issuer_of;
+use crate::store::indexes::scim::provider_of;
 
 /// Maximum number of rows that one entry removes.
 const REMOVED_PER_ENTRY: usize = 1_000;
@@ -29,10 +29,16 @@ const RECENT_EVENTS_MAX: usize = 8;
 
 pub(crate) fn describe(command: &SignalCommand) -> Description<'_> {
     match command {
-        SignalCommand::Receive { issuer, event } => {
-            let target = Target::named(format!("issuers/{issuer}"));
+        SignalCommand::Receive { provider, event } => {
+            let target = Target::named(format!("identityProviders/{provider}"));
             let impact = if event.change.is_some() { Impact::REVOKES } else { Impact::NONE };
-            Description::new(Action::ReceiveSecurityEvent, target, Actor::Issuer(issuer), Approval::Never, impact)
+            Description::new(
+                Action::ReceiveSecurityEvent,
+                target,
+                Actor::IdentityProvider(provider),
+                Approval::Never,
+                impact,
+            )
         }
         SignalCommand::SetRisk { principal, .. } => {
             let target = Target::named(principal.to_string());
@@ -47,7 +53,7 @@ pub(crate) fn describe(command: &SignalCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &SignalCommand) -> HandlerResult {
     match command {
-        SignalCommand::Receive { issuer, event } => receive(ctx, issuer, event),
+        SignalCommand::Receive { provider, event } => receive(ctx, provider, event),
         SignalCommand::SetRisk { principal, risk } => set_risk(ctx, principal, *risk),
         SignalCommand::Prune => {
             let expired = ctx.state.expired_signals();
@@ -60,19 +66,19 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &SignalCommand) -> Hand
     }
 }
 
-/// Removes the signals of an issuer that is being deleted.
-pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
-    let keys = ctx.state.signals().map(|(key, _)| key).filter(|key| issuer_of(key) == Some(issuer));
-    let keys: Vec<Principal> = keys.cloned().chain([Principal::Issuer(issuer.clone())]).collect();
+/// Removes the signals of an identity provider that is being deleted.
+pub(crate) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
+    let keys = ctx.state.signals().map(|(key, _)| key).filter(|key| provider_of(key) == Some(provider));
+    let keys: Vec<Principal> = keys.cloned().chain([Principal::IdentityProvider(provider.clone())]).collect();
     for key in &keys {
         ctx.state.remove_signals(key);
     }
 }
 
-/// Accepts the users of an issuer again if a restore quarantined it.
-pub(super) fn release_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
-    if ctx.state.is_issuer_quarantined(issuer) {
-        let key = Principal::Issuer(issuer.clone());
+/// Accepts the users of an identity provider again if a restore quarantined it.
+pub(super) fn release_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
+    if ctx.state.is_provider_quarantined(provider) {
+        let key = Principal::IdentityProvider(provider.clone());
         let row = row_of(ctx.state, &key);
         put_row(ctx, key, Signals { is_deactivated: false, ..row });
         ctx.audit_flag_change("quarantined", true, false);
@@ -82,11 +88,11 @@ pub(super) fn release_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
 /// Rejects all credentials with one of the identifiers until [`reactivate`] is called, and revokes their logins.
 pub(super) fn deactivate<'a>(
     ctx: &mut ApplyContext<'_>,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     identifiers: impl Iterator<Item = &'a str>,
 ) {
     let mut keys = BTreeSet::new();
-    for key in identifiers.filter_map(|identifier| Signals::key(issuer, identifier)) {
+    for key in identifiers.filter_map(|identifier| Signals::key(provider, identifier)) {
         let mut row = row_of(ctx.state, &key);
         row.sessions_revoked_at = row.sessions_revoked_at.max(Some(ctx.leader_time));
         // The name may be given to another person, who must not inherit a compliant device.
@@ -105,8 +111,8 @@ pub(super) fn deactivate<'a>(
 }
 
 /// Accepts an identifier again, but only for authentications from the current second on.
-pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, identifier: &str) {
-    let Some(key) = Signals::key(issuer, identifier) else { return };
+pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, identifier: &str) {
+    let Some(key) = Signals::key(provider, identifier) else { return };
     let mut row = row_of(ctx.state, &key);
     if std::mem::take(&mut row.is_deactivated) {
         row.sessions_revoked_at = row.sessions_revoked_at.max(Some(ctx.leader_time.before(Millis::from_secs(1))));
@@ -114,14 +120,17 @@ pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, identi
     }
 }
 
-/// Makes room for more rows of an issuer's users, or of the other principals, by removing the oldest that are not
-/// needed. Changes nothing if it fails, so call it as a handler's last check.
-pub(super) fn ensure_capacity(ctx: &mut ApplyContext<'_>, issuer: Option<&IssuerName>) -> Result<(), Refusal> {
-    let count = ctx.state.indexes().scim.signal_counts.get(&issuer.cloned()).copied().unwrap_or_default();
+/// Makes room for more rows of an identity provider's users, or of the other principals, by removing the oldest that
+/// are not needed. Changes nothing if it fails, so call it as a handler's last check.
+pub(super) fn ensure_capacity(
+    ctx: &mut ApplyContext<'_>,
+    provider: Option<&IdentityProviderName>,
+) -> Result<(), Refusal> {
+    let count = ctx.state.indexes().scim.signal_counts.get(&provider.cloned()).copied().unwrap_or_default();
     if count < ROWS_MAX {
         return Ok(());
     }
-    let oldest = ctx.state.removable_signals(|key, _| issuer_of(key) == issuer);
+    let oldest = ctx.state.removable_signals(|key, _| provider_of(key) == provider);
     if oldest.is_empty() {
         let message = format!(
             "{ROWS_MAX} identifiers already have a risk level, a device status or a deactivation: lower the \
@@ -179,17 +188,17 @@ impl State {
     /// Returns the oldest of the rows that `select` accepts and that can be removed without restoring any access.
     /// [`remove_rows`] keeps their session revocations.
     fn removable_signals(&self, select: impl Fn(&Principal, &Signals) -> bool) -> Vec<Principal> {
-        let raised = self.signals().filter(|(key, row)| row.risk != RiskLevel::Low && issuer_of(key).is_some());
+        let raised = self.signals().filter(|(key, row)| row.risk != RiskLevel::Low && provider_of(key).is_some());
         let oldest_raised = raised.map(|(_, row)| row.risk_revision).min();
         let granted = std::cell::LazyCell::new(|| self.granted_users());
         let is_needed = |key: &Principal, row: &Signals| match key {
-            Principal::Issuer(_) => true,
+            Principal::IdentityProvider(_) => true,
             _ if row.risk != RiskLevel::Low || row.device_compliant.is_some() => true,
             Principal::User(_) if oldest_raised.is_some_and(|raised| raised < row.risk_override) => true,
             // A deleted user stays deactivated while a grant would give the name access again.
             Principal::User(user) if row.is_deactivated => {
                 !self.has_expired(row)
-                    || self.scim_users_known_as(user.issuer(), user.name()).next().is_some()
+                    || self.scim_users_known_as(user.provider(), user.name()).next().is_some()
                     || granted.contains(key)
             }
             _ => false,
@@ -207,16 +216,16 @@ impl State {
                 _ => None,
             });
         let bound = self.binding_table().iter().map(|(binding, _)| &binding.principal);
-        bound.chain(members).filter(|principal| issuer_of(principal).is_some()).map(Principal::lowercase).collect()
+        bound.chain(members).filter(|principal| provider_of(principal).is_some()).map(Principal::lowercase).collect()
     }
 }
 
-fn receive(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, event: &SecurityEvent) -> HandlerResult {
-    if !ctx.state.issuer_table().contains(issuer) {
-        return Err(Refusal::not_found("issuer", issuer));
+fn receive(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, event: &SecurityEvent) -> HandlerResult {
+    if !ctx.state.identity_provider_table().contains(provider) {
+        return Err(Refusal::not_found("identity provider", provider));
     }
-    if event.subjects.iter().any(|key| issuer_of(key) != Some(issuer)) {
-        return refuse(Reason::PermissionDenied, "an event can affect only the users of its issuer");
+    if event.subjects.iter().any(|key| provider_of(key) != Some(provider)) {
+        return refuse(Reason::PermissionDenied, "an event can affect only the users of its identity provider");
     }
     ctx.audit_text("event", &event.kind);
     ctx.audit_text("event_id", &event.id);
@@ -230,7 +239,7 @@ fn receive(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, event: &SecurityEven
         Some(change) if change != SignalChange::RevokeSessions && event.time.after(SIGNAL_RETENTION) < ctx.now => {
             "outdated"
         }
-        Some(change) => apply_event(ctx, issuer, event, change)?,
+        Some(change) => apply_event(ctx, provider, event, change)?,
     };
     ctx.audit_text("result", result);
     Ok(Reply::Done)
@@ -239,26 +248,27 @@ fn receive(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, event: &SecurityEven
 /// Applies an event to the rows of its subjects, and returns the result for the audit record.
 fn apply_event(
     ctx: &mut ApplyContext<'_>,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     event: &SecurityEvent,
     change: SignalChange,
 ) -> Result<&'static str, Refusal> {
     let is_in_future = event.time > ctx.leader_time.after(SECURITY_EVENT_SKEW_MAX);
     let time = if is_in_future { whole_seconds(ctx.leader_time) } else { event.time };
     let needs_room = event.subjects.iter().any(|key| !ctx.state.signals_table().contains(key));
-    if needs_room && let Err(refusal) = ensure_capacity(ctx, Some(issuer)) {
+    if needs_room && let Err(refusal) = ensure_capacity(ctx, Some(provider)) {
         if change != SignalChange::RevokeSessions {
             return Err(refusal);
         }
-        revoke_all_sessions(ctx, issuer, time);
+        revoke_all_sessions(ctx, provider, time);
         revoke_logins(ctx, &event.subjects, time);
         event.subjects.iter().for_each(|key| journal(ctx, key, change, time));
         return Ok("applied_to_all_users");
     }
     let id = crypto::hash::sha256(event.id.as_bytes()).first_chunk().copied().map_or(0, u64::from_be_bytes);
     let mut changed = BTreeSet::new();
-    // A restore may have brought back a key that the issuer had withdrawn, so its events can only restrict access.
-    let is_quarantined = ctx.state.is_issuer_quarantined(issuer);
+    // A restore may have brought back a key that the identity provider had withdrawn, so its events can only restrict
+    // access.
+    let is_quarantined = ctx.state.is_provider_quarantined(provider);
     for key in &event.subjects {
         let old = row_of(ctx.state, key);
         let mut row = old.clone();
@@ -298,8 +308,8 @@ fn apply_event(
 
 fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) -> HandlerResult {
     match principal {
-        Principal::User(user) if !ctx.state.issuer_table().contains(user.issuer()) => {
-            return Err(Refusal::not_found("issuer", user.issuer()));
+        Principal::User(user) if !ctx.state.identity_provider_table().contains(user.provider()) => {
+            return Err(Refusal::not_found("identity provider", user.provider()));
         }
         Principal::Operator(name) if !ctx.state.operator_table().contains(name) => {
             return Err(Refusal::not_found("operator", name));
@@ -325,13 +335,13 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
     }
     let key = principal.lowercase();
     if !ctx.state.signals_table().contains(&key) {
-        ensure_capacity(ctx, issuer_of(&key))?;
+        ensure_capacity(ctx, provider_of(&key))?;
     }
     let old = row_of(ctx.state, &key);
     let row = Signals {
         risk,
         risk_revision: ctx.revision,
-        risk_override: if issuer_of(&key).is_some() { ctx.revision } else { Revision::NONE },
+        risk_override: if provider_of(&key).is_some() { ctx.revision } else { Revision::NONE },
         risk_changed_at: old.risk_changed_at.max(whole_seconds(ctx.leader_time)),
         ..old.clone()
     };
@@ -366,8 +376,8 @@ fn revoke_logins(ctx: &mut ApplyContext<'_>, keys: &BTreeSet<Principal>, time: T
     }
 }
 
-fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, time: Time) {
-    let key = Principal::Issuer(issuer.clone());
+fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, time: Time) {
+    let key = Principal::IdentityProvider(provider.clone());
     let row = row_of(ctx.state, &key);
     put_row(ctx, key, Signals { sessions_revoked_at: row.sessions_revoked_at.max(Some(time)), ..row });
     ctx.bump_global_revision();
@@ -375,8 +385,8 @@ fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, time: Ti
 
 fn remove_rows(ctx: &mut ApplyContext<'_>, keys: &[Principal]) {
     for key in keys {
-        if let Some((issuer, time)) = issuer_of(key).zip(row_of(ctx.state, key).sessions_revoked_at) {
-            revoke_all_sessions(ctx, issuer, time);
+        if let Some((provider, time)) = provider_of(key).zip(row_of(ctx.state, key).sessions_revoked_at) {
+            revoke_all_sessions(ctx, provider, time);
         }
         ctx.state.remove_signals(key);
     }
@@ -409,11 +419,11 @@ mod tests {
 
     #[test]
     fn a_full_table_never_loses_a_revocation() {
-        let (mut state, issuer) = (State::new(), IssuerName::parse("corp").expect("valid name"));
-        let key = |name: &str| Signals::key(&issuer, name).expect("valid name");
+        let (mut state, provider) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
+        let key = |name: &str| Signals::key(&provider, name).expect("valid name");
         let mut ctx = ApplyContext {
             state: &mut state,
-            actor: &Principal::Issuer(issuer.clone()),
+            actor: &Principal::IdentityProvider(provider.clone()),
             now: Time(9_000),
             leader_time: Time(9_000),
             revision: Revision(1),
@@ -432,7 +442,7 @@ mod tests {
         ] {
             let (id, kind, subjects) = (name.to_owned(), String::new(), [key(name)].into());
             let event = SecurityEvent { id, kind, time: Time(time), subjects, change: Some(change) };
-            let result = apply_event(&mut ctx, &issuer, &event, change).map_err(|refusal| refusal.reason);
+            let result = apply_event(&mut ctx, &provider, &event, change).map_err(|refusal| refusal.reason);
             let signals = ctx.state.signals_of(&key(name), &Authentication::default());
             assert_eq!((result, signals.sessions_revoked_at), (expected, revoked_at.map(Time)), "{name}");
         }

@@ -1,25 +1,25 @@
 //! Keeps a restore from reviving the access of users, groups and tokens (docs/spec/revocation-journal.md §4).
 //!
-//! What was taken away is replayed. A change that cannot be replayed quarantines the namespaces or issuers that it may
-//! affect, until an admin has repeated it.
+//! What was taken away is replayed. A change that cannot be replayed quarantines the namespaces or identity providers
+//! that it may affect, until an admin has repeated it.
 
 use audit::AccessEvent;
 use kms::key::ChangeStamp;
 use types::{
-    AcmeAccountId, AcmeKeyId, GroupName, IssuerName, KeyName, NamespaceName, PolicyName, Principal, Scope, Time,
-    TokenId,
+    AcmeAccountId, AcmeKeyId, GroupName, IdentityProviderName, KeyName, NamespaceName, PolicyName, Principal, Scope,
+    Time, TokenId,
 };
 
-use crate::areas::access::{access_tokens, issuers, login_roles};
+use crate::areas::access::{access_tokens, identity_providers, login_roles};
 use crate::areas::acme::accounts::replay_key_change;
 use crate::areas::context::ApplyContext;
 use crate::areas::identity::external_authorities;
 use crate::model::{
-    AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, LoginRoleCommand, Operator, PolicySet, Quarantine,
-    QuarantineReason, RevokedItem, ScimAttribute, ScimUser, Signals,
+    AccessToken, AcmeAccountStatus, Group, IdentityProvider, IdentityProviderCommand, LoginRoleCommand, Operator,
+    PolicySet, Quarantine, QuarantineReason, RevokedItem, ScimAttribute, ScimUser, Signals,
 };
 use crate::store::State;
-use crate::store::indexes::scim::issuer_of;
+use crate::store::indexes::scim::provider_of;
 
 /// What an admin has to review after a restore.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,8 +28,8 @@ pub struct PendingReview {
     pub quarantine_reason: Option<QuarantineReason>,
     /// The policies of which only the `forbid` statements are in effect.
     pub outdated_policies: Vec<(Scope, PolicyName)>,
-    /// The issuers whose users are rejected.
-    pub quarantined_issuers: Vec<IssuerName>,
+    /// The identity providers whose users are rejected.
+    pub quarantined_identity_providers: Vec<IdentityProviderName>,
 }
 
 impl State {
@@ -40,19 +40,20 @@ impl State {
             let documents = set.documents.iter().filter(|(_, document)| document.is_outdated);
             documents.map(move |(name, _)| (scope.clone(), name.clone()))
         });
-        let issuers = self.issuers().map(|(name, _)| name).filter(|name| self.is_issuer_quarantined(name));
+        let providers =
+            self.identity_providers().map(|(name, _)| name).filter(|name| self.is_provider_quarantined(name));
         PendingReview {
             quarantine_reason: self.quarantines().map(|(_, row)| row.reason).min(),
             outdated_policies: outdated.collect(),
-            quarantined_issuers: issuers.cloned().collect(),
+            quarantined_identity_providers: providers.cloned().collect(),
         }
     }
 
-    /// Whether all of an issuer's users are rejected after a restore, until the issuer is set again. This is stored in
-    /// the issuer's row of signals, so that agents enforce it too.
+    /// Whether all of an identity provider's users are rejected after a restore, until the provider is set again. This
+    /// is stored in the provider's row of signals, so that agents enforce it too.
     #[must_use]
-    pub fn is_issuer_quarantined(&self, name: &IssuerName) -> bool {
-        self.signals_table().get(&Principal::Issuer(name.clone())).is_some_and(|row| row.is_deactivated)
+    pub fn is_provider_quarantined(&self, name: &IdentityProviderName) -> bool {
+        self.signals_table().get(&Principal::IdentityProvider(name.clone())).is_some_and(|row| row.is_deactivated)
     }
 
     /// Replays one event. Returns its journal row if it changed the state.
@@ -73,7 +74,7 @@ impl State {
 
 /// Revokes logins and created tokens, and drops discovered keys and posture. Every restore does this, because they are
 /// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and the
-/// secrets of login roles, quarantines all issuers, and removes the external authorities.
+/// secrets of login roles, quarantines all identity providers, and removes the external authorities.
 pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
     let tokens = access_tokens::revoke_where(ctx, |_, grant| !(has_journal && grant.kind().is_long_lived()));
     ctx.audit_count("revoked_tokens", tokens);
@@ -81,22 +82,23 @@ pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
     for name in &agents {
         ctx.state.remove_posture(name);
     }
-    let discovered = ctx.state.issuers().filter(|(_, row)| row.issuer.uses_discovery);
+    let discovered = ctx.state.identity_providers().filter(|(_, row)| row.config.uses_discovery);
     let discovered: Vec<_> = discovered.map(|(name, row)| (name.clone(), row.clone())).collect();
     for (name, mut row) in discovered {
-        row.issuer.keys.clear();
-        ctx.state.put_issuer(name, Issuer { revision: ctx.revision, fetch_error: None, ..row });
+        row.config.keys.clear();
+        ctx.state.put_identity_provider(name, IdentityProvider { revision: ctx.revision, fetch_error: None, ..row });
     }
     if !has_journal {
-        quarantine_issuers(ctx);
+        quarantine_providers(ctx);
         ctx.state.remove_external_authorities();
     }
-    let quarantined = ctx.state.pending_review().quarantined_issuers.len();
-    ctx.audit_count("issuers_quarantined", quarantined as u64);
+    let quarantined = ctx.state.pending_review().quarantined_identity_providers.len();
+    ctx.audit_count("providers_quarantined", quarantined as u64);
 }
 
 /// Returns whether the state changed, or `None` if the event is about something that the backup does not have.
 fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
+    let parse_principal = |text: &str| Principal::parse(&types::former_names::current(text));
     match event {
         AccessEvent::OperatorSuspended { name, until_ms } => {
             let suspended_until = Some(Time(*until_ms));
@@ -121,9 +123,9 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
             return Some(quarantine(ctx, &scope) || is_marked);
         }
         AccessEvent::KeyRelabeled { namespace, key } => return replay_relabeling(ctx, namespace, key),
-        AccessEvent::IssuerChanged { issuer } => return quarantine_issuer(ctx, issuer),
-        AccessEvent::IssuerDeleted { issuer } => {
-            issuers::apply(ctx, &IssuerCommand::Delete { name: issuer.clone() }).ok()?;
+        AccessEvent::ProviderChanged { provider } => return quarantine_provider(ctx, provider),
+        AccessEvent::ProviderDeleted { provider } => {
+            identity_providers::apply(ctx, &IdentityProviderCommand::Delete { name: provider.clone() }).ok()?;
         }
         AccessEvent::LoginRoleWithdrawn { name } => {
             login_roles::apply(ctx, &LoginRoleCommand::Delete { name: name.clone() }).ok()?;
@@ -137,30 +139,30 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
             let row = ctx.state.access_token(&id).filter(|row| row.revoked.is_none())?.clone();
             ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.now), ..row });
         }
-        AccessEvent::ScimUserWithdrawn { issuer, id } => {
-            ctx.state.scim_user(issuer, id)?;
-            ctx.state.remove_scim_user(&(issuer.clone(), id.clone()));
+        AccessEvent::ScimUserWithdrawn { provider, id } => {
+            ctx.state.scim_user(provider, id)?;
+            ctx.state.remove_scim_user(&(provider.clone(), id.clone()));
         }
-        AccessEvent::ScimGroupWithdrawn { issuer, id } => {
-            ctx.state.scim_group(issuer, id)?;
-            let users: Vec<String> = ctx.state.scim_ids(issuer, ScimAttribute::UserGroup, id).cloned().collect();
-            remove_scim_members(ctx, issuer, id, &users);
-            ctx.state.remove_scim_group(&(issuer.clone(), id.clone()));
+        AccessEvent::ScimGroupWithdrawn { provider, id } => {
+            ctx.state.scim_group(provider, id)?;
+            let users: Vec<String> = ctx.state.scim_ids(provider, ScimAttribute::UserGroup, id).cloned().collect();
+            remove_scim_members(ctx, provider, id, &users);
+            ctx.state.remove_scim_group(&(provider.clone(), id.clone()));
         }
-        AccessEvent::ScimMembersRemoved { issuer, id, users } => {
-            return Some(remove_scim_members(ctx, issuer, id, users));
+        AccessEvent::ScimMembersRemoved { provider, id, users } => {
+            return Some(remove_scim_members(ctx, provider, id, users));
         }
         AccessEvent::UserDeactivated { principal, time_ms } => {
-            return replay_deactivation(ctx, Principal::parse(principal)?, Time(*time_ms));
+            return replay_deactivation(ctx, parse_principal(principal)?, Time(*time_ms));
         }
         AccessEvent::SessionsRevoked { principal, time_ms } => {
-            return update_signals(ctx, Principal::parse(principal)?, |row| {
+            return update_signals(ctx, parse_principal(principal)?, |row| {
                 row.sessions_revoked_at = row.sessions_revoked_at.max(Some(Time(*time_ms)));
             });
         }
         AccessEvent::RiskRaised { principal, risk, time_ms } => {
             let (time, revision) = (Time(*time_ms), ctx.revision);
-            return update_signals(ctx, Principal::parse(principal)?, |row| {
+            return update_signals(ctx, parse_principal(principal)?, |row| {
                 if row.risk < *risk || row.risk_changed_at < time {
                     (row.risk, row.risk_revision) = (row.risk.max(*risk), revision);
                     row.risk_changed_at = row.risk_changed_at.max(time);
@@ -168,7 +170,7 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
             });
         }
         AccessEvent::DeviceNoncompliant { principal, time_ms } => {
-            return update_signals(ctx, Principal::parse(principal)?, |row| {
+            return update_signals(ctx, parse_principal(principal)?, |row| {
                 row.device_compliant = Some(false);
                 row.device_changed_at = row.device_changed_at.max(Time(*time_ms));
             });
@@ -219,12 +221,12 @@ fn replay_relabeling(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key:
 /// Also deactivates the provisioned user with that name, whose next update would otherwise reactivate it.
 fn replay_deactivation(ctx: &mut ApplyContext<'_>, key: Principal, time: Time) -> Option<bool> {
     let Principal::User(user) = &key else { return None };
-    let id = ctx.state.scim_ids(user.issuer(), ScimAttribute::UserName, user.name()).next().cloned();
-    let row = id.as_ref().and_then(|id| ctx.state.scim_user(user.issuer(), id)).filter(|row| row.is_active).cloned();
+    let id = ctx.state.scim_ids(user.provider(), ScimAttribute::UserName, user.name()).next().cloned();
+    let row = id.as_ref().and_then(|id| ctx.state.scim_user(user.provider(), id)).filter(|row| row.is_active).cloned();
     let was_active = row.is_some();
     if let Some((id, row)) = id.zip(row) {
         let row = ScimUser { is_active: false, is_active_unassigned: false, updated: ctx.now, ..row };
-        ctx.state.put_scim_user((user.issuer().clone(), id), row);
+        ctx.state.put_scim_user((user.provider().clone(), id), row);
     }
     let is_changed = update_signals(ctx, key, |row| {
         row.is_deactivated = true;
@@ -234,22 +236,27 @@ fn replay_deactivation(ctx: &mut ApplyContext<'_>, key: Principal, time: Time) -
     Some(is_changed || was_active)
 }
 
-fn remove_scim_members(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, group: &str, users: &[String]) -> bool {
+fn remove_scim_members(
+    ctx: &mut ApplyContext<'_>,
+    provider: &IdentityProviderName,
+    group: &str,
+    users: &[String],
+) -> bool {
     let mut is_changed = false;
     for id in users {
-        let Some(mut row) = ctx.state.scim_user(issuer, id).cloned() else { continue };
+        let Some(mut row) = ctx.state.scim_user(provider, id).cloned() else { continue };
         if row.groups.remove(group) {
-            ctx.state.put_scim_user((issuer.clone(), id.clone()), row);
+            ctx.state.put_scim_user((provider.clone(), id.clone()), row);
             is_changed = true;
         }
     }
     is_changed
 }
 
-/// Returns whether `update` changed the row, or `None` if it belongs to an issuer that does not exist.
+/// Returns whether `update` changed the row, or `None` if it belongs to an identity provider that does not exist.
 fn update_signals(ctx: &mut ApplyContext<'_>, key: Principal, update: impl FnOnce(&mut Signals)) -> Option<bool> {
-    if let Some(issuer) = issuer_of(&key) {
-        ctx.state.issuer(issuer)?;
+    if let Some(provider) = provider_of(&key) {
+        ctx.state.identity_provider(provider)?;
     }
     let old = ctx.state.signals_table().get(&key).cloned().unwrap_or_default();
     let mut row = old.clone();
@@ -271,7 +278,7 @@ fn mark_outdated(ctx: &mut ApplyContext<'_>, scope: &Scope, name: &PolicyName) -
 }
 
 /// Quarantines what the policies of `scope` govern, and returns whether that changed anything. Cluster policies also
-/// govern calls outside of namespaces, such as the release of one, so they quarantine the issuers too.
+/// govern calls outside of namespaces, such as the release of one, so they quarantine the identity providers too.
 fn quarantine(ctx: &mut ApplyContext<'_>, scope: &Scope) -> bool {
     let is_affected = |name: &&NamespaceName| {
         scope.namespace().is_none_or(|namespace| namespace == *name) && ctx.state.quarantine(name).is_none()
@@ -282,19 +289,19 @@ fn quarantine(ctx: &mut ApplyContext<'_>, scope: &Scope) -> bool {
         let row = Quarantine { reason: QuarantineReason::PolicyChanged, since: ctx.now, revision: ctx.revision };
         ctx.state.put_quarantine(name.clone(), row);
     }
-    (*scope == Scope::Cluster && quarantine_issuers(ctx)) || !names.is_empty()
+    (*scope == Scope::Cluster && quarantine_providers(ctx)) || !names.is_empty()
 }
 
-fn quarantine_issuers(ctx: &mut ApplyContext<'_>) -> bool {
-    let names: Vec<IssuerName> = ctx.state.issuers().map(|(name, _)| name.clone()).collect();
+fn quarantine_providers(ctx: &mut ApplyContext<'_>) -> bool {
+    let names: Vec<IdentityProviderName> = ctx.state.identity_providers().map(|(name, _)| name.clone()).collect();
     let mut is_changed = false;
     for name in &names {
-        is_changed |= quarantine_issuer(ctx, name) == Some(true);
+        is_changed |= quarantine_provider(ctx, name) == Some(true);
     }
     is_changed
 }
 
-fn quarantine_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) -> Option<bool> {
-    ctx.state.issuer(name)?;
-    update_signals(ctx, Principal::Issuer(name.clone()), |row| row.is_deactivated = true)
+fn quarantine_provider(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName) -> Option<bool> {
+    ctx.state.identity_provider(name)?;
+    update_signals(ctx, Principal::IdentityProvider(name.clone()), |row| row.is_deactivated = true)
 }

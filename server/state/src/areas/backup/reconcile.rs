@@ -24,8 +24,8 @@ use crate::store::State;
 pub struct ReconciledBackup {
     /// The backup's state, with later destructions and revocations applied.
     pub state: State,
-    /// Reason to quarantine all namespaces and issuers, or `None` if a journal covers everything after the backup.
-    /// Replay may still have quarantined some.
+    /// Reason to quarantine all namespaces and identity providers, or `None` if a journal covers everything after the
+    /// backup. Replay may still have quarantined some.
     pub quarantine: Option<QuarantineReason>,
     /// Latest generation that appears in the backup or in any journal.
     pub latest_generation: Generation,

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use ca::Serial;
 use types::{
     AcmeAccountId, AcmeKeyId, AgentName, AttestorName, Binding, CertificateProfileName, EntryName, GroupName,
-    IssuerName, LoginRoleName, NamespaceName, NodeId, OperatorName, Principal, Scope, TokenId, TrustDomain,
+    IdentityProviderName, LoginRoleName, NamespaceName, NodeId, OperatorName, Principal, Scope, TokenId, TrustDomain,
 };
 
 use crate::model::{
     AccessItem, AccessToken, AcmeAccount, AcmeKey, Agent, Attestor, Certificate, CertificateProfile,
-    ExternalAuthorities, Federation, Group, Issuer, LoginRole, Namespace, Node, Operator, PolicySet, RoleGrant, Token,
+    ExternalAuthorities, Federation, Group, IdentityProvider, LoginRole, Namespace, Node, Operator, PolicySet,
+    RoleGrant, Token,
 };
 use crate::store::State;
 use crate::store::table::{HotTable, Row, StoredKey, Table};
@@ -28,7 +29,7 @@ pub(super) enum Change {
 pub(crate) struct AccessTables {
     operators: HotTable<OperatorName, Operator>,
     nodes: Table<NodeId, Node>,
-    issuers: Table<IssuerName, Issuer>,
+    providers: Table<IdentityProviderName, IdentityProvider>,
     login_roles: Table<LoginRoleName, LoginRole>,
     access_tokens: HotTable<TokenId, AccessToken>,
     join_tokens: HotTable<TokenId, Token>,
@@ -61,7 +62,7 @@ impl AccessTables {
         Self {
             operators: state.operator_table().clone(),
             nodes: state.node_table().clone(),
-            issuers: state.issuer_table().clone(),
+            providers: state.identity_provider_table().clone(),
             login_roles: state.login_role_table().clone(),
             access_tokens: state.access_token_table().clone(),
             join_tokens: state.token_table().clone(),
@@ -94,7 +95,7 @@ impl AccessTables {
         let updated = |is_updated: bool| is_updated.then_some(Change::Updated);
         changes.add(&self.operators, state.operator_table(), Item::Operator, |old, new| new_key(old.spki != new.spki));
         changes.add(&self.nodes, state.node_table(), Item::Node, |_, _| None);
-        changes.add(&self.issuers, state.issuer_table(), Item::Issuer, |old, new| {
+        changes.add(&self.providers, state.identity_provider_table(), Item::IdentityProvider, |old, new| {
             updated(old.set_revision != new.set_revision)
         });
         changes.add(&self.login_roles, state.login_role_table(), Item::LoginRole, |_, _| updated(true));

@@ -131,7 +131,7 @@ fn author(
 fn author_of_caller(state: &State, caller: &Principal, mut groups: BTreeSet<GroupName>) -> Creators {
     let credential = match caller {
         Principal::Operator(name) => Some(AccessItem::Operator(name.clone())),
-        Principal::User(user) => Some(AccessItem::Issuer(user.issuer().clone())),
+        Principal::User(user) => Some(AccessItem::IdentityProvider(user.provider().clone())),
         Principal::AcmeAccount(namespace, id) => Some(AccessItem::AcmeAccount(namespace.clone(), *id)),
         Principal::Workload(_) => state.login_role_of(caller).map(|(name, _)| AccessItem::LoginRole(name)),
         _ => None,

@@ -84,7 +84,7 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
     let kinds: [Box<dyn Iterator<Item = AccessItem>>; 18] = [
         Box::new(operators.map(|(name, _)| Item::Operator(name.clone()))),
         Box::new(state.node_table().iter().map(|(id, _)| Item::Node(*id))),
-        Box::new(state.issuer_table().iter().map(|(name, _)| Item::Issuer(name.clone()))),
+        Box::new(state.identity_provider_table().iter().map(|(name, _)| Item::IdentityProvider(name.clone()))),
         Box::new(state.login_role_table().iter().map(|(name, _)| Item::LoginRole(name.clone()))),
         Box::new(live_secrets(state, now)),
         Box::new(join_tokens.map(|(id, _)| Item::JoinToken(*id))),

@@ -50,7 +50,7 @@ impl State {
         let sums = |state: &Self| {
             [
                 *state.policy_set_table().sum(),
-                *state.issuer_table().sum(),
+                *state.identity_provider_table().sum(),
                 *state.signals_table().sum(),
                 *state.scim_user_table().sum(),
                 *state.scim_group_table().sum(),

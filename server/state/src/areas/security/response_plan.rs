@@ -296,11 +296,11 @@ impl Plan {
     }
 }
 
-/// Returns the namespace or issuer that can create any number of principals like this one.
+/// Returns the namespace or identity provider that can create any number of principals like this one.
 fn tenant(identities: &dyn Identities, principal: &Principal) -> Option<String> {
     match principal {
         Principal::Workload(id) => identities.prefixes().owner(id).map(|name| format!("namespaces/{name}")),
-        Principal::User(user) => Some(format!("issuers/{}", user.issuer())),
+        Principal::User(user) => Some(format!("identityProviders/{}", user.provider())),
         _ => None,
     }
 }

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 use types::detection::EvidenceSource;
 use types::path_prefixes::is_reserved;
-use types::{AgentName, IssuerName, NamespaceName, Principal, RuleName};
+use types::{AgentName, IdentityProviderName, NamespaceName, Principal, RuleName};
 
 use super::edit::{edit_set, set_item};
 use crate::model::{Finding, FindingId};
@@ -29,8 +29,8 @@ pub(crate) enum FindingOwner {
     /// The first path segment of a workload under a path prefix, for a finding about a canary, which does not store its
     /// namespace.
     FirstSegment(String),
-    /// The issuer of the user that it is about.
-    Issuer(IssuerName),
+    /// The identity provider of the user that it is about.
+    IdentityProvider(IdentityProviderName),
     /// Workloads that belong to none of our namespaces.
     OtherWorkloads,
     /// Operators, agents and nodes, which only admins can add.
@@ -75,7 +75,7 @@ impl FindingOwner {
                         (None, _) => Self::OtherWorkloads,
                     }
                 }
-                Some(Principal::User(user)) => Self::Issuer(user.issuer().clone()),
+                Some(Principal::User(user)) => Self::IdentityProvider(user.provider().clone()),
                 _ => Self::Cluster,
             },
         }

@@ -101,7 +101,7 @@ indexes! {
     entry_memory: MemoryIndex,
     /// Number of aliases in each namespace.
     alias_counts: OrdMap<NamespaceName, u64>,
-    /// Provisioned users and groups by attribute, and the row counts of each issuer.
+    /// Provisioned users and groups by attribute, and the row counts of each identity provider.
     scim: ScimIndex,
     /// Findings by rule and subject, and by owner.
     findings: FindingIndex,

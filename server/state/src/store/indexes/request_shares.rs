@@ -116,7 +116,7 @@ fn tenant_of(principal: &Principal) -> Tenant {
         Principal::AcmeAccount(namespace, _) | Principal::CertificateHolder(namespace) => {
             format!("namespaces/{namespace}")
         }
-        Principal::User(user) => format!("users/{}", user.issuer()),
+        Principal::User(user) => format!("users/{}", user.provider()),
         other => other.to_string(),
     }
     .into()

@@ -1,7 +1,7 @@
-//! The index of provisioned users and groups, and the number of rows that each issuer has.
+//! The index of provisioned users and groups, and the number of rows that each identity provider has.
 
 use imbl::{OrdMap, OrdSet};
-use types::{IssuerName, Principal};
+use types::{IdentityProviderName, Principal};
 
 use super::edit::{decrement, increment};
 use crate::model::{ScimAttribute, ScimGroup, ScimUser};
@@ -9,32 +9,37 @@ use crate::model::{ScimAttribute, ScimGroup, ScimUser};
 /// Finds provisioned users and groups by the value of an attribute.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct ScimIndex {
-    /// The issuer, the attribute, its value in ASCII lowercase, and the ID of the user or group that has it.
-    values: OrdSet<(IssuerName, ScimAttribute, String, String)>,
-    pub(crate) user_counts: OrdMap<IssuerName, u64>,
-    pub(crate) group_counts: OrdMap<IssuerName, u64>,
-    /// Number of memberships in each issuer's groups.
-    pub(crate) membership_counts: OrdMap<IssuerName, usize>,
-    /// Number of signal rows of each issuer's users. `None` counts the rows of all other principals.
-    pub(crate) signal_counts: OrdMap<Option<IssuerName>, u64>,
+    /// The provider, the attribute, its value in ASCII lowercase, and the ID of the user or group that has it.
+    values: OrdSet<(IdentityProviderName, ScimAttribute, String, String)>,
+    pub(crate) user_counts: OrdMap<IdentityProviderName, u64>,
+    pub(crate) group_counts: OrdMap<IdentityProviderName, u64>,
+    /// Number of memberships in each provider's groups.
+    pub(crate) membership_counts: OrdMap<IdentityProviderName, usize>,
+    /// Number of signal rows of each provider's users. `None` counts the rows of all other principals.
+    pub(crate) signal_counts: OrdMap<Option<IdentityProviderName>, u64>,
 }
 
 impl ScimIndex {
     /// Returns, in order, the IDs of the users or groups whose `attribute` equals `value`, ignoring ASCII case.
     pub(crate) fn find<'a>(
         &'a self,
-        issuer: &IssuerName,
+        provider: &IdentityProviderName,
         attribute: ScimAttribute,
         value: &str,
     ) -> impl Iterator<Item = &'a String> + use<'a> {
         let value = value.to_ascii_lowercase();
         // Appending the lowest character gives the next value in order.
-        let end = (issuer.clone(), attribute, format!("{value}\0"), String::new());
-        self.values.range((issuer.clone(), attribute, value, String::new())..end).map(|(_, _, _, id)| id)
+        let end = (provider.clone(), attribute, format!("{value}\0"), String::new());
+        self.values.range((provider.clone(), attribute, value, String::new())..end).map(|(_, _, _, id)| id)
     }
 
     /// Adds or removes a user's row.
-    pub(in crate::store) fn set_user(&mut self, key: &(IssuerName, String), user: &ScimUser, is_present: bool) {
+    pub(in crate::store) fn set_user(
+        &mut self,
+        key: &(IdentityProviderName, String),
+        user: &ScimUser,
+        is_present: bool,
+    ) {
         let names = [
             (ScimAttribute::UserName, &user.user_name),
             (ScimAttribute::UserExternalId, &user.external_id),
@@ -52,7 +57,12 @@ impl ScimIndex {
     }
 
     /// Adds or removes a group's row.
-    pub(in crate::store) fn set_group(&mut self, key: &(IssuerName, String), group: &ScimGroup, is_present: bool) {
+    pub(in crate::store) fn set_group(
+        &mut self,
+        key: &(IdentityProviderName, String),
+        group: &ScimGroup,
+        is_present: bool,
+    ) {
         self.set_value(key, ScimAttribute::GroupDisplayName, &group.display_name, is_present);
         self.set_value(key, ScimAttribute::GroupExternalId, &group.external_id, is_present);
         count(&mut self.group_counts, &key.0, is_present);
@@ -60,17 +70,17 @@ impl ScimIndex {
 
     /// Adds or removes a row of signals.
     pub(in crate::store) fn set_signals(&mut self, key: &Principal, is_present: bool) {
-        count(&mut self.signal_counts, &issuer_of(key).cloned(), is_present);
+        count(&mut self.signal_counts, &provider_of(key).cloned(), is_present);
     }
 
     fn set_value(
         &mut self,
-        (issuer, id): &(IssuerName, String),
+        (provider, id): &(IdentityProviderName, String),
         attribute: ScimAttribute,
         value: &str,
         is_present: bool,
     ) {
-        let item = (issuer.clone(), attribute, value.to_ascii_lowercase(), id.clone());
+        let item = (provider.clone(), attribute, value.to_ascii_lowercase(), id.clone());
         if is_present && !value.is_empty() {
             self.values.insert(item);
         } else {
@@ -79,10 +89,10 @@ impl ScimIndex {
     }
 }
 
-/// Returns the issuer of a user.
-pub(crate) const fn issuer_of(principal: &Principal) -> Option<&IssuerName> {
+/// Returns the provider of a user.
+pub(crate) const fn provider_of(principal: &Principal) -> Option<&IdentityProviderName> {
     match principal {
-        Principal::User(user) => Some(user.issuer()),
+        Principal::User(user) => Some(user.provider()),
         _ => None,
     }
 }

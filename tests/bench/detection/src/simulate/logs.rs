@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ca::traffic::{Summarizer, TICK, Tally};
+use access::traffic::{Summarizer, TICK, Tally};
 use detect::AuditFields;
 use types::action::ActionKind;
 use types::{Action, Time};

@@ -1,21 +1,22 @@
-//! The conditions that a login role sets for an issuer's JWTs (`docs/spec/authentication.md` §7).
+//! The conditions that a login role sets for an identity provider's JWTs (`docs/spec/authentication.md` §7).
 
+use ca::attest::is_email_verified;
+use ca::jwt::{HeaderRules, UnverifiedToken, parse_numeric_date};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use types::limits::{LOGIN_ROLE_CONDITIONS_BYTES_MAX, LOGIN_ROLE_LIST_ITEMS_MAX};
-use types::{IssuerName, Millis, Refusal, Time};
+use types::wildcard::matches_pattern;
+use types::{IdentityProviderName, Millis, Refusal, Time};
 
-use super::{Claims, JwtRejection, OR, TrustedIssuer, VerifiedUser, claims, claims_in, invalid, parse_keys, single};
-use crate::attest::is_email_verified;
-use crate::jwt::{HeaderRules, UnverifiedToken, parse_numeric_date};
+use super::{Claims, JwtRejection, OR, ProviderConfig, VerifiedUser, claims, claims_in, invalid, parse_keys, single};
 
 /// The `iss` claim of the service account tokens that Kubernetes stores in Secrets. They have no `aud` and no `exp`.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
-/// The audiences that a Kubernetes API server commonly has, other than its issuer's URL.
+/// The audiences that a Kubernetes API server commonly has, other than its provider's URL.
 const API_SERVER_AUDIENCES: [&str; 2] =
     ["https://kubernetes.default.svc", "https://kubernetes.default.svc.cluster.local"];
 
-/// What a JWT must show in addition to being valid for its issuer. In a pattern, `*` matches any text.
+/// What a JWT must show in addition to being valid for its provider. In a pattern, `*` matches any text.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct JwtConditions {
     /// The token needs one of these. If empty, it needs none, or for a service account that of the API server.
@@ -63,8 +64,8 @@ impl JwtConditions {
         }
         if self.service_accounts.is_empty() && self.required_claims.is_empty() {
             return invalid(
-                "name a required claim or a service account, or anyone known to the issuer could log in: require \
-                 `sub=*` if you want that",
+                "name a required claim or a service account, or anyone known to the identity provider could log in: \
+                 require `sub=*` if you want that",
             );
         }
         Ok(())
@@ -83,29 +84,30 @@ impl JwtConditions {
             && self.allows_long_lived >= other.allows_long_lived
     }
 
-    /// Verifies that a token is valid for the issuer `name` at `now`, and meets these conditions.
+    /// Verifies that a token is valid for the provider `name` at `now`, and meets these conditions.
     ///
     /// # Errors
     /// Returns the reason for the rejection.
     pub fn verify(
         &self,
-        (name, issuer): (&IssuerName, &TrustedIssuer),
+        (name, provider): (&IdentityProviderName, &ProviderConfig),
         token: &str,
         now: Time,
     ) -> Result<VerifiedUser, JwtRejection> {
         let mut token = UnverifiedToken::parse(token, HeaderRules::Oidc).map_err(|_| "the token is malformed")?;
         let url = token.claims.get("iss").and_then(Value::as_str);
         let is_legacy = self.allows_long_lived && url == Some(LEGACY_ISSUER);
-        if !is_legacy && url != Some(issuer.url.as_str()) {
+        if !is_legacy && url != Some(provider.url.as_str()) {
             return Err("the token is from another issuer, or is a legacy service account token".into());
         }
-        let keys = parse_keys(&issuer.keys);
-        let key_id = token.signing_key(&keys).ok_or("the token is not signed by a key of its issuer")?.key_id.clone();
+        let keys = parse_keys(&provider.keys);
+        let key_id =
+            token.signing_key(&keys).ok_or("the token is not signed by a key of its identity provider")?.key_id.clone();
         let is_kubernetes = !self.service_accounts.is_empty();
         let has_audience = if !self.audiences.is_empty() {
             self.audiences.iter().any(|audience| token.is_for(audience))
         } else if is_kubernetes && !is_legacy {
-            token.is_for(&issuer.url) || API_SERVER_AUDIENCES.iter().any(|audience| token.is_for(audience))
+            token.is_for(&provider.url) || API_SERVER_AUDIENCES.iter().any(|audience| token.is_for(audience))
         } else {
             !token.claims.contains_key("aud")
         };
@@ -124,7 +126,7 @@ impl JwtConditions {
         let is_unverified = |claim: &str| {
             claim.ends_with("email")
                 && claims.contains_key(claim)
-                && !is_email_verified(&token.claims, claim).unwrap_or(issuer.requires_verified_email != Some(true))
+                && !is_email_verified(&token.claims, claim).unwrap_or(provider.requires_verified_email != Some(true))
         };
         let is_unmet = |condition: &&String| !is_met(condition, &claims) || claims_in(condition).any(is_unverified);
         if let Some(condition) = self.required_claims.iter().find(is_unmet) {
@@ -133,7 +135,7 @@ impl JwtConditions {
         if is_legacy {
             token.claims.entry("exp").or_insert_with(|| now.after(Millis::from_secs(60)).as_unix_seconds().into());
         }
-        issuer.identify(name, &token, key_id, now)
+        provider.identify(name, &token, key_id, now)
     }
 
     fn is_of_service_account(&self, claims: &Claims) -> bool {
@@ -149,35 +151,4 @@ fn is_met(condition: &str, claims: &Claims) -> bool {
     let mut alternatives = condition.split(OR).filter_map(|alternative| alternative.split_once('='));
     alternatives
         .any(|(name, pattern)| claims.get(name).into_iter().flatten().any(|value| matches_pattern(pattern, value)))
-}
-
-/// Returns whether `text` matches `pattern`, in which `*` stands for any text. Only a star matches the `*` of a wildcard
-/// name, so a pattern that matches such a name also matches every host that it covers.
-pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(rest) = parts.next().and_then(|first| text.strip_prefix(first)) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
-    parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn star_matches_any_text_and_nothing_else_does() {
-        for (pattern, text, expected) in [
-            ("a", "a", true),
-            ("a", "ab", false),
-            ("*", "", true),
-            ("a*", "ba", false),
-            ("*-prod", "pay-prod", true),
-            ("*-prod", "pay-prod-2", false),
-            ("a*a", "a", false),
-            ("a*b*b", "ab", false),
-            ("repo:*:ref:*", "repo:acme/app:ref:main", true),
-        ] {
-            assert_eq!(matches_pattern(pattern, text), expected, "{pattern} {text}");
-        }
-    }
 }

@@ -1,16 +1,17 @@
-//! `chancery auth issuer`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose JWTs are
-//! trusted.
+//! `chancery auth identity-provider`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose
+//! JWTs are trusted.
 
 use std::path::PathBuf;
 
 use chancery_client::proto::access::v1::{
-    CreateScimTokenRequest, DeleteIssuerRequest, Issuer, ListIssuersRequest, SetIssuerRequest,
+    CreateScimTokenRequest, DeleteIdentityProviderRequest, IdentityProvider, ListIdentityProvidersRequest,
+    SetIdentityProviderRequest,
 };
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use transport::pki_file::PkiFile;
-use types::{IssuerName, Millis, Reason};
+use types::{IdentityProviderName, Millis, Reason};
 
 use super::token::print_created;
 use crate::context::Context;
@@ -24,40 +25,40 @@ use crate::output::fields::{
 };
 use crate::output::{List, Row, Show, Table, note, printable};
 
-const LIST_HINT: &str = "chancery auth issuer list";
+const LIST_HINT: &str = "chancery auth identity-provider list";
 
-/// Subcommands of `issuer`.
+/// Subcommands of `auth identity-provider`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum IssuerCommand {
-    /// Trust an issuer for logins, bearer JWTs, requests between services or security events
+pub(crate) enum IdentityProviderCommand {
+    /// Trust an identity provider for logins, bearer JWTs, requests between services or security events
     Create {
         #[command(flatten)]
         target: NameArgs,
-        /// The issuer's URL; must match the iss claim exactly
+        /// The identity provider's URL; must match the iss claim exactly
         #[arg(long, value_name = "URL")]
         url: String,
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// Change an issuer; a repeatable flag replaces the whole list, and an empty value ('') clears a setting
+    /// Change an identity provider; a repeatable flag replaces the whole list, and an empty value ('') clears a setting
     ///
     /// A change to how users are identified ends their logins and access tokens.
     Update {
         #[command(flatten)]
         target: NameArgs,
-        /// The issuer's URL; must match the iss claim exactly
+        /// The identity provider's URL; must match the iss claim exactly
         #[arg(long, value_name = "URL")]
         url: Option<String>,
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// List the issuers
+    /// List the identity providers
     List(FilterArgs),
-    /// Show an issuer, and the values that its administrator and its users need
+    /// Show an identity provider, and the values that its administrator and its users need
     Describe(NameArgs),
-    /// Delete an issuer with its logins, tokens, provisioned users and group mappings
+    /// Delete an identity provider with its logins, tokens, provisioned users and group mappings
     Delete(NameArgs),
-    /// Print a new bearer token with which the issuer provisions users and groups
+    /// Print a new bearer token with which the identity provider provisions users and groups
     CreateScimToken {
         #[command(flatten)]
         target: NameArgs,
@@ -67,21 +68,21 @@ pub(crate) enum IssuerCommand {
     },
 }
 
-/// The issuer that a command works on.
+/// The identity provider that a command works on.
 #[derive(Args, Debug)]
 pub(crate) struct NameArgs {
-    /// Short name, or issuers/NAME; the issuer's users are users/NAME/…
-    #[arg(value_name = "ISSUER", value_parser = parse_name)]
+    /// Short name, or identityProviders/NAME; the identity provider's users are users/NAME/…
+    #[arg(value_name = "PROVIDER", value_parser = parse_name)]
     name: String,
 }
 
-/// The settings of `auth issuer create` and `auth issuer update`.
+/// The settings of `auth identity-provider create` and `auth identity-provider update`.
 #[derive(Args, Debug, Default, PartialEq)]
 pub(crate) struct SettingsArgs {
-    /// File with the issuer's JWK set [default: the cluster fetches the keys from the issuer]
+    /// File with the identity provider's JWK set [default: the cluster fetches the keys from the provider]
     #[arg(long, value_name = "FILE")]
     jwks: Option<String>,
-    /// File with the CA certificates of the issuer's HTTPS server [default: the system's CAs]
+    /// File with the CA certificates of the identity provider's HTTPS server [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     ca_file: Option<String>,
     /// Claim that holds the user's name; choose one that users cannot change [default: sub]
@@ -103,7 +104,7 @@ pub(crate) struct SettingsArgs {
     /// Allow `chancery auth login` with this public OAuth 2.0 client
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
-    /// Client secret, if the issuer requires one even from a public client; the cluster shows it to anyone
+    /// Client secret, if the identity provider requires one even from a public client; the cluster shows it to anyone
     #[arg(long, value_name = "VALUE")]
     public_client_secret: Option<String>,
     /// Scope that a login requests in addition to openid; may be repeated
@@ -115,20 +116,20 @@ pub(crate) struct SettingsArgs {
     /// Value of the acr claim that means multi-factor authentication; may be repeated
     #[arg(long = "mfa-acr", value_name = "VALUE")]
     mfa_acr_values: Vec<String>,
-    /// Accept the issuer's JWTs for the cluster's audience as bearer credentials; needs --require-claim
+    /// Accept the identity provider's JWTs for the cluster's audience as bearer credentials; needs --require-claim
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     accept_bearer_jwts: Option<bool>,
-    /// Audience for which agents accept the issuer's JWTs as the end user of a request; may be repeated
+    /// Audience for which agents accept the identity provider's JWTs as the end user of a request; may be repeated
     #[arg(long = "mesh-audience", value_name = "AUDIENCE")]
     mesh_audiences: Vec<String>,
-    /// Accept the issuer's security events (CAEP) for this audience
+    /// Accept the identity provider's security events (CAEP) for this audience
     #[arg(long, value_name = "AUDIENCE")]
     signals_audience: Option<String>,
 }
 
-/// Output form of an `Issuer`, without its keys and certificates.
+/// Output form of an identity provider, without its keys and certificates.
 #[derive(Serialize)]
-pub(crate) struct IssuerView {
+pub(crate) struct IdentityProviderView {
     name: String,
     url: String,
     status: String,
@@ -156,11 +157,11 @@ pub(crate) struct IssuerView {
     login_lifetime: String,
 }
 
-/// Output of `auth issuer describe`.
+/// Output of `auth identity-provider describe`.
 #[derive(Serialize)]
 struct DescribeView {
     #[serde(flatten)]
-    issuer: IssuerView,
+    provider: IdentityProviderView,
     audience: String,
     cluster_key_hash: String,
     addresses: Vec<String>,
@@ -168,9 +169,9 @@ struct DescribeView {
     events_url: String,
 }
 
-impl From<Issuer> for IssuerView {
-    fn from(wire: Issuer) -> Self {
-        let status = enum_name(wire.status().as_str_name(), "ISSUER_STATUS_");
+impl From<IdentityProvider> for IdentityProviderView {
+    fn from(wire: IdentityProvider) -> Self {
+        let status = enum_name(wire.status().as_str_name(), "IDENTITY_PROVIDER_STATUS_");
         Self {
             name: wire.name,
             url: wire.url,
@@ -199,7 +200,7 @@ impl From<Issuer> for IssuerView {
     }
 }
 
-impl IssuerView {
+impl IdentityProviderView {
     fn print_warnings(&self) {
         self.warnings.iter().for_each(|text| note(&format!("warning: {}", printable(text))));
     }
@@ -216,7 +217,7 @@ impl IssuerView {
     }
 }
 
-impl Row for IssuerView {
+impl Row for IdentityProviderView {
     fn table() -> Table {
         Table::new(["NAME", "URL", "USED FOR", "STATUS"])
     }
@@ -229,29 +230,29 @@ impl Row for IssuerView {
 
 impl Show for DescribeView {
     fn text(&self) -> String {
-        let issuer = &self.issuer;
+        let provider = &self.provider;
         let choice = |value: Option<bool>, yes: &str, no: &str| {
             value.map_or("-", |is_on| if is_on { yes } else { no }).to_owned()
         };
         format_fields(&[
-            ("name", issuer.name.clone()),
-            ("URL", issuer.url.clone()),
-            ("used for", issuer.uses()),
-            ("status", fetch_status(&issuer.status, &issuer.fetch_error)),
-            ("keys", if issuer.use_discovery { "fetched from the issuer" } else { "fixed" }.to_owned()),
-            ("CA certificates", issuer.ca_certificates.to_string()),
-            ("username claim", issuer.username_claim.clone()),
-            ("username case", choice(issuer.ignore_username_case, "ignored", "significant")),
-            ("email_verified", choice(issuer.require_verified_email, "required", "may be absent")),
-            ("groups claim", issuer.groups_claim.clone()),
-            ("required claims", or_dash(&issuer.required_claims.join(", "))),
-            ("client ID", or_dash(&issuer.client_id)),
-            ("public secret", or_dash(&issuer.public_client_secret)),
-            ("scopes", or_dash(&issuer.scopes.join(" "))),
-            ("login TTL", issuer.login_lifetime.clone()),
-            ("MFA acr values", or_dash(&issuer.mfa_acr_values.join(" "))),
-            ("mesh audiences", or_dash(&issuer.mesh_audiences.join(" "))),
-            ("signals audience", or_dash(&issuer.signals_audience)),
+            ("name", provider.name.clone()),
+            ("URL", provider.url.clone()),
+            ("used for", provider.uses()),
+            ("status", fetch_status(&provider.status, &provider.fetch_error)),
+            ("keys", if provider.use_discovery { "fetched from the identity provider" } else { "fixed" }.to_owned()),
+            ("CA certificates", provider.ca_certificates.to_string()),
+            ("username claim", provider.username_claim.clone()),
+            ("username case", choice(provider.ignore_username_case, "ignored", "significant")),
+            ("email_verified", choice(provider.require_verified_email, "required", "may be absent")),
+            ("groups claim", provider.groups_claim.clone()),
+            ("required claims", or_dash(&provider.required_claims.join(", "))),
+            ("client ID", or_dash(&provider.client_id)),
+            ("public secret", or_dash(&provider.public_client_secret)),
+            ("scopes", or_dash(&provider.scopes.join(" "))),
+            ("login TTL", provider.login_lifetime.clone()),
+            ("MFA acr values", or_dash(&provider.mfa_acr_values.join(" "))),
+            ("mesh audiences", or_dash(&provider.mesh_audiences.join(" "))),
+            ("signals audience", or_dash(&provider.signals_audience)),
             ("cluster audience", self.audience.clone()),
             ("SCIM URL", self.scim_url.clone()),
             ("events URL", self.events_url.clone()),
@@ -261,47 +262,48 @@ impl Show for DescribeView {
 }
 
 impl SettingsArgs {
-    /// Returns the issuer to send: `issuer` with the settings that were given, and without output-only fields.
-    fn apply(self, mut issuer: Issuer) -> Result<Issuer, Failure> {
+    /// Returns the identity provider to send: `provider` with the settings that were given, and without output-only
+    /// fields.
+    fn apply(self, mut provider: IdentityProvider) -> Result<IdentityProvider, Failure> {
         let as_path = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
         if let Some(path) = self.jwks.map(as_path) {
-            issuer.use_discovery = path.is_none();
-            issuer.jwks = path.as_deref().map(jwks_file::read).transpose()?.unwrap_or_default();
+            provider.use_discovery = path.is_none();
+            provider.jwks = path.as_deref().map(jwks_file::read).transpose()?.unwrap_or_default();
         }
         if let Some(path) = self.ca_file.map(as_path) {
-            issuer.ca_certificates = match path {
+            provider.ca_certificates = match path {
                 Some(path) => PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?,
                 None => Vec::new(),
             };
         }
-        let client_id = self.client_id.unwrap_or(issuer.client_id);
+        let client_id = self.client_id.unwrap_or(provider.client_id);
         if client_id.is_empty() {
-            (issuer.scopes, issuer.login_ttl, issuer.public_client_secret) = (Vec::new(), None, String::new());
+            (provider.scopes, provider.login_ttl, provider.public_client_secret) = (Vec::new(), None, String::new());
         }
         let list = |given: Vec<String>, current: Vec<String>| {
             if given.is_empty() { current } else { given.into_iter().filter(|item| !item.is_empty()).collect() }
         };
-        Ok(Issuer {
-            name: issuer.name,
-            url: issuer.url,
-            jwks: if issuer.use_discovery { String::new() } else { issuer.jwks },
-            use_discovery: issuer.use_discovery,
-            ca_certificates: issuer.ca_certificates,
-            username_claim: self.username_claim.unwrap_or(issuer.username_claim),
-            groups_claim: self.groups_claim.unwrap_or(issuer.groups_claim),
-            required_claims: list(self.required_claims, issuer.required_claims),
+        Ok(IdentityProvider {
+            name: provider.name,
+            url: provider.url,
+            jwks: if provider.use_discovery { String::new() } else { provider.jwks },
+            use_discovery: provider.use_discovery,
+            ca_certificates: provider.ca_certificates,
+            username_claim: self.username_claim.unwrap_or(provider.username_claim),
+            groups_claim: self.groups_claim.unwrap_or(provider.groups_claim),
+            required_claims: list(self.required_claims, provider.required_claims),
             client_id,
-            public_client_secret: self.public_client_secret.unwrap_or(issuer.public_client_secret),
-            scopes: list(self.scopes, issuer.scopes),
-            login_ttl: self.login_ttl.map(to_wire_duration).or(issuer.login_ttl),
-            mfa_acr_values: list(self.mfa_acr_values, issuer.mfa_acr_values),
-            accept_bearer_jwts: self.accept_bearer_jwts.unwrap_or(issuer.accept_bearer_jwts),
-            mesh_audiences: list(self.mesh_audiences, issuer.mesh_audiences),
-            signals_audience: self.signals_audience.unwrap_or(issuer.signals_audience),
+            public_client_secret: self.public_client_secret.unwrap_or(provider.public_client_secret),
+            scopes: list(self.scopes, provider.scopes),
+            login_ttl: self.login_ttl.map(to_wire_duration).or(provider.login_ttl),
+            mfa_acr_values: list(self.mfa_acr_values, provider.mfa_acr_values),
+            accept_bearer_jwts: self.accept_bearer_jwts.unwrap_or(provider.accept_bearer_jwts),
+            mesh_audiences: list(self.mesh_audiences, provider.mesh_audiences),
+            signals_audience: self.signals_audience.unwrap_or(provider.signals_audience),
             status: 0,
             fetch_error: String::new(),
             update_time: None,
-            etag: issuer.etag,
+            etag: provider.etag,
             // The cluster keeps these if they are unset, or applies the defaults of a new username claim.
             ignore_username_case: self.ignore_username_case,
             require_verified_email: self.require_verified_email,
@@ -310,84 +312,91 @@ impl SettingsArgs {
     }
 }
 
-/// Runs an `issuer` subcommand.
-pub(crate) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
+/// Runs an `auth identity-provider` subcommand.
+pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let (issuers, validate_only) = (client.issuers(), context.dry_run());
+    let (providers, validate_only) = (client.identity_providers(), context.dry_run());
     let with_hint = |error: Error| Failure::from(error).hint_for(Reason::NotFound, LIST_HINT);
     match command {
-        IssuerCommand::Create { target: NameArgs { name }, url, settings } => {
-            if list(&client, "").await?.iter().any(|issuer| issuer.name == name) {
-                let hint = format!("chancery auth issuer update {}", short_name(&name));
+        IdentityProviderCommand::Create { target: NameArgs { name }, url, settings } => {
+            if list(&client, "").await?.iter().any(|provider| provider.name == name) {
+                let hint = format!("chancery auth identity-provider update {}", short_name(&name));
                 return Err(Failure::new(Exit::Conflict, format!("`{name}` already exists")).hint(hint));
             }
-            let issuer = settings.apply(Issuer { name, url, use_discovery: true, ..Issuer::default() })?;
-            set(&client, issuer, "created", context).await
+            let provider =
+                settings.apply(IdentityProvider { name, url, use_discovery: true, ..IdentityProvider::default() })?;
+            set(&client, provider, "created", context).await
         }
-        IssuerCommand::Update { target, url, settings } => {
+        IdentityProviderCommand::Update { target, url, settings } => {
             if url.is_none() && settings == SettingsArgs::default() {
                 let failure = Failure::new(Exit::Usage, "nothing to update: pass at least one option");
-                return Err(failure.hint("chancery auth issuer update --help"));
+                return Err(failure.hint("chancery auth identity-provider update --help"));
             }
-            // The etag makes the change fail if the issuer has changed since this read.
+            // The etag makes the change fail if the identity provider has changed since this read.
             let mut current = get(&client, &target.name).await?;
             if let Some(url) = url {
                 current.url = url;
             }
             set(&client, settings.apply(current)?, "updated", context).await
         }
-        IssuerCommand::List(args) => {
-            let views: Vec<_> = list(&client, &args.filter).await?.into_iter().map(IssuerView::from).collect();
-            views.iter().for_each(IssuerView::print_warnings);
+        IdentityProviderCommand::List(args) => {
+            let views: Vec<_> =
+                list(&client, &args.filter).await?.into_iter().map(IdentityProviderView::from).collect();
+            views.iter().for_each(IdentityProviderView::print_warnings);
             context.print(&List(views))
         }
-        IssuerCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
-        IssuerCommand::Delete(NameArgs { name }) => {
-            let view = IssuerView::from(get(&client, &name).await?);
-            let request = DeleteIssuerRequest { name, validate_only, ..DeleteIssuerRequest::default() };
-            issuers.delete(request).await.map_err(with_hint)?;
+        IdentityProviderCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
+        IdentityProviderCommand::Delete(NameArgs { name }) => {
+            let view = IdentityProviderView::from(get(&client, &name).await?);
+            let request =
+                DeleteIdentityProviderRequest { name, validate_only, ..DeleteIdentityProviderRequest::default() };
+            providers.delete(request).await.map_err(with_hint)?;
             context.print_as(&view, &format!("deleted {}", view.name))
         }
-        IssuerCommand::CreateScimToken { target, ttl } => {
-            let (issuer, ttl) = (target.name, ttl.map(to_wire_duration));
-            let request = CreateScimTokenRequest { issuer, ttl, validate_only, request_id: String::new() };
-            let created = issuers.create_scim_token(request).await.map_err(with_hint)?;
+        IdentityProviderCommand::CreateScimToken { target, ttl } => {
+            let (provider, ttl) = (target.name, ttl.map(to_wire_duration));
+            let request =
+                CreateScimTokenRequest { identity_provider: provider, ttl, validate_only, request_id: String::new() };
+            let created = providers.create_scim_token(request).await.map_err(with_hint)?;
             print_created(&created.name, created.token, created.expire_time.as_ref(), context)
         }
     }
 }
 
-async fn set(client: &Client, issuer: Issuer, verb: &str, context: &Context) -> Result<(), Failure> {
-    let request =
-        SetIssuerRequest { issuer: Some(issuer), validate_only: context.dry_run(), request_id: String::new() };
-    let view = IssuerView::from(client.issuers().set(request).await?);
+async fn set(client: &Client, provider: IdentityProvider, verb: &str, context: &Context) -> Result<(), Failure> {
+    let request = SetIdentityProviderRequest {
+        identity_provider: Some(provider),
+        validate_only: context.dry_run(),
+        request_id: String::new(),
+    };
+    let view = IdentityProviderView::from(client.identity_providers().set(request).await?);
     view.print_warnings();
     context.print_as(&view, &format!("{verb} {}", view.name))
 }
 
-async fn list(client: &Client, filter: &str) -> Result<Vec<Issuer>, Error> {
-    let issuers = client.issuers();
+async fn list(client: &Client, filter: &str) -> Result<Vec<IdentityProvider>, Error> {
+    let providers = client.identity_providers();
     let fetch = async |page_token| {
-        let request = ListIssuersRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        issuers.list(request).await.map(|page| (page.issuers, page.next_page_token))
+        let request = ListIdentityProvidersRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        providers.list(request).await.map(|page| (page.identity_providers, page.next_page_token))
     };
     fetch_all_pages(fetch).await
 }
 
-async fn get(client: &Client, name: &str) -> Result<Issuer, Failure> {
-    let issuer = list(client, "").await?.into_iter().find(|issuer| issuer.name == name);
-    issuer.ok_or_else(|| Failure::new(Exit::NotFound, format!("`{name}` was not found")).hint(LIST_HINT))
+async fn get(client: &Client, name: &str) -> Result<IdentityProvider, Failure> {
+    let provider = list(client, "").await?.into_iter().find(|provider| provider.name == name);
+    provider.ok_or_else(|| Failure::new(Exit::NotFound, format!("`{name}` was not found")).hint(LIST_HINT))
 }
 
 async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> {
-    let issuer = IssuerView::from(get(client, name).await?);
-    issuer.print_warnings();
+    let provider = IdentityProviderView::from(get(client, name).await?);
+    provider.print_warnings();
     let trust = client.trust_document();
     // Use the advertised addresses. Those in `--addr` may be reachable only from this machine.
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();
     let (host, id) = (addresses.first().cloned().unwrap_or_default(), short_name(name));
     Ok(DescribeView {
-        issuer,
+        provider,
         audience: trust.statement().cluster_id.audience(),
         cluster_key_hash: cluster_key_hash(&trust).to_hex(),
         addresses,
@@ -397,7 +406,7 @@ async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> 
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
-    parse_cluster_scoped_name(text, "issuers", IssuerName::parse)
+    parse_cluster_scoped_name(text, "identityProviders", IdentityProviderName::parse)
 }
 
 #[cfg(test)]
@@ -406,7 +415,7 @@ mod tests {
 
     #[test]
     fn update_keeps_what_was_not_given() {
-        let current = Issuer {
+        let current = IdentityProvider {
             use_discovery: true,
             required_claims: vec!["org=acme".to_owned()],
             client_id: "cli".to_owned(),
@@ -414,13 +423,16 @@ mod tests {
             accept_bearer_jwts: true,
             mesh_audiences: vec!["shop".to_owned()],
             etag: "7".to_owned(),
-            ..Issuer::default()
+            ..IdentityProvider::default()
         };
-        let listed = Issuer { jwks: "{}".to_owned(), status: 1, ..current.clone() };
+        let listed = IdentityProvider { jwks: "{}".to_owned(), status: 1, ..current.clone() };
         let settings = SettingsArgs { mesh_audiences: vec![String::new()], ..SettingsArgs::default() };
-        assert_eq!(settings.apply(listed).expect("valid"), Issuer { mesh_audiences: Vec::new(), ..current.clone() });
+        assert_eq!(
+            settings.apply(listed).expect("valid"),
+            IdentityProvider { mesh_audiences: Vec::new(), ..current.clone() }
+        );
         let settings = SettingsArgs { client_id: Some(String::new()), ..SettingsArgs::default() };
-        let without_logins = Issuer { client_id: String::new(), scopes: Vec::new(), ..current.clone() };
+        let without_logins = IdentityProvider { client_id: String::new(), scopes: Vec::new(), ..current.clone() };
         assert_eq!(settings.apply(current).expect("valid"), without_logins);
     }
 }

@@ -1,4 +1,4 @@
-//! Refreshes the signing keys of trusted issuers, and of the JWT issuers that attestors trust.
+//! Refreshes the signing keys of identity providers, and of the JWT issuers that attestors trust.
 //!
 //! The leader fetches the keys by OpenID Connect discovery unless they were configured explicitly. Identity providers
 //! rotate keys without notice, and with outdated keys no user could log in and no machine could attest.
@@ -7,28 +7,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use access::provider::{ProviderConfig, keys_missing_from};
 use audit::{Detail, Event, Outcome, Text};
 use ca::TrustSource;
 use ca::attest::TokenIssuer;
-use ca::issuer::{TrustedIssuer, keys_missing_from};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kernel::common::clock;
 use kernel::controllers::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use kernel::node::Node;
-use kernel::node::https_fetch::{IssuerFetcher, fetch_error, store_fetch_error};
-use kernel::node::issuer_keys::KeyRefreshRequests;
+use kernel::node::https_fetch::{ProviderFetcher, fetch_error, store_fetch_error};
+use kernel::node::provider_keys::KeyRefreshRequests;
 use kernel::node::unsealed::UnsealedNode;
-use state::{AttestorCommand, Command, IssuerCommand, State};
+use state::{AttestorCommand, Command, IdentityProviderCommand, State};
 use tokio_util::sync::DropGuard;
-use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFETCH_INTERVAL, ISSUER_KEYS_REFRESH_INTERVAL};
-use types::{Action, AttestorName, IssuerName, Principal, Reason, Revision};
+use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL, PROVIDER_KEYS_REFETCH_INTERVAL};
+use types::{Action, AttestorName, IdentityProviderName, Principal, Reason, Revision};
 
-/// The row that stores an issuer's keys.
+/// The row that stores a provider's keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Owner {
     Attestor(AttestorName),
-    Issuer(IssuerName),
+    IdentityProvider(IdentityProviderName),
 }
 
 /// The parts of such a row that a fetch needs.
@@ -52,7 +52,7 @@ struct Schedule {
     is_running: bool,
 }
 
-/// Refreshes issuer keys until the node is sealed or stopped. A slow issuer does not delay the others.
+/// Refreshes provider keys until the node is sealed or stopped. A slow provider does not delay the others.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let mut schedules = BTreeMap::<Owner, Schedule>::new();
     let mut refreshes = FuturesUnordered::new();
@@ -70,16 +70,16 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
             let now = Instant::now();
             let is_due = schedule.revision != Some(revision) || schedule.next <= Some(now);
             let request = match &owner {
-                Owner::Issuer(name) if is_due || schedule.next_on_request <= Some(now) => {
+                Owner::IdentityProvider(name) if is_due || schedule.next_on_request <= Some(now) => {
                     unsealed.local::<KeyRefreshRequests>().take(name)
                 }
-                Owner::Issuer(_) | Owner::Attestor(_) => None,
+                Owner::IdentityProvider(_) | Owner::Attestor(_) => None,
             };
             if !is_due {
                 if request.is_none() {
                     continue;
                 }
-                schedule.next_on_request = Some(now + ISSUER_KEYS_REFETCH_INTERVAL.to_std());
+                schedule.next_on_request = Some(now + PROVIDER_KEYS_REFETCH_INTERVAL.to_std());
             }
             (schedule.revision, schedule.is_running) = (Some(revision), true);
             refreshes.push(refresh(&node, &unsealed, owner, is_due, request));
@@ -113,8 +113,8 @@ async fn refresh(
     let Some(source) = owner.source(&state) else { return (owner, false) };
     let (resource, action) = owner.audit_fields();
     let fetched = fetch_keys(node, &state, &source).await.and_then(|keys| {
-        let Owner::Issuer(name) = &owner else { return Ok(keys) };
-        let checked = state.check_distinct_issuer(name, &TrustedIssuer::new(source.url, &keys));
+        let Owner::IdentityProvider(name) = &owner else { return Ok(keys) };
+        let checked = state.check_distinct_provider(name, &ProviderConfig::new(source.url, &keys));
         checked.map(|()| keys).map_err(|refusal| refusal.message)
     });
     let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
@@ -125,14 +125,14 @@ async fn refresh(
     match fetched {
         Ok(keys) if has_same_keys(source.keys, &keys) => {}
         Ok(keys) => match unsealed.propose_as_leader(owner.update_keys(source.revision, keys)).await {
-            Ok(_) => tracing::info!(%resource, "stored an issuer's new keys"),
+            Ok(_) => tracing::info!(%resource, "stored an identity provider's new keys"),
             Err(refusal) => {
-                tracing::debug!(%resource, %refusal, "an issuer's fetched keys were not stored");
+                tracing::debug!(%resource, %refusal, "an identity provider's fetched keys were not stored");
                 return (owner, false);
             }
         },
         Err(reason) if is_scheduled || is_new_status => {
-            tracing::warn!(%resource, %reason, "failed to fetch an issuer's keys");
+            tracing::warn!(%resource, %reason, "failed to fetch an identity provider's keys");
             let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), action);
             event.resource = Text::sanitize(&resource);
             event.outcome = Outcome::Fail(Reason::NotFound);
@@ -147,7 +147,7 @@ async fn refresh(
 }
 
 async fn fetch_keys(node: &Node, state: &State, source: &Source<'_>) -> Result<String, String> {
-    let fetcher = IssuerFetcher::new(node, state, source.url, source.ca_certificates)?;
+    let fetcher = ProviderFetcher::new(node, state, source.url, source.ca_certificates)?;
     let issuer = TokenIssuer {
         issuer: source.url.to_owned(),
         audience: String::new(),
@@ -162,7 +162,7 @@ async fn fetch_keys(node: &Node, state: &State, source: &Source<'_>) -> Result<S
     Ok(keys)
 }
 
-/// Compares the signing keys of two JWK sets. Some issuers change the order of their keys with every response.
+/// Compares the signing keys of two JWK sets. Some providers change the order of their keys with every response.
 fn has_same_keys(stored: &str, fetched: &str) -> bool {
     !stored.is_empty() && keys_missing_from(stored, fetched).is_empty() && keys_missing_from(fetched, stored).is_empty()
 }
@@ -170,7 +170,7 @@ fn has_same_keys(stored: &str, fetched: &str) -> bool {
 impl Owner {
     fn all(state: &State) -> Vec<Self> {
         let attestors = state.attestors().map(|(name, _)| Self::Attestor(name.clone()));
-        attestors.chain(state.issuers().map(|(name, _)| Self::Issuer(name.clone()))).collect()
+        attestors.chain(state.identity_providers().map(|(name, _)| Self::IdentityProvider(name.clone()))).collect()
     }
 
     /// Returns the owner's row if it exists and uses discovery.
@@ -187,13 +187,13 @@ impl Owner {
                     fetch_error: row.fetch_error.as_deref(),
                 })
             }
-            Self::Issuer(name) => {
-                let row = state.issuer(name)?;
-                row.issuer.uses_discovery.then_some(Source {
+            Self::IdentityProvider(name) => {
+                let row = state.identity_provider(name)?;
+                row.config.uses_discovery.then_some(Source {
                     revision: row.set_revision,
-                    url: &row.issuer.url,
-                    keys: &row.issuer.keys,
-                    ca_certificates: &row.issuer.ca_certificates,
+                    url: &row.config.url,
+                    keys: &row.config.keys,
+                    ca_certificates: &row.config.ca_certificates,
                     fetch_error: row.fetch_error.as_deref(),
                 })
             }
@@ -203,21 +203,21 @@ impl Owner {
     fn audit_fields(&self) -> (String, Action) {
         match self {
             Self::Attestor(name) => (format!("attestors/{name}"), Action::LearnKeys),
-            Self::Issuer(name) => (format!("issuers/{name}"), Action::UpdateIssuerKeys),
+            Self::IdentityProvider(name) => (format!("identityProviders/{name}"), Action::UpdateIdentityProviderKeys),
         }
     }
 
     fn update_keys(&self, revision: Revision, keys: String) -> Command {
         match self.clone() {
             Self::Attestor(name) => AttestorCommand::UpdateKeys { name, revision, keys }.into(),
-            Self::Issuer(name) => IssuerCommand::UpdateKeys { name, revision, keys }.into(),
+            Self::IdentityProvider(name) => IdentityProviderCommand::UpdateKeys { name, revision, keys }.into(),
         }
     }
 
     fn set_fetch_error(&self, revision: Revision, error: Option<String>) -> Command {
         match self.clone() {
             Self::Attestor(name) => AttestorCommand::SetFetchError { name, revision, error }.into(),
-            Self::Issuer(name) => IssuerCommand::SetFetchError { name, revision, error }.into(),
+            Self::IdentityProvider(name) => IdentityProviderCommand::SetFetchError { name, revision, error }.into(),
         }
     }
 }

@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 
 use super::now;
 
-/// The client ID in [`TestIssuer::config`].
+/// The client ID in [`TestProvider::config`].
 pub(crate) const CLIENT_ID: &str = "chancery-cli";
 
-/// An issuer with one signing key.
-pub(crate) struct TestIssuer {
+/// A provider with one signing key.
+pub(crate) struct TestProvider {
     key: P256Signer,
     key_id: String,
     url: String,
 }
 
-impl TestIssuer {
+impl TestProvider {
     pub(crate) fn new(url: &str, key_id: &str) -> Self {
         Self { key: P256Signer::generate(), key_id: key_id.to_owned(), url: url.to_owned() }
     }
@@ -30,9 +30,9 @@ impl TestIssuer {
     }
 
     /// Returns a configuration that allows logins, and bearer JWTs with the claims of [`Self::claims`].
-    pub(crate) fn config(&self, name: &str) -> access::Issuer {
-        access::Issuer {
-            name: format!("issuers/{name}"),
+    pub(crate) fn config(&self, name: &str) -> access::IdentityProvider {
+        access::IdentityProvider {
+            name: format!("identityProviders/{name}"),
             url: self.url.clone(),
             jwks: self.jwks(),
             client_id: CLIENT_ID.to_owned(),

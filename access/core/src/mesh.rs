@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ca::RevocationTarget;
 use serde::{Deserialize, Serialize};
 use types::{
-    AgentName, GroupName, IssuerName, Member, NamespaceName, PathPrefixes, PolicyName, PostureReport, Principal,
-    Signals, SpiffeId, UserId,
+    AgentName, GroupName, IdentityProviderName, Member, NamespaceName, PathPrefixes, PolicyName, PostureReport,
+    Principal, Signals, SpiffeId, UserId,
 };
 
-use crate::RevocationTarget;
-use crate::issuer::TrustedIssuer;
+use crate::provider::ProviderConfig;
 
 /// One change to an agent's copy of the data. Each replaces the earlier value for its key. `None` or an empty value
 /// removes it.
@@ -20,15 +20,16 @@ pub enum MeshChange {
     Policies(Option<NamespaceName>, Option<MeshPolicies>),
     /// The workloads and users in a group.
     Group(GroupName, MeshGroup),
-    /// An issuer that has mesh audiences.
-    Issuer(IssuerName, Option<Box<TrustedIssuer>>),
+    /// An identity provider that has mesh audiences.
+    #[serde(rename = "issuer")]
+    IdentityProvider(IdentityProviderName, Option<Box<ProviderConfig>>),
     /// The signals about a user or workload.
     Signals(Principal, Option<Signals>),
-    /// The revocations and quarantines of a namespace, each with its [`crate::Revocation::max_sequence`].
+    /// The revocations and quarantines of a namespace, each with its [`ca::Revocation::max_sequence`].
     Revocations(NamespaceName, Vec<(RevocationTarget, Option<u64>)>),
     /// Whether a namespace is destroyed or scheduled for destruction.
     Closed(NamespaceName, bool),
-    /// The keys of banned agents, as [`crate::Serial::agent`] abbreviates them, each with the last sequence whose SVIDs
+    /// The keys of banned agents, as [`ca::Serial::agent`] abbreviates them, each with the last sequence whose SVIDs
     /// are rejected.
     BannedAgents(Vec<([u8; 4], u64)>),
     /// The posture of an agent's host.
@@ -61,10 +62,10 @@ pub struct MeshDocument {
 /// The members of a group that can be the peer or the end user of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MeshGroup {
-    /// The workloads, users and issuers' groups that the group lists, and the provisioned users whose names must match
-    /// exactly.
+    /// The workloads, users and identity providers' groups that the group lists, and the provisioned users whose names
+    /// must match exactly.
     pub members: BTreeSet<Member>,
-    /// The other users that SCIM has put into those issuers' groups, with their names in ASCII lowercase.
+    /// The other users that SCIM has put into those identity providers' groups, with their names in ASCII lowercase.
     pub provisioned: BTreeSet<UserId>,
 }
 

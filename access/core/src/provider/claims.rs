@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use ca::attest::{claim_values, find_claim};
 use serde_json::{Map, Value};
 use types::limits::USER_GROUPS_BYTES_MAX;
 
 use super::Claims;
-use crate::attest::{claim_values, find_claim};
 
 /// Returns the values of all claims, by path and by literal name. A literal name takes precedence.
 pub(super) fn values(token: &Map<String, Value>) -> Claims {
@@ -38,7 +38,7 @@ pub(super) fn groups(
         Value::Array(items) if items.iter().all(|item| item.is_string() || item.is_number()) => claims.get(name),
         Value::Array(_) | Value::Object(_) | Value::Bool(_) => return Err(unreadable()),
     };
-    // An issuer can replace a claim by a reference (OpenID Connect Core §5.6.2). Entra ID does so for a long list of
+    // A provider can replace a claim by a reference (OpenID Connect Core §5.6.2). Entra ID does so for a long list of
     // groups, even if it would have sent them in another claim, or it sets `hasgroups`.
     let is_reference = |claim: &str| match token.get("_claim_names") {
         None | Some(Value::Null) => false,
@@ -50,14 +50,16 @@ pub(super) fn groups(
     let outermost = name.split('/').next().unwrap_or(name);
     if is_reference(name) || is_reference(outermost) || (has_more && groups.is_none_or(BTreeSet::is_empty)) {
         return Err(format!(
-            "the issuer left the user's groups out of the `{name}` claim, as it does if there are many"
+            "the identity provider left the user's groups out of the `{name}` claim, as it does if there are many"
         ));
     }
     let Some(groups) = groups else {
         let simplify = |text: &str| text.trim_start_matches('/').replace('.', "/").to_ascii_lowercase();
         let wanted = simplify(name);
         return match claims.keys().find(|other| *other != name && simplify(other) == wanted) {
-            Some(other) => Err(format!("the issuer's groups claim is set to `{name}`, but the token has `{other}`")),
+            Some(other) => {
+                Err(format!("the identity provider's groups claim is set to `{name}`, but the token has `{other}`"))
+            }
             None => Ok(None),
         };
     };

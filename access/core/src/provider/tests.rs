@@ -1,4 +1,4 @@
-//! Tests of the verification of trusted issuers' tokens.
+//! Tests of the verification of identity providers' tokens.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,7 +7,6 @@ use serde_json::json;
 use types::limits::USER_GROUPS_BYTES_MAX;
 
 use super::*;
-use crate::jwt::coordinates;
 
 const SECONDS: u64 = 1_800_000_000;
 const NOW: Time = Time(SECONDS * 1_000);
@@ -15,20 +14,21 @@ const URL: &str = "https://corp.example";
 
 struct Fixture {
     signer: P256Signer,
-    issuer: TrustedIssuer,
+    provider: ProviderConfig,
 }
 
 impl Fixture {
     /// The JWK set has an encryption key and an `x5c` member, like that of Keycloak.
     fn new() -> Self {
         let signer = P256Signer::generate();
-        let (x, y) = coordinates(&signer.public_point());
+        let point = signer.public_point();
+        let [x, y] = [&point[1..33], &point[33..]].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
         let key =
             |id, usage| json!({"kty": "EC", "crv": "P-256", "kid": id, "use": usage, "x": x, "y": y, "x5c": ["AA"]});
         let keys = json!({"keys": [key("enc", "enc"), key("k1", "sig")]}).to_string();
         Self {
             signer,
-            issuer: TrustedIssuer { login: Some(LoginSettings::new("cli")), ..TrustedIssuer::new(URL, &keys) },
+            provider: ProviderConfig { login: Some(LoginSettings::new("cli")), ..ProviderConfig::new(URL, &keys) },
         }
     }
 
@@ -44,12 +44,12 @@ impl Fixture {
     }
 
     fn user(&self, claims: &Value) -> Result<VerifiedUser, JwtRejection> {
-        self.issuer.verify_user(&name(), &self.sign(&json!({}), claims), &["cli"], NOW)
+        self.provider.verify_user(&name(), &self.sign(&json!({}), claims), &["cli"], NOW)
     }
 }
 
-fn name() -> IssuerName {
-    IssuerName::parse("corp").expect("valid name")
+fn name() -> IdentityProviderName {
+    IdentityProviderName::parse("corp").expect("valid name")
 }
 
 #[test]
@@ -78,23 +78,23 @@ fn each_kind_of_token_is_accepted_only_for_its_purpose() {
         (json!({}), json!({"_claim_names": {"groups": "src1"}}), [false; 3]),
         (json!({}), json!({"groups": "g".repeat(USER_GROUPS_BYTES_MAX + 1)}), [false; 3]),
     ] {
-        let (issuer, token) = (&fixture.issuer, fixture.sign(&header, &claims));
+        let (provider, token) = (&fixture.provider, fixture.sign(&header, &claims));
         let accepted = [
-            issuer.verify_user(&name(), &token, &["cli"], NOW).is_ok(),
-            issuer.verify_id_token(&name(), &token, None, NOW).is_ok(),
-            issuer.verify_event(&token, "cli").is_ok(),
+            provider.verify_user(&name(), &token, &["cli"], NOW).is_ok(),
+            provider.verify_id_token(&name(), &token, None, NOW).is_ok(),
+            provider.verify_event(&token, "cli").is_ok(),
         ];
         assert_eq!(accepted, expected, "{header} {claims}");
     }
     let forged = Fixture::new().sign(&json!({}), &json!({}));
-    assert!(fixture.issuer.verify_user(&name(), &forged, &["cli"], NOW).is_err());
+    assert!(fixture.provider.verify_user(&name(), &forged, &["cli"], NOW).is_err());
 }
 
 #[test]
 fn claims_map_to_a_user() {
     let mut fixture = Fixture::new();
-    (fixture.issuer.username_claim, fixture.issuer.groups_claim) = ("email".to_owned(), "realm/roles".to_owned());
-    fixture.issuer.required_claims = vec!["scope=read".to_owned(), "ref=refs/tags/*".to_owned()];
+    (fixture.provider.username_claim, fixture.provider.groups_claim) = ("email".to_owned(), "realm/roles".to_owned());
+    fixture.provider.required_claims = vec!["scope=read".to_owned(), "ref=refs/tags/*".to_owned()];
     let claims = |git_ref: &str, verified: Value| {
         json!({
             "email": "a@corp", "email_verified": verified, "realm": {"roles": "sre"}, "scope": "openid read",
@@ -120,7 +120,7 @@ fn claims_map_to_a_user() {
 #[test]
 fn mfa_needs_two_factors_or_a_configured_acr() {
     let mut fixture = Fixture::new();
-    fixture.issuer.mfa_acr_values = vec!["gold".to_owned()];
+    fixture.provider.mfa_acr_values = vec!["gold".to_owned()];
     for (claims, expected) in [
         (json!({"amr": ["mfa"]}), true),
         (json!({"amr": ["pwd", "otp"]}), true),
@@ -134,9 +134,9 @@ fn mfa_needs_two_factors_or_a_configured_acr() {
 
 #[test]
 fn bearer_jwts_need_a_claim_that_restricts_users() {
-    let issuer = TrustedIssuer { accepts_bearer_jwts: true, ..Fixture::new().issuer };
+    let provider = ProviderConfig { accepts_bearer_jwts: true, ..Fixture::new().provider };
     let check = |claim: Option<&str>| {
-        TrustedIssuer { required_claims: claim.map(str::to_owned).into_iter().collect(), ..issuer.clone() }.check()
+        ProviderConfig { required_claims: claim.map(str::to_owned).into_iter().collect(), ..provider.clone() }.check()
     };
     assert_eq!(check(Some("sub=repo:acme/*")), Ok(()));
     for claim in
@@ -175,14 +175,14 @@ fn groups_are_understood_or_rejected() {
         ("realm/roles", json!({"realm": [{"roles": ["Contractors"]}]}), None),
         ("realm.roles", json!({"realm": {"roles": ["Contractors"]}}), None),
     ] {
-        fixture.issuer.groups_claim = claim.to_owned();
+        fixture.provider.groups_claim = claim.to_owned();
         let groups = fixture.user(&claims).map(|user| Vec::from_iter(user.authentication.external_groups).join("|"));
         assert_eq!(groups.ok().as_deref(), expected, "{claim} in {claims}");
     }
 }
 
 #[test]
-fn names_follow_the_case_rule_of_their_issuer() {
+fn names_follow_the_case_rule_of_their_provider() {
     let mut fixture = Fixture::new();
     for (ignores_case, name, expected) in [
         (Some(true), "Eve@Corp.example", Some("eve@corp.example")),
@@ -192,7 +192,7 @@ fn names_follow_the_case_rule_of_their_issuer() {
         (Some(false), "Eve", Some("Eve")),
         (None, "Eve", Some("Eve")),
     ] {
-        fixture.issuer.ignores_username_case = ignores_case;
+        fixture.provider.ignores_username_case = ignores_case;
         let verified = fixture.user(&json!({"sub": name})).ok();
         assert_eq!(verified.as_ref().map(|verified| verified.user.name()), expected, "{name}");
         assert_eq!(verified.as_ref().and_then(|verified| single(&verified.claims, "sub")), expected, "{name}");
@@ -202,13 +202,13 @@ fn names_follow_the_case_rule_of_their_issuer() {
 #[test]
 fn an_email_address_must_be_verified() {
     let mut fixture = Fixture::new();
-    let base = fixture.issuer.clone();
-    for issuer in [
-        TrustedIssuer { username_claim: "email".to_owned(), ..base.clone() },
-        TrustedIssuer { username_claim: "https://example.org/email".to_owned(), ..base.clone() },
-        TrustedIssuer { required_claims: vec!["email=a@corp".to_owned()], ..base },
+    let base = fixture.provider.clone();
+    for provider in [
+        ProviderConfig { username_claim: "email".to_owned(), ..base.clone() },
+        ProviderConfig { username_claim: "https://example.org/email".to_owned(), ..base.clone() },
+        ProviderConfig { required_claims: vec!["email=a@corp".to_owned()], ..base },
     ] {
-        // If verification is required, and if the issuer has opted out.
+        // If verification is required, and if the provider has opted out.
         for (mut claims, expected) in [
             (json!({"email_verified": true}), [true; 2]),
             (json!({"email_verified": "true"}), [true; 2]),
@@ -220,7 +220,7 @@ fn an_email_address_must_be_verified() {
         ] {
             (claims["email"], claims["https://example.org/email"]) = (json!("a@corp"), json!("a@corp"));
             let accepted = [true, false].map(|is_required| {
-                fixture.issuer = TrustedIssuer { requires_verified_email: Some(is_required), ..issuer.clone() };
+                fixture.provider = ProviderConfig { requires_verified_email: Some(is_required), ..provider.clone() };
                 fixture.user(&claims).is_ok()
             });
             assert_eq!(accepted, expected, "{claims}");
@@ -231,8 +231,8 @@ fn an_email_address_must_be_verified() {
 #[test]
 fn a_required_claim_can_have_alternatives_or_any_value() {
     let mut fixture = Fixture::new();
-    fixture.issuer.required_claims = vec!["hd=a.example || hd=b.*".to_owned(), "groups=*".to_owned()];
-    assert_eq!(fixture.issuer.check(), Ok(()));
+    fixture.provider.required_claims = vec!["hd=a.example || hd=b.*".to_owned(), "groups=*".to_owned()];
+    assert_eq!(fixture.provider.check(), Ok(()));
     for (claims, expected) in [
         (json!({"hd": "a.example", "groups": []}), true),
         (json!({"hd": "b.example", "groups": ["x"]}), true),
@@ -246,13 +246,13 @@ fn a_required_claim_can_have_alternatives_or_any_value() {
 #[test]
 fn user_info_supplies_only_missing_claims_of_the_same_user() {
     let mut fixture = Fixture::new();
-    fixture.issuer = TrustedIssuer {
+    fixture.provider = ProviderConfig {
         uses_discovery: true,
         username_claim: "email".to_owned(),
         ignores_username_case: Some(true),
         requires_verified_email: Some(true),
         login: Some(LoginSettings { scopes: vec!["groups".to_owned()], ..LoginSettings::new("cli") }),
-        ..fixture.issuer
+        ..fixture.provider
     };
     let info = json!({"sub": "alice", "email": "a@corp", "email_verified": true, "groups": ["g"], "amr": ["mfa"]});
     let (verified, none) = (json!({"email": "b@corp", "email_verified": true}), Value::Null);
@@ -266,7 +266,7 @@ fn user_info_supplies_only_missing_claims_of_the_same_user() {
         (json!({"sub": "bob"}), &info, Err("the UserInfo response is about another user")),
     ] {
         let token = fixture.sign(&json!({}), &claims);
-        let result = fixture.issuer.verify_id_token(&name(), &token, user_info.as_object(), NOW);
+        let result = fixture.provider.verify_id_token(&name(), &token, user_info.as_object(), NOW);
         assert!(!result.as_ref().is_ok_and(|verified| verified.authentication.mfa));
         let summary = result.map(|it| format!("{} {}", it.user.name(), it.authentication.external_groups.len()));
         assert_eq!(summary.as_deref().map_err(|rejection| rejection.reason.as_str()), expected, "{claims}");

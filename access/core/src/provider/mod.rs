@@ -1,27 +1,26 @@
-//! Trusted issuers: verifies the JWTs of OpenID Connect providers, CI systems and Kubernetes, and maps their claims to
-//! a user (`docs/spec/authentication.md`).
+//! Identity providers: verifies the JWTs of OpenID Connect providers, CI systems and Kubernetes, and maps their claims
+//! to a user (`docs/spec/authentication.md`).
 
 mod claims;
-pub(crate) mod conditions;
+mod conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rustls::pki_types::CertificateDer;
+use ca::JwtKey;
+use ca::attest::{TokenIssuer, is_email_verified};
+use ca::bundle::{is_usable_root, read_oidc_keys};
+use ca::federation::{Endpoint, EndpointProfile};
+use ca::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use types::id::AUDIENCE_PREFIX;
 use types::limits::{
-    ID_TOKEN_AGE_MAX, ISSUER_CA_BYTES_MAX, ISSUER_CLOCK_SKEW_MAX, ISSUER_LIST_ITEMS_MAX, ISSUER_SETTING_BYTES_MAX,
-    JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_NAME_BYTES_MAX,
+    ID_TOKEN_AGE_MAX, JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, PROVIDER_CA_BYTES_MAX,
+    PROVIDER_CLOCK_SKEW_MAX, PROVIDER_LIST_ITEMS_MAX, PROVIDER_SETTING_BYTES_MAX, USER_NAME_BYTES_MAX,
 };
-use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
+use types::{Authentication, CredentialKind, IdentityProviderName, Millis, Reason, Refusal, Time, UserId};
 
 pub use self::conditions::JwtConditions;
-use crate::JwtKey;
-use crate::attest::{TokenIssuer, is_email_verified};
-use crate::bundle::jwks;
-use crate::federation::{Endpoint, EndpointProfile};
-use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 
 /// Values of the `amr` claim (RFC 8176) by factor: knowledge, possession and inherence.
 const FACTORS: [&[&str]; 3] =
@@ -39,16 +38,16 @@ const SESSION_CLAIMS: [&str; 5] = ["amr", "acr", "auth_time", "sid", "nonce"];
 /// The claims of a token by name. A single value is a set of one.
 pub type Claims = BTreeMap<String, BTreeSet<String>>;
 
-/// An issuer whose tokens identify users. A claim is named literally or by its path, as in `realm_access/roles`.
+/// A provider whose tokens identify users. A claim is named literally or by its path, as in `realm_access/roles`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TrustedIssuer {
+pub struct ProviderConfig {
     /// The exact value of the `iss` claim.
     pub url: String,
-    /// The issuer's keys as a JWK set in JSON. Empty until discovery has fetched them.
+    /// The provider's keys as a JWK set in JSON. Empty until discovery has fetched them.
     pub keys: String,
     /// Whether the cluster fetches the keys through OpenID Connect Discovery.
     pub uses_discovery: bool,
-    /// The CAs of the issuer's HTTPS server, in DER. If empty, the system's CAs are used.
+    /// The CAs of the provider's HTTPS server, in DER. If empty, the system's CAs are used.
     pub ca_certificates: Vec<Vec<u8>>,
     /// The claim that holds the user's name.
     pub username_claim: String,
@@ -61,22 +60,22 @@ pub struct TrustedIssuer {
     pub mfa_acr_values: Vec<String>,
     /// How people log in. `None` if they cannot.
     pub login: Option<LoginSettings>,
-    /// Whether the issuer's JWTs with the cluster's audience are bearer credentials.
+    /// Whether the provider's JWTs with the cluster's audience are bearer credentials.
     pub accepts_bearer_jwts: bool,
-    /// The audiences for which agents accept the issuer's JWTs as the end user of a request between services.
+    /// The audiences for which agents accept the provider's JWTs as the end user of a request between services.
     pub mesh_audiences: Vec<String>,
-    /// The audience of the issuer's security events. `None` if none are accepted.
+    /// The audience of the provider's security events. `None` if none are accepted.
     pub signals_audience: Option<String>,
-    /// Whether user names are converted to lowercase. `SetIssuer` replaces `None` with a default.
+    /// Whether user names are converted to lowercase. `SetIdentityProvider` replaces `None` with a default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignores_username_case: Option<bool>,
     /// Whether an email address counts only if the token says that it is verified. Otherwise it also counts if the
-    /// token does not say. `SetIssuer` replaces `None` with a default.
+    /// token does not say. `SetIdentityProvider` replaces `None` with a default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requires_verified_email: Option<bool>,
 }
 
-/// How people log in at an issuer.
+/// How people log in at a provider.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LoginSettings {
     /// The ID of the public OAuth 2.0 client, which is the audience of ID tokens.
@@ -85,7 +84,7 @@ pub struct LoginSettings {
     pub scopes: Vec<String>,
     /// The lifetime of a login.
     pub ttl: Millis,
-    /// The client secret, for an issuer that requires one even from a public client. Anyone can read it.
+    /// The client secret, for a provider that requires one even from a public client. Anyone can read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public_secret: Option<String>,
 }
@@ -131,24 +130,24 @@ pub struct UnverifiedJwt {
 }
 
 /// Returns the `iss` claim of a token, without verifying anything. The header and signature may be malformed, so that
-/// a token with `"alg": "none"` counts as an invalid token of its issuer and not as another kind of credential.
+/// a token with `"alg": "none"` counts as an invalid token of its provider and not as another kind of credential.
 #[must_use]
 pub fn unverified_issuer(token: &str) -> Option<String> {
     let claims: Map<String, Value> = decode(token.split('.').nth(1)?.trim_end_matches('='))?;
     claims.get("iss")?.as_str().map(str::to_owned)
 }
 
-/// Selects the issuer of a token among those with its URL, which share no keys. If none of them signed the token,
+/// Selects the provider of a token among those with its URL, which share no keys. If none of them signed the token,
 /// returns the first, which then rejects it.
-pub fn select_issuer<'a>(
-    mut candidates: impl Iterator<Item = (&'a IssuerName, &'a TrustedIssuer)>,
+pub fn select_provider<'a>(
+    mut candidates: impl Iterator<Item = (&'a IdentityProviderName, &'a ProviderConfig)>,
     token: &str,
-) -> Option<(&'a IssuerName, &'a TrustedIssuer)> {
+) -> Option<(&'a IdentityProviderName, &'a ProviderConfig)> {
     let first = candidates.next()?;
-    let has_signed = |issuer: &TrustedIssuer| {
-        parse_any(token).is_some_and(|token| token.signing_key(&parse_keys(&issuer.keys)).is_some())
+    let has_signed = |provider: &ProviderConfig| {
+        parse_any(token).is_some_and(|token| token.signing_key(&parse_keys(&provider.keys)).is_some())
     };
-    Some(candidates.find(|(_, issuer)| has_signed(issuer)).unwrap_or(first))
+    Some(candidates.find(|(_, provider)| has_signed(provider)).unwrap_or(first))
 }
 
 impl JwtRejection {
@@ -158,7 +157,7 @@ impl JwtRejection {
         Self { cause, reason: reason.to_owned() }
     }
 
-    /// Returns whether a valid ID token lacks a claim, which the issuer's UserInfo endpoint may have.
+    /// Returns whether a valid ID token lacks a claim, which the provider's UserInfo endpoint may have.
     #[must_use]
     pub fn is_missing_claim(&self) -> bool {
         self.cause == MISSING_CLAIM
@@ -212,8 +211,8 @@ impl LoginSettings {
     }
 }
 
-impl TrustedIssuer {
-    /// Returns an issuer with the given JWK set and the default claim names. Its tokens are not accepted for any
+impl ProviderConfig {
+    /// Returns a provider with the given JWK set and the default claim names. Its tokens are not accepted for any
     /// purpose yet.
     #[must_use]
     pub fn new(url: &str, keys: &str) -> Self {
@@ -273,7 +272,7 @@ impl TrustedIssuer {
     /// Returns the reason for the rejection.
     pub fn verify_user(
         &self,
-        name: &IssuerName,
+        name: &IdentityProviderName,
         token: &str,
         audiences: &[&str],
         now: Time,
@@ -283,19 +282,19 @@ impl TrustedIssuer {
     }
 
     /// Verifies the ID token of a login (OpenID Connect Core §3.1.3.7), which must have been issued recently and to the
-    /// login client. The caller must ensure that it is used only once. `user_info` is the response of the issuer's
+    /// login client. The caller must ensure that it is used only once. `user_info` is the response of the provider's
     /// UserInfo endpoint, and is needed only after a rejection that [`JwtRejection::is_missing_claim`].
     ///
     /// # Errors
     /// Fails like [`Self::verify_user`].
     pub fn verify_id_token(
         &self,
-        name: &IssuerName,
+        name: &IdentityProviderName,
         token: &str,
         user_info: Option<&Map<String, Value>>,
         now: Time,
     ) -> Result<VerifiedUser, JwtRejection> {
-        let client_id = self.login.as_ref().ok_or("the issuer allows no logins")?.client_id.as_str();
+        let client_id = self.login.as_ref().ok_or("the identity provider allows no logins")?.client_id.as_str();
         let (mut token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
         if token.claims.get("azp").is_some_and(|party| party.as_str() != Some(client_id)) {
             return Err(JwtRejection::new("wrong_audience", "the token was issued to another client"));
@@ -333,7 +332,7 @@ impl TrustedIssuer {
         self.verify(token, HeaderRules::SecurityEvent, &[audience]).map(|(token, _)| token.claims)
     }
 
-    /// Returns the claims and the [`VerifiedUser::token_hash`] of any token that the issuer signed, to describe a
+    /// Returns the claims and the [`VerifiedUser::token_hash`] of any token that the provider signed, to describe a
     /// rejected one. This does not authenticate anyone.
     #[must_use]
     pub fn signed_claims(&self, token: &str) -> Option<(Claims, [u8; 32])> {
@@ -373,13 +372,13 @@ impl TrustedIssuer {
             && self.requires_verified_email.unwrap_or(false) == other.requires_verified_email.unwrap_or(false)
     }
 
-    /// Returns whether the names of the issuer's users are converted to lowercase.
+    /// Returns whether the names of the provider's users are converted to lowercase.
     #[must_use]
     pub fn lowercases_names(&self) -> bool {
         self.ignores_username_case == Some(true)
     }
 
-    /// Returns the form of a user's name that principals have. Returns `None` if the issuer ignores case and the name
+    /// Returns the form of a user's name that principals have. Returns `None` if the provider ignores case and the name
     /// has a capital outside ASCII, whose lowercase form can be another user's name, as with the Kelvin sign.
     #[must_use]
     pub fn canonical_name(&self, name: &str) -> Option<String> {
@@ -395,7 +394,7 @@ impl TrustedIssuer {
         required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
     }
 
-    /// Returns whether a token of one issuer could be taken for a token of the other.
+    /// Returns whether a token of one provider could be taken for a token of the other.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let share_a_key = || {
@@ -423,14 +422,15 @@ impl TrustedIssuer {
             ));
         }
         let keys = parse_keys(&self.keys);
-        let key_id = token.signing_key(&keys).ok_or("the token is not signed by a key of its issuer")?.key_id.clone();
+        let key_id =
+            token.signing_key(&keys).ok_or("the token is not signed by a key of its identity provider")?.key_id.clone();
         Ok((token, key_id))
     }
 
     /// Checks the validity period and the claims of a token with a valid signature, and maps them to a user.
     fn identify(
         &self,
-        name: &IssuerName,
+        name: &IdentityProviderName,
         token: &UnverifiedToken<'_>,
         key_id: String,
         now: Time,
@@ -438,7 +438,7 @@ impl TrustedIssuer {
         let expires = token
             .check_time(now)
             .map_err(|_| JwtRejection::new("expired", "the token has expired, is not valid yet or has no `exp`"))?;
-        // Not every issuer sets the `typ` header of logout tokens and security events.
+        // Not every provider sets the `typ` header of logout tokens and security events.
         if token.claims.contains_key("events") {
             return Err("the token reports an event and is not a credential".into());
         }
@@ -458,7 +458,7 @@ impl TrustedIssuer {
         let groups = claims::groups(&token.claims, &claims, &self.groups_claim).map_err(unusable)?;
         // A time in the future would be later than every session revocation.
         let authenticated_at = parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat")));
-        if authenticated_at.is_some_and(|at| now.after(ISSUER_CLOCK_SKEW_MAX) < at) {
+        if authenticated_at.is_some_and(|at| now.after(PROVIDER_CLOCK_SKEW_MAX) < at) {
             return Err("the token's `auth_time` or `iat` is in the future".into());
         }
         let (email, is_verified) = (single(&claims, "email"), is_verified("email"));
@@ -481,7 +481,7 @@ impl TrustedIssuer {
     fn missing_claim(&self, token: &Map<String, Value>, has_user_info: bool) -> Option<&str> {
         let claims = claims::values(token);
         let unmet = self.required_claims.iter().filter(|condition| !is_met(condition, &claims));
-        // An issuer may return the claims of scopes only at UserInfo (OpenID Connect Core §5.4), so an ID token without
+        // A provider may return the claims of scopes only at UserInfo (OpenID Connect Core §5.4), so an ID token without
         // groups does not show that the user has none.
         let may_have_groups =
             !has_user_info && self.uses_discovery && self.login.as_ref().is_some_and(|login| !login.scopes.is_empty());
@@ -492,16 +492,16 @@ impl TrustedIssuer {
         needed.find(|claim| !claims.contains_key(*claim)).or(needs_flag.then_some("email_verified"))
     }
 
-    fn user(&self, issuer: &IssuerName, claims: &Claims) -> Result<UserId, String> {
+    fn user(&self, provider: &IdentityProviderName, claims: &Claims) -> Result<UserId, String> {
         let claim = &self.username_claim;
         if !claims.contains_key(claim) {
             return Err(format!("the `{claim}` claim is missing"));
         }
         let invalid = || format!("the `{claim}` claim is not a valid name");
         let name = self.canonical_name(single(claims, claim).ok_or_else(invalid)?).ok_or_else(|| {
-            format!("the `{claim}` claim has a capital letter outside ASCII, but the issuer is set to ignore case")
+            format!("the `{claim}` claim has a capital letter outside ASCII, but the provider is set to ignore case")
         })?;
-        UserId::new(issuer.clone(), &name).ok_or_else(invalid)
+        UserId::new(provider.clone(), &name).ok_or_else(invalid)
     }
 
     fn has_mfa(&self, claims: &Claims) -> bool {
@@ -512,19 +512,19 @@ impl TrustedIssuer {
     }
 
     fn check_keys(&self) -> Result<(), Refusal> {
-        if self.ca_certificates.iter().map(Vec::len).sum::<usize>() > ISSUER_CA_BYTES_MAX {
-            let message = format!("an issuer's CA certificates can be at most {ISSUER_CA_BYTES_MAX} bytes");
+        if self.ca_certificates.iter().map(Vec::len).sum::<usize>() > PROVIDER_CA_BYTES_MAX {
+            let message =
+                format!("an identity provider's CA certificates can be at most {PROVIDER_CA_BYTES_MAX} bytes");
             return Err(Refusal::new(Reason::LimitExceeded, message));
         }
-        let is_root = |der: &Vec<u8>| webpki::anchor_from_trusted_cert(&CertificateDer::from(der.as_slice())).is_ok();
-        if !self.ca_certificates.iter().all(is_root) {
+        if !self.ca_certificates.iter().all(|der| is_usable_root(der)) {
             return invalid("`ca_certificates` must be DER-encoded CA certificates");
         }
         if !self.uses_discovery {
             if self.keys.is_empty() || TokenIssuer::count_usable_keys(&self.keys)? == 0 {
                 return invalid(
-                    "use discovery, or provide a JWK set with a signing key: RSA with at least 2048 bits, P-256, P-384, \
-                     P-521 or Ed25519",
+                    "use discovery, or provide a JWK set with a signing key: RSA with at least 2048 bits, P-256, \
+                     P-384, P-521 or Ed25519",
                 );
             }
             return Ok(());
@@ -556,7 +556,7 @@ impl TrustedIssuer {
         if self.accepts_bearer_jwts && !restricts_users {
             return invalid(
                 "bearer JWTs need a required claim other than `iss` and `aud`, such as repository_owner=acme, or \
-                 anyone known to the issuer could authenticate",
+                 anyone known to the identity provider could authenticate",
             );
         }
         Ok(())
@@ -577,7 +577,7 @@ fn parse_any(token: &str) -> Option<UnverifiedToken<'_>> {
 }
 
 fn parse_keys(keys: &str) -> Vec<JwtKey> {
-    jwks::read_oidc(keys).unwrap_or_default()
+    read_oidc_keys(keys).unwrap_or_default()
 }
 
 /// Adds the claims of a UserInfo response that an ID token lacks. The response is empty if there is no such endpoint.
@@ -621,15 +621,15 @@ fn single<'a>(claims: &'a Claims, name: &str) -> Option<&'a str> {
 }
 
 fn check_setting(field: &str, value: &str) -> Result<(), Refusal> {
-    if (1..=ISSUER_SETTING_BYTES_MAX).contains(&value.len()) && !value.chars().any(char::is_control) {
+    if (1..=PROVIDER_SETTING_BYTES_MAX).contains(&value.len()) && !value.chars().any(char::is_control) {
         return Ok(());
     }
-    invalid(format!("a value of `{field}` must have 1 to {ISSUER_SETTING_BYTES_MAX} bytes and no control characters"))
+    invalid(format!("a value of `{field}` must have 1 to {PROVIDER_SETTING_BYTES_MAX} bytes and no control characters"))
 }
 
 fn check_list(field: &str, values: &[String]) -> Result<(), Refusal> {
-    if values.len() > ISSUER_LIST_ITEMS_MAX {
-        let message = format!("`{field}` can have at most {ISSUER_LIST_ITEMS_MAX} items");
+    if values.len() > PROVIDER_LIST_ITEMS_MAX {
+        let message = format!("`{field}` can have at most {PROVIDER_LIST_ITEMS_MAX} items");
         return Err(Refusal::new(Reason::LimitExceeded, message));
     }
     values.iter().try_for_each(|value| check_setting(field, value))

@@ -225,10 +225,10 @@ impl From<chancery_client::Error> for Failure {
                 Some("check `--addr`, and that `chancery server` is running on the nodes")
             }
             (Error::Trust(TrustError::WrongCluster { .. }), _) => Some(
-                "check that `--addr` and `--identity` belong to the same cluster; if its key was replaced, run \
+                "check that `--addr` and `--credentials` belong to the same cluster; if its key was replaced, run \
                  `chancery context pin set` with a hash from an admin, never with the one in this message",
             ),
-            (Error::Trust(_), _) => Some("check that `--addr` and `--identity` belong to the same cluster"),
+            (Error::Trust(_), _) => Some("check that `--addr` and `--credentials` belong to the same cluster"),
             _ => None,
         };
         let message = match reason {

@@ -53,7 +53,7 @@ def add_rows(cluster, suffix):
     cluster.cli("namespace", "create", f"tenant-{suffix}", "--dns-suffix", f"{suffix}.example.org")
     cluster.cli("entry", "create", f"web-{suffix}", "--parent", "agents/-", "--selector", "unix:uid:1000")
     name = f"former-{suffix}"
-    public_key = cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+    public_key = cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials=name)
     cluster.cli("auth", "operator", "enroll", name, "--role", "admin", "--cluster-wide", input=public_key)
     cluster.cli("auth", "operator", "revoke", f"operators/{name}")
 

@@ -15,7 +15,7 @@ use super::{Cli, help};
 /// Long names of global flags.
 type Flags = &'static [&'static str];
 
-const CONNECT: Flags = &["addr", "identity", "passphrase-file", "token-file", "svid", "cluster-key", "timeout"];
+const CONNECT: Flags = &["addr", "credentials", "passphrase-file", "token-file", "svid", "cluster-key", "timeout"];
 const OUTPUT: Flags = &["output"];
 const NAMESPACE: Flags = &["namespace"];
 /// For a command that changes the cluster's state.
@@ -32,7 +32,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev-workload", "completions", "agent svid"], &[]),
     (&["dev", "doctor", "version", "crypto decrypt-response"], &[OUTPUT]),
     (&["context"], &[OUTPUT, &["dry-run"]]),
-    (&["context create", "context update"], &[OUTPUT, NAMESPACE, &["identity", "dry-run"]]),
+    (&["context create", "context update"], &[OUTPUT, NAMESPACE, &["credentials", "dry-run"]]),
     (&["context list"], &[OUTPUT]),
     (&["agent run"], &[&["addr", "cluster-key"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
@@ -51,15 +51,18 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recovery show-pins"], &[OUTPUT]),
     (&["cluster recover"], &[OUTPUT, &["cluster-key"]]),
-    (&["init", "auth operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
+    (&["init", "auth operator recover"], &[OUTPUT, &["addr", "credentials", "passphrase-file"]]),
     (&["kubernetes"], &[OUTPUT]),
     (&["kubernetes csi-driver"], &[]),
     (&["kubernetes kms-plugin"], &[CONNECT, NAMESPACE]),
-    (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
-    (&["auth operator key create", "auth operator key change-passphrase"], &[OUTPUT, &["identity", "passphrase-file"]]),
-    (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
-    (&["auth logout", "context pin"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
-    (&["backup verify", "backup restore", "backup journal"], &[OUTPUT, &["identity", "cluster-key"]]),
+    (&["kubernetes init"], &[OUTPUT, &["credentials", "passphrase-file", "timeout", "dry-run"]]),
+    (
+        &["auth operator key create", "auth operator key change-passphrase"],
+        &[OUTPUT, &["credentials", "passphrase-file"]],
+    ),
+    (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout"]]),
+    (&["auth logout", "context pin"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout", "dry-run"]]),
+    (&["backup verify", "backup restore", "backup journal"], &[OUTPUT, &["credentials", "cluster-key"]]),
     (&["backup journal compact"], &[OUTPUT, &["dry-run"]]),
     // Commands on the resources of a namespace.
     (&["key", "entry", "security identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
@@ -261,7 +264,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
     }
     let edits_contexts = path.starts_with("context ") && rule != "context pin";
     cli.globals.uses_context =
-        !edits_contexts && allowed.concat().iter().any(|flag| matches!(*flag, "identity" | "namespace"));
+        !edits_contexts && allowed.concat().iter().any(|flag| matches!(*flag, "credentials" | "namespace"));
     cli.globals.has_default_namespace = matches.value_source("namespace") == Some(ValueSource::DefaultValue);
     cli.globals.explicit = names.into_iter().map(str::to_owned).collect();
     Ok(cli)

@@ -18,14 +18,14 @@ use crate::output::{List, Row, Table, note};
 pub(crate) enum ContextCommand {
     /// Create a context, with `--namespace` as its default namespace
     ///
-    /// Pass `--identity` to use existing credentials. Otherwise the context gets its own credentials directory: select
-    /// it with `context use`, and then run `auth login`, `init` or `auth operator key create`.
+    /// Pass `--credentials` to use existing credentials. Otherwise the context gets its own credentials directory:
+    /// select it with `context use`, and then run `auth login`, `init` or `auth operator key create`.
     Create {
         /// Name of the context
         #[arg(value_parser = parse_name)]
         name: String,
     },
-    /// Change a context's `--namespace` or `--identity`
+    /// Change a context's `--namespace` or `--credentials`
     Update {
         /// Name of the context
         name: String,
@@ -52,20 +52,20 @@ struct ContextView {
     namespace: String,
     principal: String,
     addresses: Vec<String>,
-    identity: PathBuf,
+    credentials: PathBuf,
 }
 
 impl ContextView {
     fn new(name: &str, contexts: &NamedContexts) -> Result<Self, Failure> {
-        let NamedContext { identity, namespace } = contexts.get(name)?.clone();
-        let profile = CredentialsDir::open(&identity).and_then(|dir| dir.profile()).ok().flatten();
+        let NamedContext { credentials, namespace } = contexts.get(name)?.clone();
+        let profile = CredentialsDir::open(&credentials).and_then(|dir| dir.profile()).ok().flatten();
         Ok(Self {
             name: name.to_owned(),
             current: name == contexts.selected(),
             namespace: namespace.map_or_else(|| "default".to_owned(), |namespace| namespace.to_string()),
             addresses: profile.iter().flat_map(|profile| &profile.endpoints).map(ToString::to_string).collect(),
             principal: profile.map(|profile| profile.name).unwrap_or_default(),
-            identity,
+            credentials,
         })
     }
 }
@@ -100,14 +100,14 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
                 let failure = Failure::new(Exit::Conflict, format!("context `{name}` already exists"));
                 return Err(failure.hint(format!("chancery context update {name}")));
             }
-            let new = NamedContext { identity: named::config_dir()?.join(&name), namespace: None };
+            let new = NamedContext { credentials: named::config_dir()?.join(&name), namespace: None };
             contexts.contexts.insert(name.clone(), with_flags(new, context)?);
             let text = format!("created context {name}; select it with `chancery context use {name}`");
             (ContextView::new(&name, &contexts)?, text)
         }
         ContextCommand::Update { name } => {
-            if !context.is_explicit("identity") && !context.is_explicit("namespace") {
-                return Err(Failure::new(Exit::Usage, "nothing to change: pass `--namespace` or `--identity`"));
+            if !context.is_explicit("credentials") && !context.is_explicit("namespace") {
+                return Err(Failure::new(Exit::Usage, "nothing to change: pass `--namespace` or `--credentials`"));
             }
             let updated = with_flags(contexts.get(&name)?.clone(), context)?;
             contexts.contexts.insert(name.clone(), updated);
@@ -134,7 +134,7 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
                 return Err(failure.hint("select another one first: chancery context use default"));
             }
             contexts.contexts.remove(&name);
-            let text = format!("deleted context {name}; any credentials remain in {}", view.identity.display());
+            let text = format!("deleted context {name}; any credentials remain in {}", view.credentials.display());
             (view, text)
         }
     };
@@ -146,11 +146,11 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
     context.print_as(&view, &text)
 }
 
-/// Applies `--identity` and `--namespace`, if they were given on the command line.
+/// Applies `--credentials` and `--namespace`, if they were given on the command line.
 fn with_flags(mut named: NamedContext, context: &Context) -> Result<NamedContext, Failure> {
-    if context.is_explicit("identity") {
+    if context.is_explicit("credentials") {
         let dir = CredentialsDir::open(context.credentials_dir()?)?;
-        named.identity =
+        named.credentials =
             std::path::absolute(dir.path()).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     }
     if let Some(namespace) = context.explicit_namespace() {
@@ -160,7 +160,7 @@ fn with_flags(mut named: NamedContext, context: &Context) -> Result<NamedContext
 }
 
 fn warn_if_overridden(contexts: &NamedContexts) {
-    for variable in ["CHANCERY_IDENTITY", "CHANCERY_ADDR", "CHANCERY_NAMESPACE", named::VARIABLE] {
+    for variable in ["CHANCERY_CREDENTIALS", "CHANCERY_ADDR", "CHANCERY_NAMESPACE", named::VARIABLE] {
         if std::env::var_os(variable).is_some() {
             note(&format!("note: {variable} is set in this shell, and overrides context `{}`", contexts.current));
         }

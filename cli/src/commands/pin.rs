@@ -18,7 +18,7 @@ const PIN_HINT: &str = "pass `--cluster-key` with the hash that `chancery cluste
 /// Subcommands of `pin`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum PinCommand {
-    /// Make the credentials of the current context, or of `--identity`, trust only the key in `--cluster-key`
+    /// Make the credentials of the current context, or of `--credentials`, trust only the key in `--cluster-key`
     ///
     /// Get the hash from an admin, over a channel that does not depend on the cluster. Never copy it from an error
     /// message. Nothing is changed unless a node of the same cluster proves that it has the key. A key that
@@ -36,7 +36,7 @@ pub(crate) async fn run(command: PinCommand, context: &Context) -> Result<(), Fa
     let path = context.credentials_dir()?;
     let Some((dir, profile)) = context.saved_cluster()? else {
         let message = format!("there are no credentials for a cluster in `{}`", path.display());
-        return Err(Failure::new(Exit::Usage, message).hint("--identity DIR, or `chancery context use NAME`"));
+        return Err(Failure::new(Exit::Usage, message).hint("--credentials DIR, or `chancery context use NAME`"));
     };
     // Any client key may fetch the trust document, so the operator's key can stay encrypted.
     let identity = Identity::self_signed(&P256Signer::generate(), &profile.name, now())

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 /// Options that select which cluster key must have signed a backup or revocation journal.
 #[derive(Args, Debug, Default)]
 pub(crate) struct SignerArgs {
-    /// Accept a file signed by any cluster, not only by that of `--cluster-key` or `--identity`
+    /// Accept a file signed by any cluster, not only by that of `--cluster-key` or `--credentials`
     #[arg(long)]
     any_cluster: bool,
 }

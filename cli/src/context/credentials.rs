@@ -100,7 +100,7 @@ impl Context {
                 let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
                 let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
                 return Err(Failure::new(Exit::Untrusted, message).hint(
-                    "use one `--identity` directory per cluster; if its key was replaced, run `chancery context pin \
+                    "use one `--credentials` directory per cluster; if its key was replaced, run `chancery context pin \
                      set`",
                 ));
             }
@@ -131,7 +131,7 @@ impl Context {
         ];
         let mut choices = choices.into_iter().flatten();
         let Some(choice) = choices.next() else { return Ok(None) };
-        let key_flag = ["identity", "passphrase-file"].into_iter().find(|flag| self.is_explicit(flag));
+        let key_flag = ["credentials", "passphrase-file"].into_iter().find(|flag| self.is_explicit(flag));
         let other = choices.next().map(|other| other.option().to_owned());
         match other.or_else(|| key_flag.map(|flag| format!("--{flag}"))) {
             None => Ok(Some(choice)),

@@ -12,6 +12,9 @@ use crate::failure::Failure;
 use crate::input::values;
 use crate::output::Format;
 
+/// The former name of `CHANCERY_CREDENTIALS`.
+const FORMER_VARIABLE: &str = "CHANCERY_IDENTITY";
+
 /// Options shared by all commands.
 #[derive(Args, Debug, Clone)]
 #[command(next_help_heading = "Global options")]
@@ -20,8 +23,8 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, env = "CHANCERY_ADDR", value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) addr: Vec<Address>,
     /// Directory of the credentials to authenticate with [default: that of the current context]
-    #[arg(long, global = true, env = "CHANCERY_IDENTITY", value_name = "DIR")]
-    pub(crate) identity: Option<PathBuf>,
+    #[arg(long, global = true, env = "CHANCERY_CREDENTIALS", value_name = "DIR")]
+    pub(crate) credentials: Option<PathBuf>,
     /// Authenticate with the bearer token in this file: an access token, a JWT-SVID or an identity provider's JWT;
     /// CHANCERY_TOKEN can hold the token instead
     #[arg(long, global = true, env = "CHANCERY_TOKEN_FILE", value_name = "FILE")]
@@ -36,7 +39,7 @@ pub(crate) struct GlobalArgs {
     /// Long names of the flags that were given on the command line, rather than taken from the environment.
     #[arg(skip)]
     pub(crate) explicit: Vec<String>,
-    /// Whether the command takes `--identity` or `--namespace`, so that the named context applies to it.
+    /// Whether the command takes `--credentials` or `--namespace`, so that the named context applies to it.
     #[arg(skip)]
     pub(crate) uses_context: bool,
     /// Whether no flag, environment variable or context set the namespace.
@@ -72,12 +75,19 @@ impl GlobalArgs {
     /// Takes the credentials directory and the default namespace from the selected context. If a directory was given,
     /// no context applies.
     pub(crate) fn with_named_context(mut self) -> Result<Self, Failure> {
-        if !self.uses_context || self.explicit.iter().any(|flag| flag == "identity") {
+        // Ignoring the variable would select the current context, which may be another cluster's.
+        if self.uses_context && std::env::var_os(FORMER_VARIABLE).is_some() {
+            let message = format!("{FORMER_VARIABLE} is now called CHANCERY_CREDENTIALS");
+            return Err(
+                Failure::new(Exit::Usage, message).hint(format!("unset {FORMER_VARIABLE}, and set the new one"))
+            );
+        }
+        if !self.uses_context || self.explicit.iter().any(|flag| flag == "credentials") {
             return Ok(self);
         }
-        match (&self.identity, named::from_environment()) {
+        match (&self.credentials, named::from_environment()) {
             (Some(_), Some(_)) => {
-                let message = format!("CHANCERY_IDENTITY and {} are both set", named::VARIABLE);
+                let message = format!("CHANCERY_CREDENTIALS and {} are both set", named::VARIABLE);
                 return Err(Failure::new(Exit::Usage, message).hint("unset one of them"));
             }
             (Some(_), None) => return Ok(self),
@@ -87,7 +97,7 @@ impl GlobalArgs {
         }
         let contexts = NamedContexts::load()?;
         let context = contexts.get(&contexts.selected())?.clone();
-        self.identity = Some(context.identity);
+        self.credentials = Some(context.credentials);
         if let Some(namespace) = context.namespace.filter(|_| self.has_default_namespace) {
             (self.namespace, self.has_default_namespace) = (namespace, false);
         }

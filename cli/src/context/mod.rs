@@ -186,9 +186,9 @@ impl Context {
         values::parse_parent_agent(text).map_err(|message| Failure::new(Exit::Invalid, message))
     }
 
-    /// Returns the credentials directory: `--identity`, `CHANCERY_IDENTITY` or that of the named context.
+    /// Returns the credentials directory: `--credentials`, `CHANCERY_CREDENTIALS` or that of the named context.
     pub(crate) fn credentials_dir(&self) -> Result<PathBuf, Failure> {
-        if let Some(dir) = &self.globals.identity {
+        if let Some(dir) = &self.globals.credentials {
             return Ok(dir.clone());
         }
         Ok(named::config_dir()?.join(named::DEFAULT))
@@ -213,7 +213,7 @@ impl Context {
         let Credential { config, signer, .. } = self.credential().await?;
         let signer = signer.ok_or_else(|| {
             Failure::new(Exit::Usage, "this command signs with an enrolled key; a login, token or SVID cannot run it")
-                .hint("--identity DIR, with the directory of your operator key")
+                .hint("--credentials DIR, with the directory of your operator key")
         })?;
         Ok((self.connect(config).await?, signer))
     }

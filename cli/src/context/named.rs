@@ -26,11 +26,11 @@ pub(crate) struct NamedContexts {
     pub(crate) contexts: BTreeMap<String, NamedContext>,
 }
 
-/// The defaults that a context gives to `--identity` and `--namespace`.
+/// The defaults that a context gives to `--credentials` and `--namespace`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NamedContext {
-    pub(crate) identity: PathBuf,
+    pub(crate) credentials: PathBuf,
     pub(crate) namespace: Option<NamespaceName>,
 }
 
@@ -47,7 +47,7 @@ impl NamedContexts {
         saved
             .contexts
             .entry(DEFAULT.to_owned())
-            .or_insert(NamedContext { identity: dir.join(DEFAULT), namespace: None });
+            .or_insert(NamedContext { credentials: dir.join(DEFAULT), namespace: None });
         Ok(saved)
     }
 
@@ -83,7 +83,7 @@ pub(crate) fn from_environment() -> Option<String> {
 /// Returns `chancery` in the user's configuration directory.
 pub(crate) fn config_dir() -> Result<PathBuf, Failure> {
     let base = etcetera::choose_base_strategy().map_err(|error| {
-        Failure::new(Exit::Usage, format!("cannot determine the home directory ({error})")).hint("--identity DIR")
+        Failure::new(Exit::Usage, format!("cannot determine the home directory ({error})")).hint("--credentials DIR")
     })?;
     Ok(base.config_dir().join("chancery"))
 }

@@ -31,7 +31,7 @@ pub(super) async fn prepare(cluster: &DevCluster) -> Result<Environment, StepErr
         ("CHANCERY_ADDR", nodes.join(",")),
         ("CHANCERY_CACERT", ca_file.clone()),
         ("CHANCERY_CLUSTER_KEY", cluster.cluster_key_hash()?.to_hex()),
-        ("CHANCERY_IDENTITY", cluster.layout.path(DevPrincipal::Operator.dir_name()).display().to_string()),
+        ("CHANCERY_CREDENTIALS", cluster.layout.path(DevPrincipal::Operator.dir_name()).display().to_string()),
         ("CHANCERY_URL", format!("https://{}", cluster.first_node_address()?)),
         ("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", cluster.agent_socket().display())),
         ("VAULT_ADDR", cluster.vault_url()?),

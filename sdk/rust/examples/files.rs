@@ -1,7 +1,7 @@
 //! Encrypts and decrypts a file of any size in constant memory, with one request for each direction.
 //!
 //! ```text
-//! CHANCERY_IDENTITY=~/app cargo run -p chancery-client --example files -- namespaces/default/keys/orders backup.tar
+//! CHANCERY_CREDENTIALS=~/app cargo run -p chancery-client --example files -- namespaces/default/keys/orders backup.tar
 //! ```
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
@@ -15,7 +15,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let dir = std::env::var("CHANCERY_IDENTITY")?;
+    let dir = std::env::var("CHANCERY_CREDENTIALS")?;
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;
     let client = Client::connect(config).await?;
     let (key, file) = (std::env::args().nth(1), std::env::args().nth(2));

@@ -1,7 +1,7 @@
 //! Encrypts and decrypts 10,000 rows using data key caching, with one request for each direction.
 //!
 //! ```text
-//! CHANCERY_IDENTITY=~/app cargo run -p chancery-client --example many_values -- namespaces/default/keys/orders
+//! CHANCERY_CREDENTIALS=~/app cargo run -p chancery-client --example many_values -- namespaces/default/keys/orders
 //! ```
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
@@ -16,7 +16,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let dir = std::env::var("CHANCERY_IDENTITY")?;
+    let dir = std::env::var("CHANCERY_CREDENTIALS")?;
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;
     let client = Client::connect(config).await?;
     run(client, &std::env::args().nth(1).ok_or("missing key name, for example namespaces/default/keys/orders")?).await

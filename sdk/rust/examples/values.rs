@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! chancery key create orders
-//! CHANCERY_IDENTITY=~/app cargo run -p chancery-client --example values -- namespaces/default/keys/orders
+//! CHANCERY_CREDENTIALS=~/app cargo run -p chancery-client --example values -- namespaces/default/keys/orders
 //! ```
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
@@ -13,7 +13,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let dir = std::env::var("CHANCERY_IDENTITY")?;
+    let dir = std::env::var("CHANCERY_CREDENTIALS")?;
     // Services start unattended, so their key is stored unencrypted in a private directory. An interactive program
     // would prompt for the passphrase here.
     let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;

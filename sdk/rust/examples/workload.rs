@@ -3,7 +3,7 @@
 //! ```text
 //! chancery entry create /ns/default/billing --parent agents/dev --selector unix:uid:$(id -u)
 //! chancery role grant spiffe://dev.chancery/ns/default/billing key-user --namespace default
-//! export CLUSTER_KEY=$(jq -r .cluster_key_hash "$CHANCERY_IDENTITY/identity.json")
+//! export CLUSTER_KEY=$(jq -r .cluster_key_hash "$CHANCERY_CREDENTIALS/identity.json")
 //! SPIFFE_ENDPOINT_SOCKET=unix:///run/chancery/agent.sock CHANCERY_ADDR=… \
 //!     cargo run -p chancery-client --example workload -- namespaces/default/keys/orders
 //! ```

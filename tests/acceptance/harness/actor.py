@@ -59,7 +59,7 @@ class Actor:
 
     def cli(self, *arguments, namespace=NAMESPACE, **options):
         scope = ["--namespace", namespace] if namespace else []
-        return self.shop.cluster.cli(*arguments, *scope, identity=self.name, **options)
+        return self.shop.cluster.cli(*arguments, *scope, credentials=self.name, **options)
 
     def call(self, path, body, items=1):
         """Returns the response to a call that policy permits."""

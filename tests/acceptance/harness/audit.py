@@ -25,7 +25,7 @@ def add_tenant(cluster):
 def traffic_command(cluster, calls):
     """The command with which the tenant makes `calls` calls, spread over all nodes, without retries."""
     addresses = ",".join(node.address for node in cluster.nodes)
-    target = ["--identity", cluster.directory / "tenant", "--addr", addresses]
+    target = ["--credentials", cluster.directory / "tenant", "--addr", addresses]
     return [tools.bench(), "traffic", *target, "--key", f"namespaces/default/keys/{KEY}", "--calls", calls]
 
 
@@ -69,7 +69,7 @@ def verify(cluster, *flags):
 
 def verify_offline(directory, key, *flags):
     """The report of `audit verify --dir`, which runs without credentials or a cluster address."""
-    return _report(["--dir", directory, "--key", key, *flags], {"CHANCERY_IDENTITY": directory / "no-credentials"})
+    return _report(["--dir", directory, "--key", key, *flags], {"CHANCERY_CREDENTIALS": directory / "no-credentials"})
 
 
 def segments(directory, pattern):

@@ -53,14 +53,14 @@ class Tab:
         self.page.on("request", self._check_request)
         self.page.on("response", self._check_response)
 
-    def log_in(self, identity):
+    def log_in(self, credentials):
         """Logs in as an operator with a new link."""
-        self.page.goto(self.create_link(identity), wait_until="commit")
+        self.page.goto(self.create_link(credentials), wait_until="commit")
         self.page.wait_for_url(f"{self.origin}/console/")
 
-    def create_link(self, identity):
+    def create_link(self, credentials):
         node = next(node for node in self._cluster.nodes if self.origin == f"https://{node.address}")
-        return self._cluster.json("console", "--no-browser", "--ttl", "12h", identity=identity, node=node)["url"]
+        return self._cluster.json("console", "--no-browser", "--ttl", "12h", credentials=credentials, node=node)["url"]
 
     def open(self, path):
         """Opens a path below /console/ and returns the response."""

@@ -99,7 +99,7 @@ class Cluster:
         """
         self.cli("key", "create", "retired")
         self.cli("key", "disable", "retired")
-        public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="former")
+        public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials="former")
         self.cli("auth", "operator", "enroll", "former", "--role", "admin", "--cluster-wide", input=public_key)
         self.cli("auth", "operator", "revoke", "operators/former")
         self.add_node(replaces=self.nodes[1])
@@ -134,10 +134,10 @@ class Cluster:
         node.wait_until_ready()
 
     def add_operator(self, name, role, namespace="default"):
-        """Enrolls an operator with one role. Its credentials are then available as `identity=name`."""
-        public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+        """Enrolls an operator with one role. Its credentials are then available as `credentials=name`."""
+        public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials=name)
         self.cli("auth", "operator", "enroll", name, "--role", role, "--namespace", namespace, input=public_key)
-        self.cli("auth", "operator", "key", "join", name, *self._join_flags, identity=name)
+        self.cli("auth", "operator", "key", "join", name, *self._join_flags, credentials=name)
 
     def add_agent(self, name, files=(), namespace=None, config=""):
         """Starts an agent and returns its socket. `namespace` may be several, separated by spaces.
@@ -157,13 +157,13 @@ class Cluster:
         wait_for(f"agent {name}", lambda: agent.assert_running() or self.cli("agent", "health", "--socket", socket))
         return socket
 
-    def cli(self, *arguments, identity="root", node=None, **options):
+    def cli(self, *arguments, credentials="root", node=None, **options):
         """Runs `chancery` as an operator, against `node` or any node, and returns its standard output."""
-        return run(tools.chancery(), *arguments, env=self.cli_environment(identity, node), **options)
+        return run(tools.chancery(), *arguments, env=self.cli_environment(credentials, node), **options)
 
-    def cli_environment(self, identity="root", node=None):
+    def cli_environment(self, credentials="root", node=None):
         return self.env | {
-            "CHANCERY_IDENTITY": self.directory / identity,
+            "CHANCERY_CREDENTIALS": self.directory / credentials,
             "CHANCERY_ADDR": ",".join(each.address for each in ([node] if node else self.nodes)),
             "CHANCERY_TIMEOUT": "60s",
         }

@@ -150,7 +150,7 @@ class Company(contextlib.ExitStack):
 
     def approve(self, request):
         change = self.cluster.json("auth", "approval", "describe", request)["change_sha256"]
-        self.cluster.cli("auth", "approval", "approve", request, "--change", change, identity="bob")
+        self.cluster.cli("auth", "approval", "approve", request, "--change", change, credentials="bob")
 
     def create_keys(self, namespace, names):
         """Creates many keys over the JSON API, which is much faster than running the command line for each."""

@@ -75,7 +75,7 @@ class Tenants(contextlib.ExitStack):
 
     def evil(self, *arguments, **options):
         """Runs `chancery` as the attacker, in her namespace."""
-        return self.cluster.cli(*arguments, "--namespace", "evil", identity="mallory", **options)
+        return self.cluster.cli(*arguments, "--namespace", "evil", credentials="mallory", **options)
 
     def svid_cli(self, host, *arguments, uid=None):
         """Runs `chancery agent svid` on a host, as the victim or as the attacker's user `uid`, and returns the JSON."""

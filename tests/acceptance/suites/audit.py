@@ -92,7 +92,7 @@ class Sinks(AuditTest):
             )
             cluster.cli("security", "identity", "quarantine", "web")
             with self.assertRaises(CommandFailed):
-                cluster.cli("key", "create", "denied", identity="tenant")
+                cluster.cli("key", "create", "denied", credentials="tenant")
             with self.assertRaises(CommandFailed):
                 cluster.cli("encrypt", "retired", "--out", cluster.directory / "failed")
             self.assert_delivered(cluster, [sink])

@@ -625,7 +625,7 @@ class Authentication(AwsTest):
 
     def test_root_key_rotation_and_token_revoke(self):
         cluster.add_operator("alice", "key-user")
-        keys = operator_keys(identity="alice")
+        keys = operator_keys(credentials="alice")
         cluster.cli("seal", "rotate-root-key")
         self.assert_encrypt(keys)
         cluster.cli("auth", "token", "revoke", "--principal", "operators/alice")

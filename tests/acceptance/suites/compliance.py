@@ -333,13 +333,13 @@ class DataSets(SharedClusterTest):
         cluster.add_operator("intern", "partial-unmasker")
         policy = 'forbid (principal == Operator::"intern", action == Action::"UnmaskPartial", resource);'
         cluster.cli("policy", "apply", cluster.write("intern.cedar", f'@id("intern")\n{policy}\n'))
-        masked = cluster.cli("privacy", "mask", *key, input=card, identity="loader")
+        masked = cluster.cli("privacy", "mask", *key, input=card, credentials="loader")
         for name, view in (("fraud", card), ("support", "****-****-****-1111"), ("intern", "[redacted]")):
-            output = cluster.cli("privacy", "unmask", *key, "--allow-redaction", input=masked, identity=name)
+            output = cluster.cli("privacy", "unmask", *key, "--allow-redaction", input=masked, credentials=name)
             self.assertEqual(output.strip(), view)
-        self.assert_exits(DENIED, cluster.cli, "privacy", "unmask", *key, input=masked, identity="support")
+        self.assert_exits(DENIED, cluster.cli, "privacy", "unmask", *key, input=masked, credentials="support")
         self.assert_exits(
-            DENIED, cluster.cli, "privacy", "unmask", *key, "--allow-redaction", input=masked, identity="loader"
+            DENIED, cluster.cli, "privacy", "unmask", *key, "--allow-redaction", input=masked, credentials="loader"
         )
 
     def test_memory_does_not_grow_with_the_file(self):
@@ -405,7 +405,7 @@ class Erasure(AcceptanceTest):
 
         def verify(path, *flags):
             command = [tools.chancery(), "privacy", "subject", "verify", path, "--key", key, "-o", "json", *flags]
-            return json.loads(run(*command, env={"CHANCERY_IDENTITY": own.directory / "no-credentials"}))
+            return json.loads(run(*command, env={"CHANCERY_CREDENTIALS": own.directory / "no-credentials"}))
 
         facts = verify(receipt, "--subject", erased)
         self.assertTrue(facts["journaled"])
@@ -419,7 +419,7 @@ class Erasure(AcceptanceTest):
         step("no subject ID is stored or logged")
         own.add_operator("outsider", "key-user")
         with self.assertRaises(CommandFailed):
-            own.cli("privacy", "subject", "encrypt", unknown, identity="outsider")
+            own.cli("privacy", "subject", "encrypt", unknown, credentials="outsider")
         own.cli("audit", "export", "--out", own.directory / "export")
         records = own.write("records.json", own.cli("audit", "search", "--limit", 100_000, "-o", "json"))
         for path in (records, journal):
@@ -491,7 +491,7 @@ class Reports(SharedClusterTest):
 
     def test_altered_report_fails_verification(self):
         verify = [tools.chancery(), "security", "compliance", "verify", "--key", audit.public_key(cluster)]
-        offline = {"CHANCERY_IDENTITY": cluster.directory / "no-credentials"}
+        offline = {"CHANCERY_CREDENTIALS": cluster.directory / "no-credentials"}
         report, other = self.reports
         run(*verify, report, env=offline)
         self.assertIn("not a certification", (report / "report.html").read_text())
@@ -693,10 +693,11 @@ class Checks(AcceptanceTest):
         dev = self.cluster.spawn("dev", command)
         self.addCleanup(dev.stop)
         wait_for("the instructions", lambda: dev.assert_running() or "Ctrl-C" in dev.log.read_text(), timeout=300)
-        address, identity = re.findall(r"CHANCERY_(?:ADDR|IDENTITY)=(\S+)", dev.log.read_text())
+        address, credentials = re.findall(r"CHANCERY_(?:ADDR|CREDENTIALS)=(\S+)", dev.log.read_text())
 
         def cli(*arguments):
-            return run(tools.chancery(), *arguments, env={"CHANCERY_ADDR": address, "CHANCERY_IDENTITY": identity})
+            env = {"CHANCERY_ADDR": address, "CHANCERY_CREDENTIALS": credentials}
+            return run(tools.chancery(), *arguments, env=env)
 
         results = check_results(cli)
         self.assertGreaterEqual(len(results), 25)

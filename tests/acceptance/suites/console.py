@@ -96,14 +96,14 @@ class ConsoleTest(unittest.TestCase):
         if not result.wasSuccessful():
             ConsoleTest.failure = "a test failed"
 
-    def new_tab(self, identity="root", node=None, **options):
-        """Opens a tab on `node` or a follower, and logs in unless `identity` is None."""
+    def new_tab(self, credentials="root", node=None, **options):
+        """Opens a tab on `node` or a follower, and logs in unless `credentials` is None."""
         leader = cluster.leader()
         tab = Tab(browser, cluster, node or next(each for each in cluster.nodes if each is not leader), **options)
         self.addCleanup(lambda: self.assertEqual(tab.problems, []))
         self.addCleanup(tab.context.close)
-        if identity:
-            tab.log_in(identity)
+        if credentials:
+            tab.log_in(credentials)
         return tab
 
     def add_operator(self, name, namespace, *roles):
@@ -564,7 +564,7 @@ class EverydayJobs(ConsoleTest):
         tab, cluster = self.tab, self.cluster
         env = cluster.cli_environment() | {"CHANCERY_CLUSTER_KEY": self.cluster_key}
         env["SPIFFE_ENDPOINT_SOCKET"] = f"unix://{cluster.add_agent('web-1')}"
-        del env["CHANCERY_IDENTITY"]
+        del env["CHANCERY_CREDENTIALS"]
         as_workload = lambda *arguments: run(tools.chancery(), "--svid", *arguments, env=env)
         encrypt = lambda: as_workload("encrypt", "cards", "--armor")
         cluster.cli("key", "create", "cards")
@@ -890,7 +890,7 @@ class Tenant(ConsoleTest):
         # The detector has read the tenant's records once it reports a later event from the same node's log.
         node = next(node for node in cluster.nodes if tab.origin.endswith(node.address))
         witness = self.add_operator("witness", "shop", "key-user")
-        shop.cli("encrypt", CANARY, "--out", cluster.directory / f"{witness}.enc", identity=witness, node=node)
+        shop.cli("encrypt", CANARY, "--out", cluster.directory / f"{witness}.enc", credentials=witness, node=node)
         wait_for("the later finding", lambda: shop.findings(f"operators/{witness}"))
         self.assertEqual(shop.findings(f"operators/{user}"), [])
         denials = cluster.json("audit", "search", "--principal", f"operators/{user}", "--outcome", "deny")

@@ -317,7 +317,7 @@ class Attacks(DetectionTest):
 
     def test_ransomware(self):
         shop.cluster.add_operator("extortionist", "key-admin", NAMESPACE)
-        token = shop.cluster.cli("auth", "token", "create", identity="extortionist")
+        token = shop.cluster.cli("auth", "token", "create", credentials="extortionist")
         names = [f"archive-{number}" for number in range(30)]
         for name in names:
             self.assertEqual(shop.admin.call(KEYS, {"keyId": name}).status, 200)
@@ -329,11 +329,11 @@ class Attacks(DetectionTest):
         step(f"the attacker disabled {disabled} of {len(names)} keys")
         finding = self.assert_finding("operators/extortionist", "ransomware", "T1486", "DisableKey")
         self.assert_response(finding, OPERATOR_STEPS)
-        self.assertRaises(CommandFailed, shop.cli, "key", "list", identity="extortionist")
+        self.assertRaises(CommandFailed, shop.cli, "key", "list", credentials="extortionist")
 
         step("an undo restores the operator's key, but not its token")
         shop.cluster.cli("security", "response", "undo", finding["name"])
-        shop.cli("key", "list", identity="extortionist")
+        shop.cli("key", "list", credentials="extortionist")
         self.assertEqual(curl(token, f"{KEYS}/{names[0]}:enable", {}), 401)
 
     def test_rogue_certificate(self):
@@ -612,7 +612,7 @@ def add_backdoors(thief):
     # Only a break-glass admin can create another.
     shop.cluster.cli("role", "grant", thief.principal, "admin", "--cluster-wide")
     public_key = shop.cluster.cli(
-        "auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="backdoor"
+        "auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials="backdoor"
     )
     thief.cli(
         "auth", "operator", "enroll", "backdoor", "--role", "admin", "--cluster-wide", input=public_key, namespace=None
@@ -843,11 +843,11 @@ class Safeguards(DetectionTest):
     def test_admins_are_never_contained(self):
         shop.cluster.add_operator("oncall", "auditor")
         shop.cluster.cli("role", "grant", "operators/oncall", "admin", "--cluster-wide")
-        shop.cli("encrypt", CANARY, "--out", shop.cluster.directory / "canary.chy", identity="oncall")
+        shop.cli("encrypt", CANARY, "--out", shop.cluster.directory / "canary.chy", credentials="oncall")
         finding = self.assert_finding("operators/oncall", "canary-key", "T1552", CANARY)
         response = self.assert_response(finding, OPERATOR_STEPS, "skipped")
         self.assertIn("Break-glass", response["reason"])
-        shop.cli("key", "list", identity="oncall")
+        shop.cli("key", "list", credentials="oncall")
 
     def test_cap_limits_containment(self):
         shop.cluster.cli("security", "response", "mode", "--max-contained", "1")
@@ -1051,8 +1051,8 @@ class Budgets(ClusterCase):
         text = run(*command, "-d", "@-", "--write-out", "%{http_code}", f"https://{address}/{path}", input=json.dumps(body))
         return int(text[-3:]), json.loads(text[:-3])
 
-    def json_api(self, identity):
-        token = self.cluster.cli("auth", "token", "create", identity=identity).strip()
+    def json_api(self, credentials):
+        token = self.cluster.cli("auth", "token", "create", credentials=credentials).strip()
         headers = ["-H", f"Authorization: Bearer {token}", "-H", "Content-Type: application/json"]
         return lambda node, path, body: self.post(node.address, f"v1/namespaces/default{path}", body, *headers)
 
@@ -1076,9 +1076,11 @@ class Budgets(ClusterCase):
             self.assertEqual((status, body["error"]["details"][0]["reason"]), (429, "BUDGET_EXHAUSTED"))
             return 0
 
-        def over_grpc(node, identity="thief"):
+        def over_grpc(node, credentials="thief"):
             try:
-                text = cluster.cli("privacy", "unmask", "--rules", rules, input=file, identity=identity, node=node)
+                text = cluster.cli(
+                    "privacy", "unmask", "--rules", rules, input=file, credentials=credentials, node=node
+                )
             except CommandFailed as failure:
                 self.assertRegex(str(failure), f"budget of {budget}/1h .* renews at")
                 return 0
@@ -1123,8 +1125,8 @@ class Budgets(ClusterCase):
         cluster.add_operator("app", "key-user")
         cluster.cli("role", "grant", "operators/app", "key-user", "--budget", "4/1d")
         self.assertIn("4/1d", cluster.cli("role", "list"))
-        json_api, token = self.json_api("app"), cluster.cli("auth", "token", "create", identity="app").strip()
-        aws = json.loads(cluster.cli("auth", "aws", "credentials", identity="app"))
+        json_api, token = self.json_api("app"), cluster.cli("auth", "token", "create", credentials="app").strip()
+        aws = json.loads(cluster.cli("auth", "aws", "credentials", credentials="app"))
         signed = ["--aws-sigv4", "aws:amz:us-east-1:kms", "--user", f"{aws['AccessKeyId']}:{aws['SecretAccessKey']}"]
         signed += ["-H", f"X-Amz-Security-Token: {aws['SessionToken']}", "-H", "X-Amz-Target: TrentService.Decrypt"]
         signed += ["-H", "Content-Type: application/x-amz-json-1.1"]
@@ -1142,10 +1144,10 @@ class Budgets(ClusterCase):
             ]
 
         self.assertEqual(decrypt_over_http(), [200, 200, 200])
-        cluster.cli("decrypt", "--in", file, "--out", file.with_suffix(".txt"), identity="app")
+        cluster.cli("decrypt", "--in", file, "--out", file.with_suffix(".txt"), credentials="app")
         self.assertEqual(file.with_suffix(".txt").read_bytes(), b64decode(PLAINTEXT))
         self.assertEqual(decrypt_over_http(), [429, 429, "ThrottlingException"])
-        self.assertRaisesRegex(CommandFailed, "budget of 4/1d", cluster.cli, "decrypt", "--in", file, identity="app")
+        self.assertRaisesRegex(CommandFailed, "budget of 4/1d", cluster.cli, "decrypt", "--in", file, credentials="app")
 
 
 def record_of(event):

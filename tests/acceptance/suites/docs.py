@@ -194,7 +194,7 @@ class OneNode(unittest.TestCase):
         for seal, expected in {"shamir": "seal shares → /home/alice/shares", "passphrase": "new seal passphrase"}.items():
             ports = "--api-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --health-listen 127.0.0.1:0"
             script = f"""mkdir -m 700 {seal}; chancery server --data-dir {seal} --seal {seal} {ports} 2>{seal}.log &
-                chancery init --data-dir {seal} --identity {seal}-admin; kill $!; wait $!"""
+                chancery init --data-dir {seal} --credentials {seal}-admin; kill $!; wait $!"""
             self.assertIn(expected, self.execute(script, "kms-2"))
 
     def restart_as_a_service(self):

@@ -442,7 +442,7 @@ class Services(IncidentCase):
 
     def expiring_operator(self):
         public_key = self.cluster.cli(
-            "auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="alice"
+            "auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials="alice"
         )
         self.cluster.cli("auth", "operator", "enroll", "alice", "--ttl", "10d", input=public_key)
         yield
@@ -520,7 +520,7 @@ class Services(IncidentCase):
     def used_canary(self):
         self.cluster.cli("security", "canary", "create", "bait")
         self.cluster.add_operator("mallory", "key-user")
-        self.output("encrypt", "bait", "-o", "json", input="a secret", identity="mallory")
+        self.output("encrypt", "bait", "-o", "json", input="a secret", credentials="mallory")
         yield
         findings = lambda: self.cluster.json("security", "finding", "list")
         name = wait_for("the finding", lambda: [row["name"] for row in findings() if "mallory" in row["subject"]])[0]

@@ -84,7 +84,7 @@ class Chart(unittest.TestCase):
     def test_02_init_can_be_repeated(self):
         release, init = self.release, ["kubernetes", "init", "--trust-domain", "example.org"]
         self.assertEqual(release.cli(*init, "--dry-run"), "nothing to do\n")
-        self.assertRaisesRegex(CommandFailed, "no credentials", release.cli, *init, "--identity", "other")
+        self.assertRaisesRegex(CommandFailed, "no credentials", release.cli, *init, "--credentials", "other")
         self.assertRaisesRegex(CommandFailed, "already has the trust domain", release.cli, *init[:-1], "example.com")
 
         step("finish a run that stopped just after it initialized the cluster")
@@ -233,7 +233,7 @@ class Chart(unittest.TestCase):
 
         step("lose every volume")
         release.shell(wipe)
-        install = blocks("Install")[-1].strip() + " --identity new"
+        install = blocks("Install")[-1].strip() + " --credentials new"
         self.assertRaisesRegex(CommandFailed, "this release had a cluster", release.shell, install)
         self.assertIn(backup, release.shell(listing))
         output = release.shell(restore, BACKUP=backup, CLUSTER_KEY=self.cluster_key)

@@ -207,7 +207,7 @@ class Boundaries(PkiCase):
         self.assert_refused("is reserved", self.issue, "wide", "--csr", in_subject)
         self.assertEqual(self.pki("certificate", "list"), before)
         neighbors = ["--dns", f"db.{nodes}", "--dns", f"*.web.{teams}", "--ip", "10.0.0.8"]
-        self.verify(self.issue("wide", *neighbors, identity="alice"), "wide")
+        self.verify(self.issue("wide", *neighbors, credentials="alice"), "wide")
 
     def test_a_name_is_lost_when_another_namespace_gets_it(self):
         name = f"db.loans.{SUFFIX}"
@@ -218,14 +218,16 @@ class Boundaries(PkiCase):
     def test_a_tenant_stays_within_its_namespace(self):
         name, create = f"cards.teams.{SUFFIX}", ["profile", "create", "own", "--issuer", "wide", "--dns-suffix"]
         self.assert_refused("does not own", self.pki, *create, name)
-        self.assert_refused("PERMISSION_DENIED", self.pki, *create, SUFFIX, identity="alice")
+        self.assert_refused("PERMISSION_DENIED", self.pki, *create, SUFFIX, credentials="alice")
         self.pki(*create, name, namespace="cards")
         self.assert_refused("does not allow wildcards", self.issue, "own", "--dns", f"*.{name}", namespace="cards")
         theirs, denied = self.issue("own", "--dns", name, namespace="cards"), "PERMISSION_DENIED|NOT_FOUND"
-        self.assert_refused(denied, self.issue, "own", "--dns", name, namespace="cards", identity="alice")
+        self.assert_refused(denied, self.issue, "own", "--dns", name, namespace="cards", credentials="alice")
         for namespace, target in itertools.product(("pay", "cards"), (["--file", theirs], [x509(theirs, "-serial")])):
             revoke = ["certificate", "revoke", *target]
-            self.assert_refused(f"{denied}|OUTSIDE_NAMESPACE", self.pki, *revoke, namespace=namespace, identity="alice")
+            self.assert_refused(
+                f"{denied}|OUTSIDE_NAMESPACE", self.pki, *revoke, namespace=namespace, credentials="alice"
+            )
         self.verify(theirs, "wide")
 
     def test_a_certificate_is_not_an_api_credential(self):

@@ -36,7 +36,7 @@ class Guide(ClusterCase):
         cluster, certificate = self.cluster, self.work / "tls/cert.pem"
         self.follow("Create an issuer")
         self.follow("Let a namespace request certificates")
-        self.follow("Issue a certificate for nginx", identity="alice")
+        self.follow("Issue a certificate for nginx", credentials="alice")
         self.assertRegex(x509(certificate, "-text"), r"rsaEncryption\s+Public-Key: \(2048 bit\)")
         start, end = validity(certificate)
         self.assertEqual(end - start + 1, 90 * DAY)
@@ -60,13 +60,13 @@ class Guide(ClusterCase):
         for address in self.listeners.values():
             self.assertRaisesRegex(CommandFailed, "error: 404", self.download, f"http://{address}/v1/whoami")
 
-        self.follow("Find certificates that expire soon", identity="alice")
+        self.follow("Find certificates that expire soon", credentials="alice")
         listing = ["pki", "certificate", "list", "--namespace", "pay", "--expires-within"]
         self.assertEqual(cluster.json(*listing, "30d"), [])
         self.assertEqual([row["requester"] for row in cluster.json(*listing, "91d")], ["operators/alice"])
 
         with self.assertRaisesRegex(CommandFailed, "exited with 4:"):
-            self.follow("Revoke a certificate", identity="alice")
+            self.follow("Revoke a certificate", credentials="alice")
         self.follow("Revoke a certificate")
         step("the client rejects nginx at once, with each of the CRLs")
         for options in self.crl_sources():
@@ -84,14 +84,14 @@ class Guide(ClusterCase):
         nginx.child.send_signal(signal.SIGHUP)
         wait_for("the new certificate", lambda: self.connect("-crl_check", "-crl_download"))
 
-    def follow(self, section, identity="root"):
-        step(f"{section}, as {identity}")
+    def follow(self, section, credentials="root"):
+        step(f"{section}, as {credentials}")
         for script, output in blocks(section, "sh"):
-            self.run_block(script, output, identity)
+            self.run_block(script, output, credentials)
 
-    def run_block(self, script, expected, identity="root"):
+    def run_block(self, script, expected, credentials="root"):
         """Runs a block of commands, and compares its output with the guide's."""
-        env = self.cluster.cli_environment(identity) | {"PATH": f"{self.work}/bin:{os.environ['PATH']}"}
+        env = self.cluster.cli_environment(credentials) | {"PATH": f"{self.work}/bin:{os.environ['PATH']}"}
         env["no_proxy"] = "*"
         script = "exec 2>&1\n" + script.replace("http://pki.example.org", self.url)
         command = ["bash", "-e", "-o", "pipefail", "-c", script]

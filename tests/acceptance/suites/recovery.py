@@ -68,7 +68,7 @@ class CompromisedNode(unittest.TestCase):
         shutil.copy(self.journal, self.path("earlier.journal"))
         # Credentials that are never pinned again.
         shutil.copytree(self.path("root"), self.path("forgotten"))
-        public_key = cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity="intruder")
+        public_key = cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials="intruder")
         cli("auth", "operator", "enroll", "intruder", "--role", "admin", "--cluster-wide", input=public_key)
 
     def remove_node(self):
@@ -95,7 +95,7 @@ class CompromisedNode(unittest.TestCase):
             node.wait_until_ready()
         self.assertIn("is not finished", wait_for("healthy nodes", lambda: self.output("cluster", "status")))
         for command in ("status", "start", "finish"):
-            self.assertRaisesRegex(CommandFailed, "PERMISSION_DENIED", self.recovery, command, identity="tenant")
+            self.assertRaisesRegex(CommandFailed, "PERMISSION_DENIED", self.recovery, command, credentials="tenant")
         self.assertRegex(self.recovery("status"), r"(?s)lock the attacker out.*recovery start.*Redistribute")
 
     def lock_attacker_out(self):
@@ -118,7 +118,7 @@ class CompromisedNode(unittest.TestCase):
 
     def pin_clients(self):
         step("old pins still work, and new ones cannot be undone")
-        self.assertIn("operators/root", self.cluster.cli("auth", "whoami", identity="forgotten"))
+        self.assertIn("operators/root", self.cluster.cli("auth", "whoami", credentials="forgotten"))
         self.assertEqual((self.accepts(self.old), self.accepts(self.new)), (True, False))
         self.pin(self.new)
         self.assertRaisesRegex(CommandFailed, "was pinned before", self.pin, self.old)
@@ -162,7 +162,7 @@ class CompromisedNode(unittest.TestCase):
         self.assertIn("operators/root", self.whoami(self.new, token))
         for pins in (self.old, self.interim):
             self.assertRaisesRegex(CommandFailed, "chancery context pin set", self.whoami, pins, token)
-        self.assertIn("chancery context pin set", self.output("auth", "whoami", identity="forgotten"))
+        self.assertIn("chancery context pin set", self.output("auth", "whoami", credentials="forgotten"))
 
         step("an agent that was not pinned again reports it")
         cluster.agents["stale"].stop()
@@ -188,7 +188,7 @@ class CompromisedNode(unittest.TestCase):
         self.configure("old", self.path("stolen.journal"))
         self.stolen.start()
         self.cluster.config = config
-        options = {"identity": "forgotten", "node": self.stolen}
+        options = {"credentials": "forgotten", "node": self.stolen}
         wait_for("its trust document", lambda: self.pin(self.old, "--dry-run", **options))
         with self.assertRaisesRegex(CommandFailed, f"signed by key {self.old['cluster_key_hash']}"):
             self.pin(self.new, **options)
@@ -244,10 +244,10 @@ class CompromisedNode(unittest.TestCase):
         self.cluster.config = "".join(f"{key} = {json.dumps(value, default=str)}\n" for key, value in settings.items())
         return file
 
-    def output(self, *arguments, identity="root"):
+    def output(self, *arguments, credentials="root"):
         """Returns both output streams of a command."""
         command = ["sh", "-c", '"$@" 2>&1', "sh", tools.chancery(), *arguments]
-        return run(*command, env=self.cluster.cli_environment(identity))
+        return run(*command, env=self.cluster.cli_environment(credentials))
 
     def recovery(self, *arguments, **options):
         return self.cluster.cli("cluster", "recovery", *arguments, **options)

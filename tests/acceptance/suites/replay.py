@@ -74,7 +74,7 @@ class Replay(ClusterCase):
     @classmethod
     def use(cls, name, key, node):
         out = cls.cluster.directory / f"ciphertext-{time.monotonic_ns()}"
-        cls.cluster.cli("encrypt", key, "--out", out, input="a", identity=name, node=cls.cluster.nodes[node])
+        cls.cluster.cli("encrypt", key, "--out", out, input="a", credentials=name, node=cls.cluster.nodes[node])
 
     @classmethod
     def wait_for_response(cls, name, states):
@@ -100,4 +100,4 @@ class Replay(ClusterCase):
 
     def test_replay_needs_an_admin(self):
         with self.assertRaisesRegex(CommandFailed, "PERMISSION_DENIED"):
-            self.cluster.cli("security", "replay", "--since", "1d", identity="carol")
+            self.cluster.cli("security", "replay", "--since", "1d", credentials="carol")

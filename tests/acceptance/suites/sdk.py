@@ -139,14 +139,14 @@ class Compatibility(unittest.TestCase):
     def test_go_follows_a_token_file(self):
         cluster = self.cluster
         cluster.add_operator("ci", "key-user")
-        token = cluster.write("token", cluster.cli("auth", "token", "create", identity="ci"))
+        token = cluster.write("token", cluster.cli("auth", "token", "create", credentials="ci"))
         ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
         driver = start_driver(cluster, "go", self.env | {"CHANCERY_TOKEN_FILE": token, "CHANCERY_CACERT": ca_file})
         driver.call("encrypt_value", b"")
         (issued,) = cluster.json("auth", "token", "list")
         cluster.cli("auth", "token", "revoke", issued["name"])
         self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", driver.call, "encrypt_value", b"")
-        cluster.write("token.new", cluster.cli("auth", "token", "create", identity="ci")).rename(token)
+        cluster.write("token.new", cluster.cli("auth", "token", "create", credentials="ci")).rename(token)
         driver.call("encrypt_value", b"")
 
     def test_go_refuses_a_workload_that_poses_as_a_node(self):

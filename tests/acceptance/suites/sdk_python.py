@@ -159,14 +159,14 @@ class PythonClient(unittest.TestCase):
 
     def test_token_file_is_followed(self):
         self.cluster.add_operator("ci", "key-user")
-        token = self.cluster.write("token", self.cluster.cli("auth", "token", "create", identity="ci"))
+        token = self.cluster.write("token", self.cluster.cli("auth", "token", "create", credentials="ci"))
         drivers = self.drivers(CHANCERY_TOKEN_FILE=token, CHANCERY_CACERT=self.ca_file)
         self.round_trip(drivers)
         (first,) = self.cluster.json("auth", "token", "list")
         self.cluster.cli("auth", "token", "revoke", first["name"])
         for driver in drivers:
             self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", self.round_trip, [driver])
-        self.cluster.write("token.new", self.cluster.cli("auth", "token", "create", identity="ci")).rename(token)
+        self.cluster.write("token.new", self.cluster.cli("auth", "token", "create", credentials="ci")).rename(token)
         self.round_trip(drivers)
 
         bundle = self.cluster.write("bundle.pem", self.cluster.cli("ca", "bundle", "show"))

@@ -170,7 +170,7 @@ class SpireImport(unittest.TestCase):
             "SPIFFE_ENDPOINT_SOCKET": f"unix://{self.socket}",
             "CHANCERY_ADDR": self.cluster.nodes[0].address,
             "CHANCERY_CLUSTER_KEY": self.cluster_key,
-            "CHANCERY_IDENTITY": self.cluster.directory / "nobody",
+            "CHANCERY_CREDENTIALS": self.cluster.directory / "nobody",
         }
         if token:
             env["CHANCERY_TOKEN"] = token.strip()

@@ -204,10 +204,10 @@ class User:
         return cluster.spawn(f"{self.name}-{self._commands}", [tools.chancery(), *arguments], env=env)
 
     def cli(self, *arguments, **options):
-        return cluster.cli(*arguments, identity=self.name, **options)
+        return cluster.cli(*arguments, credentials=self.name, **options)
 
     def whoami(self, **options):
-        return cluster.json("auth", "whoami", identity=self.name, **options)
+        return cluster.json("auth", "whoami", credentials=self.name, **options)
 
     def encrypt(self, key="cards"):
         return self.cli("encrypt", key, "--out", cluster.directory / f"{self.name}.enc", input="order 42")
@@ -479,12 +479,12 @@ class Login(SsoTest):
         self.assertEqual(curl("/v1/accessTokens", token, {})[0], 403, "a token cannot create tokens")
         # A stolen copy shows that the cluster ends the login, and not only the CLI.
         run("cp", "-a", cluster.directory / "grace", cluster.directory / "grace-copy")
-        self.assertEqual(cluster.json("auth", "whoami", identity="grace-copy")["principal"], grace.principal)
+        self.assertEqual(cluster.json("auth", "whoami", credentials="grace-copy")["principal"], grace.principal)
 
         grace.cli("auth", "logout")
         self.assert_rejected(token)
         self.assert_denied("not logged in", grace.whoami)
-        self.assert_denied("CREDENTIAL_REJECTED", cluster.cli, "auth", "whoami", identity="grace-copy")
+        self.assert_denied("CREDENTIAL_REJECTED", cluster.cli, "auth", "whoami", credentials="grace-copy")
 
     def test_policy_requires_a_recent_login(self):
         self.protect("recent", 'context has login_age && context.login_age < duration("20s")')

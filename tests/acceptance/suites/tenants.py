@@ -188,7 +188,7 @@ class Attacks(TenantCase):
             self.assertRaisesRegex(CommandFailed, "could give its identities to the processes", cli, *command)
         for flags in (["--remove-selector", selector], ["--trusted-on-shared-agents", "true"]):
             command = ["namespace", "update", "evil", *flags]
-            self.assertRaisesRegex(CommandFailed, "exited with 4:", cli, *command, identity="mallory")
+            self.assertRaisesRegex(CommandFailed, "exited with 4:", cli, *command, credentials="mallory")
 
     def test_containment_by_her_proxies_applies_only_to_her_services(self):
         cli = self.cluster.cli

@@ -85,8 +85,8 @@ func startChancery(work *workspace, program, descriptorsPath string) (*chanceryS
 }
 
 func (s *chanceryServer) configure(work *workspace, program string) error {
-	cli := func(identity, command string) (string, error) {
-		return work.run(program, append(strings.Fields(command), "--identity", identity)...)
+	cli := func(credentials, command string) (string, error) {
+		return work.run(program, append(strings.Fields(command), "--credentials", credentials)...)
 	}
 	for _, operator := range []string{"app", "other"} {
 		publicKey, err := cli(operator, "auth operator key create --dangerous-unencrypted-key")
@@ -221,7 +221,7 @@ func (s *chanceryServer) agentCommand(work *workspace) ([]string, string, error)
 }
 
 func (s *chanceryServer) joinToken(work *workspace, agent string) (string, error) {
-	return work.run(s.program, "cluster", "token", "create", "--for=agent", "--agent", agent, "--identity", "admin")
+	return work.run(s.program, "cluster", "token", "create", "--for=agent", "--agent", agent, "--credentials", "admin")
 }
 
 func (s *chanceryServer) createEntry(agent, name string) error {

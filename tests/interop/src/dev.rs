@@ -145,7 +145,7 @@ impl DevCluster {
     fn as_administrator<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         let command = command.env("CHANCERY_ADDR", &self.addresses).env("SPIFFE_ENDPOINT_SOCKET", self.endpoint());
         command.env("CHANCERY_TIMEOUT", launcher::cli_timeout());
-        command.env("CHANCERY_IDENTITY", self.dir.path().join("admin")).stdin(Stdio::null())
+        command.env("CHANCERY_CREDENTIALS", self.dir.path().join("admin")).stdin(Stdio::null())
     }
 
     /// Creates an entry for all processes of the current user and returns its SPIFFE ID. The entry has the minimum SVID

@@ -250,7 +250,8 @@ fn check_no_cluster(context: &Context) -> Result<(), Failure> {
     let Some((dir, profile)) = context.saved_cluster()? else { return Ok(()) };
     let message =
         format!("`{}` already holds the credentials of {} for another cluster", dir.path().display(), profile.name);
-    Err(Failure::new(Exit::Conflict, message).hint("unset CHANCERY_IDENTITY, or pass a new directory with --identity"))
+    Err(Failure::new(Exit::Conflict, message)
+        .hint("unset CHANCERY_CREDENTIALS, or pass a new directory with --credentials"))
 }
 
 /// Returns whether the node rejected an `InitRequest` without changing anything.
@@ -341,7 +342,9 @@ impl KeyProtectionArgs {
         }
         if credentials_dir.has_login() {
             let message = format!("`{}` holds a login, which a key would replace", credentials_dir.path().display());
-            return Err(Failure::new(Exit::Conflict, message).hint("--identity DIR, with a new directory for the key"));
+            return Err(
+                Failure::new(Exit::Conflict, message).hint("--credentials DIR, with a new directory for the key")
+            );
         }
         if self.dangerous_unencrypted_key {
             return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);

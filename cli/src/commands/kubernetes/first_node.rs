@@ -49,7 +49,7 @@ impl NewClusterArgs {
         if let Some((dir, profile)) = context.saved_cluster()? {
             let message = format!("`{}` already holds the credentials of {}", dir.path().display(), profile.name);
             return Err(Failure::new(Exit::Conflict, message)
-                .hint("restore a backup of that cluster, or pass a different directory with --identity"));
+                .hint("restore a backup of that cluster, or pass a different directory with --credentials"));
         }
         let missing = || Failure::new(Exit::Usage, "a new cluster needs a trust domain").hint("--trust-domain NAME");
         self.trust_domain.as_ref().ok_or_else(missing)

@@ -53,7 +53,7 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
     if let Some(profile) = credentials_dir.profile()? {
         let message =
             format!("`{}` already holds the credentials of {}", credentials_dir.path().display(), profile.name);
-        return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory with --identity"));
+        return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory with --credentials"));
     }
     let status =
         channel.unary(SealServiceGetStatusRequest {}).await.map_err(|status| recovery_failure(&status))?.into_inner();
@@ -125,7 +125,7 @@ fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretB
 
 fn recovery_failure(status: &tonic::Status) -> Failure {
     Failure::from(Error::from_status(status))
-        .hint_for(Reason::AlreadyExists, "choose another name, or pass a new directory for the key with --identity")
+        .hint_for(Reason::AlreadyExists, "choose another name, or pass a new directory for the key with --credentials")
         .hint_for(Reason::Sealed, "chancery seal unseal")
 }
 

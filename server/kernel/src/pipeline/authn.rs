@@ -378,7 +378,7 @@ pub fn join_token_caller(credentials: &Credentials) -> Result<Caller, Refusal> {
 fn rejected() -> Refusal {
     Refusal::new(
         Reason::CredentialRejected,
-        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY) or a current SVID",
+        "the credential is unknown, revoked or expired: use an enrolled key (CHANCERY_CREDENTIALS) or a current SVID",
     )
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Admin {
 impl Admin {
     /// Enrolls an operator with the `key-admin` and `key-user` roles in the default namespace.
     pub(super) async fn enroll(cluster: &Cluster, name: &str) -> Result<Self, BoxError> {
-        let credentials_dir = CredentialsDir::create(cluster.dir().join(format!("identity-{name}")))?;
+        let credentials_dir = CredentialsDir::create(cluster.dir().join(format!("credentials-{name}")))?;
         let signer = credentials_dir.create_key(&Protection::DangerousUnencrypted)?;
         let (clients, principal) = (&cluster.clients, format!("operators/{name}"));
         let request =
@@ -66,7 +66,7 @@ impl Admin {
     /// Runs a CLI command with a shifted clock. The inner result holds stdout on success and stderr on failure.
     pub(super) fn run(&self, shift: &str, args: &[&str]) -> Result<Result<String, String>, BoxError> {
         let mut command = chancery_command(shift)?;
-        let output = command.args(args).env("CHANCERY_IDENTITY", self.credentials_dir.path()).output()?;
+        let output = command.args(args).env("CHANCERY_CREDENTIALS", self.credentials_dir.path()).output()?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         Ok(if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) })
     }

@@ -149,7 +149,7 @@ fn restore_with_kills(fixture: &BackupFixture, restore: &[&str], data: &Path) ->
     for attempt in 0.. {
         let mut child = command()
             .args(restore)
-            .args(["--identity", path_str(&fixture.cluster.root.credentials_dir())])
+            .args(["--credentials", path_str(&fixture.cluster.root.credentials_dir())])
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()

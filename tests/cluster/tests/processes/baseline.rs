@@ -36,7 +36,7 @@ impl Baseline {
             .args(line.split_whitespace())
             .current_dir(self.dir.path())
             .env("CHANCERY_ADDR", self.node.api_address().to_string())
-            .env("CHANCERY_IDENTITY", self.dir.path().join("rescue"))
+            .env("CHANCERY_CREDENTIALS", self.dir.path().join("rescue"))
             .env("CHANCERY_TIMEOUT", launcher::cli_timeout())
             .stdin(Stdio::null())
             .output()

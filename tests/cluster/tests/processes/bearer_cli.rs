@@ -46,8 +46,12 @@ async fn token_authenticates_until_revoked() {
     assert!(!run(&job, &["auth", "token", "create"]).status.success(), "a token must not create tokens");
     let root_dir = cluster.root.credentials_dir();
     let root_dir = root_dir.to_str().expect("UTF-8 path");
-    assert_fails(&run(&job, &["auth", "whoami", "--identity", root_dir]), 2, "different credentials");
-    assert_fails(&run(&[("CHANCERY_TOKEN", ""), ("CHANCERY_IDENTITY", root_dir)], &["auth", "whoami"]), 2, "is empty");
+    assert_fails(&run(&job, &["auth", "whoami", "--credentials", root_dir]), 2, "different credentials");
+    assert_fails(
+        &run(&[("CHANCERY_TOKEN", ""), ("CHANCERY_CREDENTIALS", root_dir)], &["auth", "whoami"]),
+        2,
+        "is empty",
+    );
     assert_fails(&cluster.cli(&cluster.root, &["auth", "login"]), 5, "holds an operator key");
 
     let identity = Identity::bearer(BearerToken::from_file(&path).expect("reads"));

@@ -111,7 +111,7 @@ async fn killed_and_concurrent_runs_lose_no_file() {
             .arg(&tree.root)
             .stdout(Stdio::null());
         command.env("CHANCERY_ADDR", tree.cluster.nodes[0].api_address().to_string());
-        command.env("CHANCERY_IDENTITY", tree.cluster.root.credentials_dir()).spawn().expect("starts")
+        command.env("CHANCERY_CREDENTIALS", tree.cluster.root.credentials_dir()).spawn().expect("starts")
     };
     let count_at = |primary| names.iter().filter(|name| version(&tree.path(name)) == primary).count();
     for primary in 2..=4 {

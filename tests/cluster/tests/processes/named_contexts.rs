@@ -18,7 +18,7 @@ async fn context_selects_credentials_and_namespace() {
     let root_dir = cluster.root.credentials_dir();
     let root_dir = root_dir.to_str().expect("UTF-8 path");
 
-    json(&[], &format!("context create prod --identity {root_dir} --namespace pay"));
+    json(&[], &format!("context create prod --credentials {root_dir} --namespace pay"));
     json(&[], "context create staging");
     assert_fails(&run(&[], "context create prod"), 5, "already exists");
     assert_fails(&run(&[], "context create ../prod"), 2, "lowercase letters");
@@ -32,11 +32,16 @@ async fn context_selects_credentials_and_namespace() {
     assert_eq!(json(&[], "key create b --namespace default")["name"], "namespaces/default/keys/b");
     assert_eq!(json(&[("CHANCERY_NAMESPACE", "default")], "key create c")["name"], "namespaces/default/keys/c");
     // A directory replaces the whole context, including its namespace.
-    assert_eq!(json(&[("CHANCERY_IDENTITY", root_dir)], "key create d")["name"], "namespaces/default/keys/d");
+    assert_eq!(json(&[("CHANCERY_CREDENTIALS", root_dir)], "key create d")["name"], "namespaces/default/keys/d");
 
     assert_fails(&run(&[("CHANCERY_CONTEXT", "staging")], "auth whoami"), 2, "chancery/staging");
     assert_fails(&run(&[("CHANCERY_CONTEXT", "")], "auth whoami"), 3, "does not exist");
-    assert_fails(&run(&[("CHANCERY_CONTEXT", "prod"), ("CHANCERY_IDENTITY", root_dir)], "auth whoami"), 2, "both set");
+    assert_fails(
+        &run(&[("CHANCERY_CONTEXT", "prod"), ("CHANCERY_CREDENTIALS", root_dir)], "auth whoami"),
+        2,
+        "both set",
+    );
+    assert_fails(&run(&[("CHANCERY_IDENTITY", root_dir)], "auth whoami"), 2, "now called CHANCERY_CREDENTIALS");
 
     assert_fails(&run(&[], "context delete prod"), 5, "is the current context");
     json(&[], "context use default");

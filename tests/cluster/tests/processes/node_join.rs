@@ -43,7 +43,7 @@ impl ShamirCluster {
         command()
             .args(arguments)
             .env("CHANCERY_TIMEOUT", cli_timeout())
-            .env("CHANCERY_IDENTITY", self.path("root"))
+            .env("CHANCERY_CREDENTIALS", self.path("root"))
             .stdin(Stdio::null())
             .output()
             .expect("runs")
@@ -199,9 +199,10 @@ async fn file_seal_is_never_default() {
     assert!(error.contains("only these seal types: file.") && error.contains("--seal"), "{error}");
 
     node.start(&[]);
-    let identity = cluster.scratch_dir().join("other");
-    let error =
-        stderr(&command().args(init_args(&node)).args(["--identity", path_str(&identity)]).output().expect("runs"));
+    let credentials = cluster.scratch_dir().join("other");
+    let error = stderr(
+        &command().args(init_args(&node)).args(["--credentials", path_str(&credentials)]).output().expect("runs"),
+    );
     assert!(error.contains("no seal type was chosen") && error.contains("--seal file"), "{error}");
 }
 
@@ -222,7 +223,7 @@ async fn dropped_seal_type_cannot_recover_or_join() {
             "--data-dir",
             path_str(&dir),
         ]);
-        recover.args(passphrase).arg("--identity").arg(cluster.scratch_dir().join(name)).output().expect("runs")
+        recover.args(passphrase).arg("--credentials").arg(cluster.scratch_dir().join(name)).output().expect("runs")
     };
     stdout(&cluster.cli(&cluster.root, &[&["seal", "add", "--type", "passphrase"][..], &passphrase].concat()));
     stdout(&recover(&cluster, "approved"));

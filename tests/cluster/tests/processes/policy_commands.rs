@@ -17,7 +17,7 @@ fn validate_and_test_work_offline_and_write_junit() {
     let dir = tempfile::tempdir().expect("temp dir");
     let run = |subcommand: &str| {
         let mut command = command();
-        command.args(["policy", subcommand, ".", "--junit", "report.xml"]).env("CHANCERY_IDENTITY", "missing");
+        command.args(["policy", subcommand, ".", "--junit", "report.xml"]).env("CHANCERY_CREDENTIALS", "missing");
         let status = command.current_dir(dir.path()).output().expect("runs").status;
         let report = std::fs::read_to_string(dir.path().join("report.xml")).expect("writes a report");
         (status.success(), report.contains("<failure"))

@@ -39,7 +39,7 @@ async fn foreign_revoked_and_expired_credentials_fail_identically() {
         errors.push(expect_refusal(client.keys().rotate(rotate).await));
     }
     let text =
-        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY) or a current SVID";
+        "the credential is unknown, revoked or expired: use an enrolled key (CHANCERY_CREDENTIALS) or a current SVID";
     for error in errors {
         assert_eq!(error, (Reason::CredentialRejected, text.to_owned()));
     }

@@ -115,7 +115,7 @@ fn operator_key_opens_only_with_its_current_passphrase() {
         ["old", "new"].map(|name| write_private_file(dir.path().join(name), &format!("{name} passphrase\n")));
     let run = |arguments: &[&str], passphrase: &Path| {
         let mut command = command();
-        command.args(["auth", "operator", "key"]).args(arguments).arg("--identity").arg(dir.path().join("identity"));
+        command.args(["auth", "operator", "key"]).args(arguments).arg("--credentials").arg(dir.path().join("identity"));
         command.arg("--passphrase-file").arg(passphrase).output().expect("runs")
     };
     let created = run(&["create"], &old);

@@ -163,7 +163,7 @@ impl Cluster {
             .args(arguments)
             .env("CHANCERY_ADDR", addresses.join(","))
             .env("CHANCERY_TIMEOUT", cli_timeout())
-            .env("CHANCERY_IDENTITY", operator.credentials_dir())
+            .env("CHANCERY_CREDENTIALS", operator.credentials_dir())
             .stdin(std::process::Stdio::null())
             .output()
             .expect("runs")

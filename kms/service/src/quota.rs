@@ -322,8 +322,8 @@ impl QuotaCache {
 
     /// Caches a refusal that the newest state has confirmed, so that later callers get it for the duration of the
     /// backoff.
-    pub(crate) fn cache_refusal(&self, state: &State, (key, version): (&Key, u32), amount: Usage, refusal: &Refusal) {
-        self.slot(state, key.id, version).block().fail(refusal.clone(), amount);
+    pub(crate) fn cache_refusal(&self, state: &State, key: KeyId, version: u32, amount: Usage, refusal: &Refusal) {
+        self.slot(state, key, version).block().fail(refusal.clone(), amount);
     }
 
     /// Counts a refused use in the metrics.

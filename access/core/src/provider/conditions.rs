@@ -90,7 +90,8 @@ impl JwtConditions {
     /// Returns the reason for the rejection.
     pub fn verify(
         &self,
-        (name, provider): (&IdentityProviderName, &ProviderConfig),
+        name: &IdentityProviderName,
+        provider: &ProviderConfig,
         token: &str,
         now: Time,
     ) -> Result<VerifiedUser, JwtRejection> {

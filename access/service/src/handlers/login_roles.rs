@@ -127,7 +127,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         }
         if self.fixed_token {
             let id = derive_id(context);
-            let token = new_grant(context, id, (principal, authentication), TokenOrigin::FixedToken, expires)?;
+            let token = new_grant(context, id, principal, authentication, TokenOrigin::FixedToken, expires)?;
             return Ok(AccessTokenCommand::Create { id, token }.into());
         }
         if !role.settings.is_approle() {
@@ -200,7 +200,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         };
         let max_expires = effective_time(context.state).after(settings.token_max_ttl);
         let max_expires = secret.map_or(max_expires, |secret| max_expires.min(secret.expires()));
-        renewable_command(context, (principal, Authentication::login_role()), origin, settings.token_ttl, max_expires)
+        renewable_command(context, principal, Authentication::login_role(), origin, settings.token_ttl, max_expires)
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
@@ -232,7 +232,7 @@ fn verify<'a>(
     let (origin, credential) = match row.settings.jwt() {
         Some(jwts) if request.secret_id.is_empty() => {
             let provider = state.identity_provider(&jwts.provider).ok_or("the role's identity provider was deleted")?;
-            let user = jwts.conditions.verify((&jwts.provider, &provider.config), &request.jwt, now)?;
+            let user = jwts.conditions.verify(&jwts.provider, &provider.config, &request.jwt, now)?;
             // A login would outlast the revocation of a JWT-SVID.
             let mut subjects = user.claims.get("sub").into_iter().flatten().filter_map(|sub| SpiffeId::parse(sub).ok());
             if subjects.any(|id| Some(id.trust_domain()) == state.trust_domain()) {

@@ -109,7 +109,9 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         let user_info = context.caller.user_info.as_deref();
         let (id, user, ttl) = verify_id_token(context.state, &self.id_token, user_info).map_err(rejected)?;
         let expires = effective_time(context.state).after(ttl);
-        create_command(context, id, (Principal::User(user.user), user.authentication), TokenOrigin::IdToken, expires)
+        let token =
+            new_grant(context, id, Principal::User(user.user), user.authentication, TokenOrigin::IdToken, expires)?;
+        Ok(AccessTokenCommand::Create { id, token }.into())
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
@@ -174,7 +176,7 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
         };
         let max_expires = effective_time(context.state).after(max_ttl).min(credential_expiry);
         let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
-        renewable_command(context, (caller.principal.clone(), authentication), origin, ttl, max_expires)
+        renewable_command(context, caller.principal.clone(), authentication, origin, ttl, max_expires)
     }
 
     fn response(
@@ -281,13 +283,10 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
         context.state.identity_provider(&provider).ok_or_else(|| Refusal::not_found("identity provider", &provider))?;
         let expires = effective_time(context.state).after(scim_token_ttl(self)?);
         let authentication = Authentication { is_token: true, ..Authentication::default() };
-        create_command(
-            context,
-            derive_id(context),
-            (Principal::IdentityProvider(provider), authentication),
-            TokenOrigin::Scim,
-            expires,
-        )
+        let id = derive_id(context);
+        let token =
+            new_grant(context, id, Principal::IdentityProvider(provider), authentication, TokenOrigin::Scim, expires)?;
+        Ok(AccessTokenCommand::Create { id, token }.into())
     }
 
     fn response(
@@ -447,25 +446,14 @@ pub(super) fn access_token_grant(
     let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
     let expires = effective_time(context.state).after(ttl).min(credential_expiry);
     let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
-    new_grant(context, id, (caller.principal.clone(), authentication), origin, expires)
-}
-
-/// Builds the command that stores a login or token.
-fn create_command(
-    context: &MutationContext<'_>,
-    id: TokenId,
-    holder: (Principal, Authentication),
-    origin: TokenOrigin,
-    expires: Time,
-) -> Result<Command, Refusal> {
-    let token = new_grant(context, id, holder, origin, expires)?;
-    Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+    new_grant(context, id, caller.principal.clone(), authentication, origin, expires)
 }
 
 /// Builds the command that stores a token for `ttl`, which can be renewed until `max_expires`.
 pub(super) fn renewable_command(
     context: &MutationContext<'_>,
-    (principal, authentication): (Principal, Authentication),
+    principal: Principal,
+    authentication: Authentication,
     origin: TokenOrigin,
     ttl: Millis,
     max_expires: Time,
@@ -524,7 +512,8 @@ fn renewable_token<'a>(context: &MutationContext<'a>) -> Result<(TokenId, &'a ro
 pub(super) fn new_grant(
     context: &MutationContext<'_>,
     id: TokenId,
-    (principal, authentication): (Principal, Authentication),
+    principal: Principal,
+    authentication: Authentication,
     origin: TokenOrigin,
     expires: Time,
 ) -> Result<Box<TokenGrant>, Refusal> {

@@ -154,7 +154,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     restore::write_trust_document(&staged, &generation, &keyring)?;
-    copy_audit_logs((data_dir, membership.node()), &staged, &generation, leaves, &options.config)?;
+    copy_audit_logs(data_dir, membership.node(), &staged, &generation, leaves, &options.config)?;
     restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
     Membership::new(membership.cluster(), generation.node, membership.trust_domain)
         .write(&staged)
@@ -267,7 +267,8 @@ fn stored_node_heads(data_dir: &DataDir, node: NodeId, config: &Config) -> Resul
 
 /// Writes the audit logs of the new generation: the cluster log, and the closed logs of the previous nodes.
 fn copy_audit_logs(
-    (source, old_node): (&DataDir, NodeId),
+    source: &DataDir,
+    old_node: NodeId,
     staged: &DataDir,
     generation: &NewGeneration,
     replayed: Vec<AuditLeaf>,

@@ -115,7 +115,7 @@ impl Call<'_> {
             }
             ("GET", [id]) => {
                 let filter = format!("id eq {}", Value::from(*id));
-                let (mut found, _) = self.list(kind, &filter, (0, 1), parameters.returns("members")).await?;
+                let (mut found, _) = self.list(kind, &filter, 0, 1, parameters.returns("members")).await?;
                 let found =
                     found.pop().ok_or_else(|| ScimError::new(StatusCode::NOT_FOUND, "no resource has this ID"))?;
                 Ok(respond(StatusCode::OK, &parameters.project(found)))
@@ -147,8 +147,8 @@ impl Call<'_> {
             let next = skip + resources.len() as u64;
             // A page that ended before the last resource of the previous type must not continue with this one.
             let count = if next < total { 0 } else { parameters.count.saturating_sub(resources.len()) };
-            let range = (next.saturating_sub(total), count);
-            let (page, matches) = self.list(*kind, &parameters.filter, range, parameters.returns("members")).await?;
+            let (start, with_members) = (next.saturating_sub(total), parameters.returns("members"));
+            let (page, matches) = self.list(*kind, &parameters.filter, start, count, with_members).await?;
             resources.extend(page.into_iter().take(count).map(|resource| parameters.project(resource)));
             total += matches;
         }
@@ -160,7 +160,8 @@ impl Call<'_> {
         &self,
         kind: Kind,
         filter: &str,
-        (skip, count): (u64, usize),
+        skip: u64,
+        count: usize,
         with_members: bool,
     ) -> Result<(Vec<Value>, u64), ScimError> {
         let (node, context) = (&self.api.node, self.context.clone());

@@ -101,7 +101,7 @@ async fn validate(config: &AcmeConfig, challenge: &AcmeValidation) -> Result<(),
     match challenge.kind {
         ChallengeKind::Http01 => self::http::validate(config, &resolver, &host.to_string(), token, expected).await,
         ChallengeKind::Dns01 => resolver.validate(&host.to_string(), expected).await,
-        ChallengeKind::TlsAlpn01 => tls::validate(config, &resolver, (name, host), expected).await,
+        ChallengeKind::TlsAlpn01 => tls::validate(config, &resolver, name, host, expected).await,
     }
 }
 

@@ -22,7 +22,8 @@ const PROTOCOL: &[u8] = b"acme-tls/1";
 pub(super) async fn validate(
     config: &AcmeConfig,
     resolver: &Resolver,
-    (name, host): (&CertificateName, Host<&str>),
+    name: &CertificateName,
+    host: Host<&str>,
     key_authorization: &str,
 ) -> Result<(), Failure> {
     let addresses = allowed_addresses(config, resolver, &host, config.tls_port).await?;

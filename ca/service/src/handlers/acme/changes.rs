@@ -38,7 +38,7 @@ macro_rules! signed_mutations {
                 state: &StateView,
                 credentials: &Credentials,
             ) -> Result<Caller, Refusal> {
-                authenticate(Action::$action, (&self.url, &self.jws), Some(keyring), state, credentials)
+                authenticate(Action::$action, &self.url, &self.jws, Some(keyring), state, credentials)
             }
 
             fn request_id(&mut self) -> &mut String {
@@ -51,7 +51,7 @@ macro_rules! signed_mutations {
             }
 
             fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
-                let certificate = certificate_access(state, caller, target, (&self.url, &self.jws));
+                let certificate = certificate_access(state, caller, target, &self.url, &self.jws);
                 [Access::new(Action::$action, target)].into_iter().chain(certificate).collect()
             }
 
@@ -103,7 +103,7 @@ pub(super) fn check_repeats_finalization(
 
 /// Returns the permission that an order or its finalization needs for the certificate. The handler rejects a request
 /// that does not parse, or whose order does not exist.
-fn certificate_access(state: &State, caller: &Caller, target: &Target, (url, jws): (&str, &[u8])) -> Option<Access> {
+fn certificate_access(state: &State, caller: &Caller, target: &Target, url: &str, jws: &[u8]) -> Option<Access> {
     let request = AcmeRequest::parse(url, jws).ok()?;
     let AcmePath { namespace, profile, .. } = &request.signed.path;
     let names = match &request.operation {
@@ -240,7 +240,7 @@ fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) 
         check_repeats_finalization(state, path, order, csr)?;
         None
     } else {
-        Some(Box::new(sign(keyring, state, (path, order), csr, &sender.key, now)?))
+        Some(Box::new(sign(keyring, state, path, order, csr, &sender.key, now)?))
     };
     let (signer, change) = (sender.key.thumbprint(), AcmeChange::Finalize { order: *id, certificate });
     Ok(Command::Acme(AcmeCommand::Signed { namespace: namespace.clone(), account: *account, signer, change }))
@@ -250,7 +250,8 @@ fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) 
 fn sign(
     keyring: &Keyring,
     state: &State,
-    (path, order): (&AcmePath, &AcmeOrder),
+    path: &AcmePath,
+    order: &AcmeOrder,
     csr: &[u8],
     account_key: &AccountKey,
     now: Time,

@@ -21,7 +21,7 @@ impl Query<CaFeature> for wire::ReadAcmeResourceRequest {
     type Output = wire::AcmeResponse;
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-        authenticate(Self::ACTION, (&self.url, &self.jws), None, state, credentials)
+        authenticate(Self::ACTION, &self.url, &self.jws, None, state, credentials)
     }
 
     fn cost(&self) -> Cost {

@@ -34,7 +34,8 @@ pub(super) struct Sender {
 /// Returns `CredentialRejected` with the problem type if the request is invalid or belongs to another RPC.
 pub(super) fn authenticate(
     action: Action,
-    (url, jws): (&str, &[u8]),
+    url: &str,
+    jws: &[u8],
     keyring: Option<&Keyring>,
     state: &State,
     credentials: &Credentials,
@@ -247,7 +248,7 @@ mod tests {
         let jws = json!({"protected": protected, "payload": payload, "signature": ""}).to_string();
         let (url, state, credentials) = (url(sent_to), State::new(), Credentials::anonymous(FrontEnd::Grpc));
         let is_accepted = |action: &Action| {
-            let result = authenticate(*action, (url.as_str(), jws.as_bytes()), None, &state, &credentials);
+            let result = authenticate(*action, &url, jws.as_bytes(), None, &state, &credentials);
             result.is_err_and(|refusal| refusal.message.starts_with("accountDoesNotExist"))
         };
         ACME_ACCOUNT.iter().copied().filter(is_accepted).collect()

@@ -212,10 +212,19 @@ async fn encrypt(
     }))
 }
 
+/// The fields of a request for data keys that apply to all of its items.
+struct DataKeyOptions<'a> {
+    /// Zero means the primary version.
+    version: u32,
+    length_bytes: u32,
+    without_plaintext: bool,
+    recipient_public_key: &'a [u8],
+}
+
 async fn generate_data_keys(
     context: &QueryContext<'_>,
     action: Action,
-    (version, length_bytes, without_plaintext, recipient_public_key): (u32, u32, bool, &[u8]),
+    DataKeyOptions { version, length_bytes, without_plaintext, recipient_public_key }: DataKeyOptions<'_>,
     items: ItemResults<wire::DataKeyItem>,
 ) -> Result<BatchOutput<wire::GenerateDataKeyResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
@@ -352,7 +361,8 @@ async fn decrypt(
 async fn re_encrypt(
     context: &QueryContext<'_>,
     (ns, source): (&NamespaceName, &KeyName),
-    (destination, version): (&str, u32),
+    destination: &str,
+    version: u32,
     items: ItemResults<wire::ReEncryptItem>,
 ) -> Result<BatchOutput<wire::ReEncryptResponse>, Refusal> {
     let destination = match destination {
@@ -611,7 +621,12 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
         let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
         let item =
             wire::DataKeyItem { context: encryption_context, additional_authenticated_data, ..Default::default() };
-        let options = (self.version, self.length_bytes, self.without_plaintext, self.recipient_public_key.as_slice());
+        let options = DataKeyOptions {
+            version: self.version,
+            length_bytes: self.length_bytes,
+            without_plaintext: self.without_plaintext,
+            recipient_public_key: &self.recipient_public_key,
+        };
         generate_data_keys(context, Self::ACTION, options, vec![Ok(item)]).await?.into_single()
     }
 }
@@ -624,7 +639,12 @@ batch! {
     },
     lacks |batch, state| is_key_missing(state, &batch.name),
     does |batch, context, items| {
-        let options = (0, batch.length_bytes, batch.without_plaintext, batch.recipient_public_key.as_slice());
+        let options = DataKeyOptions {
+            version: 0,
+            length_bytes: batch.length_bytes,
+            without_plaintext: batch.without_plaintext,
+            recipient_public_key: &batch.recipient_public_key,
+        };
         generate_data_keys(context, Self::ACTION, options, items)
     }
 }
@@ -703,7 +723,7 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
             destination_additional_authenticated_data: self.destination_additional_authenticated_data,
             ..Default::default()
         };
-        re_encrypt(context, (&ns, &source), (&self.destination_name, self.destination_version), vec![Ok(item)])
+        re_encrypt(context, (&ns, &source), &self.destination_name, self.destination_version, vec![Ok(item)])
             .await?
             .into_single()
     }
@@ -727,6 +747,6 @@ batch! {
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        re_encrypt(context, (&ns, &key), (&batch.destination_name, batch.destination_version), items).await
+        re_encrypt(context, (&ns, &key), &batch.destination_name, batch.destination_version, items).await
     }
 }

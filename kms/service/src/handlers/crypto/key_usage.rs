@@ -136,7 +136,7 @@ async fn consume<'a>(
     amount: Usage,
 ) -> Result<(QueryContext<'a>, u32), Refusal> {
     match try_consume(context, key_use, amount).await {
-        Ok(consumed) => recheck_after_wait(context, key_use, consumed),
+        Ok((number, consumed)) => recheck_after_wait(context, key_use, number, consumed),
         Err(QuotaError::MaybeStale(refusal)) => {
             Box::pin(consume_with_fresh_state(context, key_use, amount, refusal)).await
         }
@@ -155,13 +155,14 @@ async fn consume_with_fresh_state<'a>(
     let current = QueryContext { state, ..*context };
     reauthorize(&current, key_use.target, key_use.key)?;
     match try_consume(&current, key_use, amount).await {
-        Ok(consumed) => recheck_after_wait(&current, key_use, consumed),
+        Ok((number, consumed)) => recheck_after_wait(&current, key_use, number, consumed),
         Err(QuotaError::MaybeStale(refusal)) => {
             let key = find_key(&current.state, key_use.key.0, key_use.key.1)?;
             let number = key_use.version.unwrap_or(key.primary);
             QuotaCache::of(current.node, current.unsealed).cache_refusal(
                 &current.state,
-                (key, number),
+                key.id,
+                number,
                 amount,
                 &refusal,
             );
@@ -196,7 +197,8 @@ async fn try_consume(
 fn recheck_after_wait<'a>(
     context: &QueryContext<'a>,
     key_use: KeyUse<'_>,
-    (number, consumed): (u32, Consumed),
+    number: u32,
+    consumed: Consumed,
 ) -> Result<(QueryContext<'a>, u32), Refusal> {
     if consumed == Consumed::Immediately {
         return Ok((QueryContext { state: context.state.clone(), ..*context }, number));

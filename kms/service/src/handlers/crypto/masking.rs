@@ -49,7 +49,7 @@ impl Query<KmsFeature> for wire::MaskRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::MaskResponse, Detail), Refusal> {
         check_size(self.values.len(), prost::Message::encoded_len(&self))?;
         let settings = settings(context, Self::ACTION)?;
-        let masker = masker(context, settings, ("version", self.version), &self.tweak)?;
+        let masker = masker(context, settings, "version", self.version, &self.tweak)?;
         let masked = map_items(items(self.values), |clear| Ok((masker.mask(&clear)?, clear.len()))).await;
         let (_, masked) = consume_uses(context, Self::ACTION, self.version, masked).await?;
         let (results, detail) = into_results(masked, self.version, None, &[]);
@@ -89,7 +89,7 @@ impl Query<KmsFeature> for wire::UnmaskRequest {
             Some(Action::UnmaskPartial) => (wire::UnmaskView::Partial, "partial"),
             _ => return redact(context, self.version, self.values.len()),
         };
-        let masker = masker(context, settings, ("version", self.version), &self.tweak)?;
+        let masker = masker(context, settings, "version", self.version, &self.tweak)?;
         let unmask = |masked: Zeroizing<String>| {
             let clear = masker.unmask(&masked)?;
             Ok(if view == wire::UnmaskView::Clear { clear } else { settings.partial(&Zeroizing::new(clear)) })
@@ -128,8 +128,8 @@ impl Query<KmsFeature> for wire::RemaskRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::RemaskResponse, Detail), Refusal> {
         check_size(self.values.len(), prost::Message::encoded_len(&self))?;
         let settings = settings(context, Self::ACTION)?;
-        let source = masker(context, settings, ("source_version", self.source_version), &self.tweak)?;
-        let destination = masker(context, settings, ("version", self.version), &self.tweak)?;
+        let source = masker(context, settings, "source_version", self.source_version, &self.tweak)?;
+        let destination = masker(context, settings, "version", self.version, &self.tweak)?;
         if self.version == self.source_version {
             let text = "`version` equals `source_version`: name the version to convert the values to";
             return Err(Refusal::new(Reason::InvalidArgument, text));
@@ -199,7 +199,7 @@ fn settings<'a>(context: &'a QueryContext<'_>, action: Action) -> Result<&'a Mas
 }
 
 /// Checks that the request's `field` names an existing version of the target key.
-fn check_version_exists(context: &QueryContext<'_>, (field, version): (&str, u32)) -> Result<(), Refusal> {
+fn check_version_exists(context: &QueryContext<'_>, field: &str, version: u32) -> Result<(), Refusal> {
     if version == 0 {
         let text = format!(
             "`{field}` is required, because each version masks a value differently and a rotation would break joins: \
@@ -221,10 +221,11 @@ fn check_version_exists(context: &QueryContext<'_>, (field, version): (&str, u32
 fn masker(
     context: &QueryContext<'_>,
     settings: &MaskingSettings,
-    (field, version): (&str, u32),
+    field: &str,
+    version: u32,
     tweak: &str,
 ) -> Result<Masker, Refusal> {
-    check_version_exists(context, (field, version))?;
+    check_version_exists(context, field, version)?;
     let (ns, key) = context.target.key()?;
     require_version(context, &ns, &key, version)?;
     let material = material(context, &ns, &key, version)?;
@@ -233,7 +234,7 @@ fn masker(
 
 /// Returns the redacted view. It does not read the values or use the key, so it is not counted as key activity.
 fn redact(context: &QueryContext<'_>, version: u32, values: usize) -> Result<(wire::UnmaskResponse, Detail), Refusal> {
-    check_version_exists(context, ("version", version))?;
+    check_version_exists(context, "version", version)?;
     let (ns, key) = context.target.key()?;
     usable_version(context, &ns, &key, version)?;
     let results = vec![wire::MaskingResult { value: PLACEHOLDER.to_owned(), error: None }; values];

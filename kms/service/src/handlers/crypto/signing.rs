@@ -136,7 +136,7 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
         let mut results = Vec::with_capacity(items.len());
         for item in items {
             results.push(match item {
-                Ok((version, item)) => run_blocking(context, &materials, is_decrypt, (version, item), operation).await,
+                Ok((version, item)) => run_blocking(context, &materials, is_decrypt, version, item, operation).await,
                 Err(refusal) => Err(refusal),
             });
         }
@@ -164,7 +164,8 @@ async fn run_blocking<I: Send + 'static, T: Send + 'static>(
     context: &QueryContext<'_>,
     materials: &MaterialCache<'_>,
     is_decrypt: bool,
-    (version, item): (u32, I),
+    version: u32,
+    item: I,
     operation: fn(&KeyMaterial, I) -> Result<T, Refusal>,
 ) -> Result<(u32, T), Refusal> {
     let permit = context.unsealed.keyring.acquire_cpu_permit(context.target.containing_namespace()).await?;

@@ -131,7 +131,7 @@ impl From<Refusal> for StreamAbort {
 }
 
 impl StreamSession {
-    fn new(context: &QueryContext<'_>, permit: Permit, (action, version): (Action, u32)) -> Result<Self, Refusal> {
+    fn new(context: &QueryContext<'_>, permit: Permit, action: Action, version: u32) -> Result<Self, Refusal> {
         Ok(Self {
             node: Arc::clone(context.node),
             unsealed: context.node.unsealed()?,
@@ -180,15 +180,17 @@ impl StreamSession {
     }
 
     /// Runs the stream to completion, and writes the audit record before reporting the outcome to the caller.
+    /// `data` is the input of the first message, and `out` is the output so far.
     async fn run<C: StreamCipher>(
         mut self,
         cipher: C,
-        initial: (SecretBytes, Vec<u8>),
+        data: SecretBytes,
+        out: Vec<u8>,
         mut channels: StreamChannels<C>,
     ) {
         let stop = self.unsealed.stop.clone();
         let result = tokio::select! {
-            result = self.process_input(cipher, initial, &mut channels) => result,
+            result = self.process_input(cipher, data, out, &mut channels) => result,
             () = stop.cancelled() => Err(Refusal::new(Reason::Sealed, "the node was sealed during the request").into()),
         };
         let (audit_outcome, completion) = match &result {
@@ -227,7 +229,8 @@ impl StreamSession {
     async fn process_input<C: StreamCipher>(
         &mut self,
         mut cipher: C,
-        (mut data, mut out): (SecretBytes, Vec<u8>),
+        mut data: SecretBytes,
+        mut out: Vec<u8>,
         channels: &mut StreamChannels<C>,
     ) -> Result<(SendPermit<C>, C::Output), StreamAbort> {
         loop {
@@ -360,10 +363,11 @@ impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
         let ((responses, response_rx), (finished, finished_rx)) = (mpsc::channel(1), oneshot::channel());
         let to_response =
             Box::new(move |ciphertext| wire::EncryptStreamResponse { ciphertext, version, ciphertext_crc32c: None });
-        let session = StreamSession::new(&current, permit, (Self::ACTION, version))?;
+        let session = StreamSession::new(&current, permit, Self::ACTION, version)?;
         let run = session.run(
             encryptor,
-            (SecretBytes::from_vec(first.plaintext), header),
+            SecretBytes::from_vec(first.plaintext),
+            header,
             StreamChannels { requests: self.rest, responses, finished, to_response },
         );
         Ok((
@@ -420,10 +424,11 @@ impl Query<KmsFeature> for StreamRequest<wire::DecryptStreamRequest> {
         });
         let permit =
             context.node.local::<OpenStreams>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
-        let session = StreamSession::new(context, permit, (Self::ACTION, version))?;
+        let session = StreamSession::new(context, permit, Self::ACTION, version)?;
         let run = session.run(
             decryptor,
-            (SecretBytes::from_vec(body.to_vec()), Vec::new()),
+            SecretBytes::from_vec(body.to_vec()),
+            Vec::new(),
             StreamChannels { requests: self.rest, responses, finished, to_response },
         );
         Ok((

@@ -86,7 +86,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
             id,
             algorithm,
             settings: key_settings(context.state, &namespace, key)?,
-            versions: wrap_versions(context, (&namespace, id, algorithm), versions)?,
+            versions: wrap_versions(context, &namespace, id, algorithm, versions)?,
             namespace,
         }))
     }
@@ -131,7 +131,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
                 return Err(invalid("numbered versions cannot be imported as pre-active"));
             }
             let key = find_key(context.state, &namespace, &name)?;
-            let versions = wrap_versions(context, (&namespace, key.id, key.algorithm), versions)?;
+            let versions = wrap_versions(context, &namespace, key.id, key.algorithm, versions)?;
             return Ok(Command::Key(KeyCommand::ImportVersions { namespace, name, versions }));
         }
         let (cause, material) = (::kms::RotationCause::Operator, prepared_material(&context.prepared));
@@ -210,7 +210,9 @@ async fn unwrap_imported(
 /// Wraps numbered versions for a key under its namespace's key.
 fn wrap_versions(
     context: &MutationContext<'_>,
-    (namespace, key_id, algorithm): (&NamespaceName, KeyId, Algorithm),
+    namespace: &NamespaceName,
+    key_id: KeyId,
+    algorithm: Algorithm,
     versions: &[CheckedVersion],
 ) -> Result<Vec<ImportedMaterial>, Refusal> {
     let row =

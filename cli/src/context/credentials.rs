@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use chancery_client::workload::socket_path;
-use chancery_client::{BearerToken, Config, Identity};
+use chancery_client::{BearerToken, Config, Credentials};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use transport::credentials::{CredentialsDir, Profile};
@@ -48,27 +48,27 @@ impl External<'_> {
 impl Context {
     /// Loads the credential that the options select.
     pub(super) async fn credential(&self) -> Result<Credential, Failure> {
-        let (identity, hint) = match self.external_credential()? {
+        let (credentials, hint) = match self.external_credential()? {
             None => return self.saved_credential(),
             Some(External::Token(token)) => {
                 let token = BearerToken::new(token.expose());
                 let token = token.map_err(|error| Failure::from(error).with_prefix(TOKEN_VARIABLE))?;
-                (Identity::bearer(token), "set CHANCERY_TOKEN to a current token for this cluster, or unset it")
+                (Credentials::bearer(token), "set CHANCERY_TOKEN to a current token for this cluster, or unset it")
             }
             Some(External::TokenFile(path)) => (
-                Identity::bearer(BearerToken::from_file(path)?),
+                Credentials::bearer(BearerToken::from_file(path)?),
                 "check that `--token-file` holds a current token for this cluster",
             ),
             Some(External::Svid) => {
                 let socket = std::env::var("SPIFFE_ENDPOINT_SOCKET").unwrap_or_else(|_| DEFAULT_SOCKET.to_owned());
-                let identity = Identity::from_workload_api(&socket_path(&socket)?, None).await?;
-                (identity, "check `chancery agent svid fetch`, and that the agent belongs to this cluster")
+                let credentials = Credentials::from_workload_api(&socket_path(&socket)?, None).await?;
+                (credentials, "check `chancery agent svid fetch`, and that the agent belongs to this cluster")
             }
         };
         // With both options, do not depend on a home directory.
         let is_complete = self.cluster_key().is_some() && !self.addresses().is_empty();
         let saved = if is_complete { None } else { self.saved_cluster()? };
-        let config = self.config(identity, saved.as_ref())?;
+        let config = self.config(credentials, saved.as_ref())?;
         Ok(Credential { config, signer: None, rejection_hint: Some(hint) })
     }
 
@@ -91,7 +91,7 @@ impl Context {
     /// Returns the configuration for the `saved` cluster, or else for that of `--addr` and `--cluster-key`.
     pub(crate) fn config(
         &self,
-        identity: Identity,
+        credentials: Credentials,
         saved: Option<&(CredentialsDir, Profile)>,
     ) -> Result<Config, Failure> {
         let addresses = self.addresses().to_vec();
@@ -116,7 +116,7 @@ impl Context {
                 ));
             }
         };
-        Ok(Config { trust_cache, timeout: self.timeout(), ..Config::new(endpoints, identity, cluster_key_hash) })
+        Ok(Config { trust_cache, timeout: self.timeout(), ..Config::new(endpoints, credentials, cluster_key_hash) })
     }
 
     /// Returns the token or SVID that the options select, and rejects conflicting options.
@@ -160,16 +160,16 @@ impl Context {
         let (dir, profile) = &saved;
         if dir.has_key() {
             let signer = dir.read_key(&|| self.key_passphrase())?;
-            let identity = tls::Identity::self_signed(&signer, &profile.name, values::now())
+            let credentials = tls::Identity::self_signed(&signer, &profile.name, values::now())
                 .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-            let config = self.config(identity.into(), Some(&saved))?;
+            let config = self.config(credentials.into(), Some(&saved))?;
             return Ok(Credential { config, signer: Some(signer), rejection_hint: None });
         }
         let Some(token) = dir.read_login(BearerToken::new)? else {
             let message = format!("you are not logged in: `{}` holds no login and no key", path.display());
             return Err(Failure::new(Exit::Denied, message).hint("chancery auth login"));
         };
-        let config = self.config(Identity::bearer(token), Some(&saved))?;
+        let config = self.config(Credentials::bearer(token), Some(&saved))?;
         Ok(Credential { config, signer: None, rejection_hint: Some("chancery auth login") })
     }
 }

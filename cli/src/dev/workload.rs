@@ -9,7 +9,7 @@ use std::time::Duration;
 use chancery_client::mtls::{self, MtlsConnection};
 use chancery_client::proto::kms::v1::{DecryptRequest, EncryptRequest};
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
-use chancery_client::{Address, Client, Config, Error, Identity, SpkiHash};
+use chancery_client::{Address, Client, Config, Credentials, Error, SpkiHash};
 use clap::{Args, Subcommand};
 use proto::envoy_auth;
 use proto::rpc::RpcChannel as _;
@@ -157,8 +157,8 @@ pub(super) async fn connect(
     cluster_key_hash: &str,
 ) -> Result<Client, StepError> {
     let hash = SpkiHash::from_hex(cluster_key_hash).ok_or_else(|| StepError::new("invalid cluster key hash"))?;
-    let identity = Identity::from_workload_api(socket, id).await?;
-    Ok(Client::connect(Config::new(nodes, identity, hash)).await?)
+    let credentials = Credentials::from_workload_api(socket, id).await?;
+    Ok(Client::connect(Config::new(nodes, credentials, hash)).await?)
 }
 
 fn decrypt_request(ciphertext: &str) -> Result<DecryptRequest, StepError> {

@@ -10,7 +10,7 @@ use chancery_client::envelope::{
     AssociatedData, KmsKeyProvider, decrypt, decrypt_value, encrypt, encrypt_value, rewrap_value,
 };
 use chancery_client::workload::socket_path;
-use chancery_client::{Address, Client, Config, Identity, SpkiHash};
+use chancery_client::{Address, Client, Config, Credentials, SpkiHash};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -29,10 +29,10 @@ struct Request {
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let variable = |name: &str| std::env::var(name).map_err(|_| format!("{name} is not set"));
-    let identity = Identity::from_workload_api(&socket_path(&variable("SPIFFE_ENDPOINT_SOCKET")?)?, None).await?;
+    let credentials = Credentials::from_workload_api(&socket_path(&variable("SPIFFE_ENDPOINT_SOCKET")?)?, None).await?;
     let cluster_key = SpkiHash::from_hex(&variable("CLUSTER_KEY")?).ok_or("CLUSTER_KEY is not a cluster key hash")?;
     let nodes = Address::parse_list(&variable("CHANCERY_ADDR")?)?;
-    let client = Client::connect(Config::new(nodes, identity, cluster_key)).await?;
+    let client = Client::connect(Config::new(nodes, credentials, cluster_key)).await?;
     let namespace = variable("CHANCERY_NAMESPACE").unwrap_or_else(|_| "default".to_owned());
 
     let mut lines = BufReader::new(tokio::io::stdin()).lines();

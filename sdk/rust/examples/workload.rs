@@ -11,7 +11,7 @@
 
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
 use chancery_client::workload::socket_path;
-use chancery_client::{Address, Client, Config, Identity, SpkiHash};
+use chancery_client::{Address, Client, Config, Credentials, SpkiHash};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -27,10 +27,10 @@ async fn main() -> Result<(), BoxError> {
 /// Connects as this workload. None of the arguments is secret. The client picks up renewed SVIDs, so it can be kept for
 /// the lifetime of the process.
 pub async fn connect(agent: &str, nodes: &str, cluster_key: &str) -> Result<Client, BoxError> {
-    let identity = Identity::from_workload_api(&socket_path(agent)?, None).await?;
+    let credentials = Credentials::from_workload_api(&socket_path(agent)?, None).await?;
     let cluster_key = SpkiHash::from_hex(cluster_key)
         .ok_or("invalid cluster key hash: copy `cluster_key_hash` from an operator's identity.json")?;
-    Ok(Client::connect(Config::new(Address::parse_list(nodes)?, identity, cluster_key)).await?)
+    Ok(Client::connect(Config::new(Address::parse_list(nodes)?, credentials, cluster_key)).await?)
 }
 
 /// Encrypts and decrypts a value. The audit log records the workload's SPIFFE ID as the caller.

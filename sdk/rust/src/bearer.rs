@@ -13,7 +13,7 @@ use crate::Error;
 /// Maximum size of a token file. Nodes have a lower limit for the token itself.
 const FILE_BYTES_MAX: usize = 32 * 1_024;
 
-/// A token that authenticates every call of a client; see [`Identity::bearer`](crate::Identity::bearer).
+/// A token that authenticates every call of a client; see [`Credentials::bearer`](crate::Credentials::bearer).
 ///
 /// The token is zeroized on drop and omitted from `Debug` output. Copies in the HTTP/2 and TLS buffers are not
 /// zeroized.

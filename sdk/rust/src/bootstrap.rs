@@ -16,8 +16,8 @@ use transport::trust::{TrustDocument, TrustError};
 use types::SpkiHash;
 
 use crate::config::Config;
+use crate::credentials::Credentials;
 use crate::error::{Error, NodeFailure};
-use crate::identity::Identity;
 use crate::retry_policy::{RetryDecision, classify, timed_out};
 
 /// Result of trying every endpoint once.
@@ -56,8 +56,8 @@ pub(crate) async fn fetch_from_any(
     let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
     let mut refusal = None;
     for address in &config.endpoints {
-        let message = match fetch(address, &config.identity, config.cluster_key_hash, last_known, attempt_timeout).await
-        {
+        let fetched = fetch(address, &config.credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
+        let message = match fetched {
             Ok(document) => return Ok(FetchOutcome::Document(Box::new(document))),
             Err(FetchError::Setup(error)) => return Err(error),
             Err(FetchError::Untrusted(error)) => {
@@ -98,7 +98,7 @@ pub(crate) async fn fetch_from_any(
 
 async fn fetch(
     address: &Address,
-    identity: &Identity,
+    credentials: &Credentials,
     pinned: SpkiHash,
     last_known: Option<&TrustDocument>,
     attempt_timeout: Duration,
@@ -106,7 +106,7 @@ async fn fetch(
     let setup_error = |error: String| FetchError::Setup(Error::Setup(error));
     let recorder = DangerousRecordingVerifier::new();
     let tls =
-        tls::client_config(identity, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
+        tls::client_config(credentials, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
     let connector = Connector::new(address.clone(), Arc::new(tls));
     let channel = tls::channel(connector.clone()).map_err(|error| setup_error(error.to_string()))?;
     let request = GetTrustDocumentRequest { cluster_key_hash: pinned.to_hex() };

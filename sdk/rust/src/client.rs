@@ -27,10 +27,10 @@ use types::{Reason, Refusal};
 
 use crate::bootstrap::{self, FetchOutcome};
 use crate::config::Config;
+use crate::credentials::Credentials;
 use crate::error::{Error, NodeFailure};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
-use crate::identity::Identity;
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
 
 /// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
@@ -123,7 +123,7 @@ impl Client {
             None => fetch_trust_document(&config, None).await?,
         };
         let pins: PinSet = document.pins().collect();
-        let tls = tls::client_config(&config.identity, PinnedServerVerifier::new(pins.clone()))
+        let tls = tls::client_config(&config.credentials, PinnedServerVerifier::new(pins.clone()))
             .map(Arc::new)
             .map_err(|error| Error::Setup(error.to_string()))?;
         let nodes = config
@@ -188,7 +188,7 @@ impl Client {
     pub fn prefer<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, bool> {
         let ready_index = async move {
             let (index, node) = self.nodes.iter().enumerate().find(|(_, node)| node.address == *address)?;
-            let channel = node.channel(&self.shared.config.identity);
+            let channel = node.channel(&self.shared.config.credentials);
             let health = rpc::call_encoded(channel, HEALTH_PATH, Request::new(Bytes::new()));
             let health = timeout(MIN_ATTEMPT_TIMEOUT, health).await.ok()?.ok()?;
             (health.into_inner() == HEALTH_SERVING).then_some(())?;
@@ -411,7 +411,7 @@ impl Client {
     /// pins the node's key.
     fn credential_headers(&self) -> Result<MetadataMap, Error> {
         let mut headers = MetadataMap::new();
-        if let Some(token) = self.shared.config.identity.token() {
+        if let Some(token) = self.shared.config.credentials.token() {
             headers.insert("authorization", token.header()?);
         }
         Ok(headers)
@@ -421,16 +421,16 @@ impl Client {
     async fn run_with_retries<'a>(&self, hedging: Hedging, attempt: &AttemptFn<'a>) -> Result<&Address, Error> {
         let headers = self.credential_headers()?;
         let mut retry = RetryState::new(self.timeout);
-        let identity = &self.shared.config.identity;
+        let credentials = &self.shared.config.credentials;
         loop {
-            let presented = identity.certified_key();
+            let presented = credentials.certified_key();
             match self.try_each_node(hedging, attempt, &headers, &mut retry).await {
                 Ok(Some(address)) => return Ok(address),
                 Ok(None) => {}
                 // Nodes reject the SVIDs of a tainted authority before the agent has replaced them.
                 Err(error) if error.reason() == Some(Reason::CredentialRejected) => {
                     let deadline = retry.deadline.min(Instant::now() + REPLACEMENT_TIMEOUT);
-                    if !identity.wait_for_replacement(&presented, deadline).await {
+                    if !credentials.wait_for_replacement(&presented, deadline).await {
                         return Err(error);
                     }
                     retry.refusal = most_informative(retry.refusal.take(), Some(error));
@@ -459,7 +459,7 @@ impl Client {
             let node = self.nodes.get(index)?;
             Some(async move {
                 let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, count));
-                let pending = attempt(node.channel(&self.shared.config.identity), headers.clone(), time_limit);
+                let pending = attempt(node.channel(&self.shared.config.credentials), headers.clone(), time_limit);
                 let result = match timeout(time_limit, pending).await {
                     Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
                     Err(_) => Err(timed_out()),
@@ -572,15 +572,15 @@ impl NodeConnection {
     fn new(address: &Address, tls: &Arc<rustls::ClientConfig>, config: &Config) -> Result<Arc<Self>, Error> {
         let connector = Connector::new(address.clone(), Arc::clone(tls)).with_keep_alive(config.keep_alive);
         let channel = tls::channel(connector.clone()).map_err(|error| Error::Setup(error.to_string()))?;
-        let channel = Mutex::new((channel, config.identity.certified_key()));
+        let channel = Mutex::new((channel, config.credentials.certified_key()));
         Ok(Arc::new(Self { address: address.clone(), connector, channel }))
     }
 
     /// Returns the channel, replacing it if the client certificate was renewed. A connection is valid only as long as
     /// the certificate from its handshake. Calls in flight keep the old connection.
-    fn channel(&self, identity: &Identity) -> Channel {
+    fn channel(&self, credentials: &Credentials) -> Channel {
         let (channel, channel_cert) = &mut *self.channel.lock();
-        let current_cert = identity.certified_key();
+        let current_cert = credentials.certified_key();
         // Creating a channel fails only for an invalid address, and `new` has already accepted this address.
         if !Arc::ptr_eq(channel_cert, &current_cert)
             && let Ok(renewed) = tls::channel(self.connector.clone())

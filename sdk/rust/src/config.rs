@@ -9,7 +9,7 @@ use transport::tls::{self, KeepAlive};
 use transport::trust::TrustCache;
 use types::SpkiHash;
 
-use crate::{Error, Identity, clock};
+use crate::{Credentials, Error, clock};
 
 /// Default timeout for a call, including retries. Long enough to outlast a failover.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ pub struct Config {
     /// API addresses, in the order in which they are first tried. Must not be empty.
     pub endpoints: Vec<Address>,
     /// The certificate or bearer token that the client authenticates with.
-    pub identity: Identity,
+    pub credentials: Credentials,
     /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. This is the client's only trust anchor.
     pub cluster_key_hash: SpkiHash,
     /// Stores the trust document between runs. If `None`, the client fetches the document when it connects.
@@ -34,10 +34,10 @@ pub struct Config {
 impl Config {
     /// Creates a configuration with a 30-second timeout and no on-disk trust cache.
     #[must_use]
-    pub fn new(endpoints: Vec<Address>, identity: impl Into<Identity>, cluster_key_hash: SpkiHash) -> Self {
+    pub fn new(endpoints: Vec<Address>, credentials: impl Into<Credentials>, cluster_key_hash: SpkiHash) -> Self {
         Self {
             endpoints,
-            identity: identity.into(),
+            credentials: credentials.into(),
             cluster_key_hash,
             trust_cache: None,
             timeout: DEFAULT_TIMEOUT,
@@ -63,9 +63,9 @@ impl Config {
             )));
         };
         let signer = dir.read_key(passphrase).map_err(setup_error)?;
-        let identity = tls::Identity::self_signed(&signer, &profile.name, clock::now())
+        let credentials = tls::Identity::self_signed(&signer, &profile.name, clock::now())
             .map_err(|error| Error::Setup(error.to_string()))?;
-        let config = Self::new(dir.endpoints(&profile), identity, profile.cluster_key_hash);
+        let config = Self::new(dir.endpoints(&profile), credentials, profile.cluster_key_hash);
         Ok(Self { trust_cache: Some(dir.trust_cache()), ..config })
     }
 }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn config_loads_identity_and_endpoints_from_dir() {
+    fn config_loads_key_and_endpoints_from_dir() {
         let base = tempfile::tempdir().expect("create temp dir");
         let dir = CredentialsDir::create(base.path().join("app")).expect("creates");
         let signer = dir.create_key(&Protection::DangerousUnencrypted).expect("creates");
@@ -94,6 +94,6 @@ mod tests {
         dir.write_profile(&profile).expect("writes");
         let config = Config::from_credentials_dir(dir.path(), &no_passphrase).expect("complete credentials");
         assert_eq!((config.endpoints, config.cluster_key_hash), (profile.endpoints, profile.cluster_key_hash));
-        assert_eq!(config.identity.spki(), ca::spki_hash(&signer.spki_der()));
+        assert_eq!(config.credentials.spki(), ca::spki_hash(&signer.spki_der()));
     }
 }

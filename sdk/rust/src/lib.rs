@@ -3,7 +3,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | Connect | [`Client::connect`], with a [`Config`] and an [`Identity`] |
+//! | Connect | [`Client::connect`], with a [`Config`] and [`Credentials`] |
 //! | Encrypt values, streams and files | [`envelope`] |
 //! | Sign messages of any length | [`signing`] |
 //! | Call any RPC | [`api`], with the messages in [`proto`]; also see [`batch`] and [`recipient`] |
@@ -23,10 +23,10 @@ mod bootstrap;
 mod client;
 mod clock;
 mod config;
+mod credentials;
 mod error;
 mod freshness;
 mod hedge;
-mod identity;
 mod retry_policy;
 mod svid_auth;
 
@@ -46,13 +46,13 @@ pub use ca::certificate_request;
 pub use ca::pki::{IssuerKey as CertificateKey, IssuerKeyType as CertificateKeyType};
 pub use client::{Client, ResponseFuture, ResponseStream};
 pub use config::Config;
+pub use credentials::Credentials;
 /// A byte buffer for secrets that is zeroized on drop.
 pub use crypto::SecretBytes;
 /// Wraps keys for import and unwraps exported keys.
 pub use crypto::key_wrap;
 pub use error::{Error, NodeFailure};
 pub use freshness::IndexToken;
-pub use identity::Identity;
 pub use transport::credentials::PassphraseSource;
 pub use transport::tls::KeepAlive;
 pub use transport::{Address, AddressError, batch};

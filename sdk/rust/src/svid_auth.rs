@@ -8,12 +8,12 @@ use tokio::sync::watch;
 use transport::tls;
 use types::{Reason, SpiffeId};
 
-use crate::identity::Identity;
+use crate::credentials::Credentials;
 use crate::retry_policy::backoff;
 use crate::workload::{WorkloadError, X509SvidStream, watch_x509};
 
-impl Identity {
-    /// Creates an identity from this process's X.509-SVID, fetched from the agent at `socket`. Uses the SVID for `id`,
+impl Credentials {
+    /// Creates credentials from this process's X.509-SVID, fetched from the agent at `socket`. Uses the SVID for `id`,
     /// or the current default SVID if `id` is `None`. The SPIFFE ID never changes afterward.
     ///
     /// A background task picks up renewals until the last clone is dropped, and reconnects if the agent restarts. While
@@ -26,15 +26,15 @@ impl Identity {
     pub fn from_workload_api(socket: &Path, id: Option<&SpiffeId>) -> BoxFuture<'static, Result<Self, WorkloadError>> {
         let mut source = SvidSource { socket: socket.to_owned(), id: id.map(ToString::to_string), stream: None };
         Box::pin(async move {
-            let (identity, renewals) = Self::renewable(source.next().await?);
-            let (identity, refusals) = identity.renewed_by_agent();
+            let (credentials, renewals) = Self::renewable(source.next().await?);
+            let (credentials, refusals) = credentials.renewed_by_agent();
             tokio::spawn(async move {
                 tokio::select! {
                     () = renewals.closed() => {}
                     () = source.watch_renewals(&renewals, &refusals) => {}
                 }
             });
-            Ok(identity)
+            Ok(credentials)
         })
     }
 }

@@ -7,6 +7,7 @@ use crypto::sign::P256Signer;
 use launcher::{Node, NodeConfig, WAIT_TIMEOUT, now};
 use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemTokenRequest};
 use proto::cluster::v1 as wire;
+use tokio_rustls::rustls::client::ResolvesClientCert;
 use tonic::transport::Channel;
 use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 use types::{SpkiHash, limits};
@@ -148,11 +149,11 @@ pub(crate) fn new_nodes(base_dir: &Path, count: usize) -> Result<Vec<Node>, BoxE
 
 /// Creates a raw channel to a server whose key is one of `pins`.
 pub(crate) fn pinned_channel(
-    identity: &Identity,
+    credentials: &(impl ResolvesClientCert + Clone + 'static),
     address: Address,
     pins: impl Iterator<Item = SpkiHash>,
 ) -> Result<Channel, BoxError> {
-    let tls = client_config(identity, PinnedServerVerifier::new(PinSet::new(pins)))?;
+    let tls = client_config(credentials, PinnedServerVerifier::new(PinSet::new(pins)))?;
     Ok(channel(Connector::new(address, tls.into()))?)
 }
 

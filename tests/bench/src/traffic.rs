@@ -27,7 +27,7 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 pub(crate) struct TrafficArguments {
     /// Credentials directory with an unencrypted key
     #[arg(long)]
-    identity: PathBuf,
+    credentials: PathBuf,
     /// Comma-separated API addresses, which get equal shares of the calls
     #[arg(long)]
     addr: String,
@@ -45,10 +45,10 @@ pub(crate) struct TrafficArguments {
 /// Encrypts and decrypts with a new context each time, without retries. Prints the successful calls as JSON.
 pub(crate) async fn use_key(arguments: &TrafficArguments) -> Result<(), BoxError> {
     let no_passphrase = || -> Result<SecretBytes, String> { Err("the key must not be encrypted".to_owned()) };
-    let mut config = Config::from_credentials_dir(&arguments.identity, &no_passphrase)?;
+    let mut config = Config::from_credentials_dir(&arguments.credentials, &no_passphrase)?;
     config.endpoints = Address::parse_list(&arguments.addr)?;
     let trust = Client::connect(config.clone()).await?.trust_document();
-    let connect = |address: &Address| pinned_channel(&config.identity, address.clone(), trust.pins());
+    let connect = |address: &Address| pinned_channel(&config.credentials, address.clone(), trust.pins());
     let channels = RoundRobin::from_items(config.endpoints.iter().map(connect).collect::<Result<Vec<Channel>, _>>()?);
     let (namespace, _) = arguments.key.split_once("/keys/").ok_or("--key must be namespaces/NAME/keys/NAME")?;
 

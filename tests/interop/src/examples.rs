@@ -7,7 +7,7 @@ use chancery_client::envelope::{
 };
 use chancery_client::proto::kms::v1::{CreateKeyRequest, DecryptStreamStart, DisableKeyRequest, EncryptStreamStart};
 use chancery_client::workload::socket_path;
-use chancery_client::{Client, Config, Identity, Reason, SpiffeId};
+use chancery_client::{Client, Config, Credentials, Reason, SpiffeId};
 
 use crate::dev::DevCluster;
 use agent_tests::eventually;
@@ -72,7 +72,7 @@ async fn check_workload_client(dev: &DevCluster, cluster_key: &str, id: &str, ke
     eventually("a call to succeed after the quarantine is released", try_call).await;
 
     let (socket, other) = (dev.socket(), SpiffeId::parse(&format!("{id}/other")).expect("invalid SPIFFE ID"));
-    let error = Identity::from_workload_api(&socket, Some(&other))
+    let error = Credentials::from_workload_api(&socket, Some(&other))
         .await
         .expect_err("workload should not get another SPIFFE ID");
     assert!(error.to_string().contains(&format!("no SVID for {other}")), "{error}");

@@ -5,7 +5,7 @@ mod oidc;
 
 use chancery_client::proto::access::v1::{GetLoginOptionsRequest, LoginOption, LogoutRequest};
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
-use chancery_client::{BearerToken, Client, Config, Error, Identity};
+use chancery_client::{BearerToken, Client, Config, Credentials, Error};
 use clap::Args;
 use serde_json::json;
 use transport::credentials::{CredentialsDir, Profile};
@@ -47,7 +47,7 @@ pub(crate) struct LoginArgs {
 pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failure> {
     context.require_saved_credential("auth login")?;
     let saved = context.saved_cluster()?;
-    let config = context.config(Identity::anonymous(), saved.as_ref())?;
+    let config = context.config(Credentials::anonymous(), saved.as_ref())?;
     let dir = CredentialsDir::create(context.credentials_dir()?)?;
     if dir.has_key() {
         let message = format!("`{}` holds an operator key, and cannot also hold a login", dir.path().display());
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     })?;
     dir.write_login(&token)?;
     let config = Config { trust_cache: Some(dir.trust_cache()), ..config };
-    let with_token = |token| Config { identity: Identity::bearer(token), ..config.clone() };
+    let with_token = |token| Config { credentials: Credentials::bearer(token), ..config.clone() };
     if let Some(previous) = previous
         && let Err(failure) = revoke(with_token(previous), context).await
     {
@@ -109,7 +109,7 @@ pub(crate) async fn logout(context: &Context) -> Result<(), Failure> {
     let (Some((dir, profile)), Some(token)) = (&saved, token) else {
         return context.print_as(&json!({ "principal": null }), "not logged in");
     };
-    let config = context.config(Identity::bearer(token), saved.as_ref())?;
+    let config = context.config(Credentials::bearer(token), saved.as_ref())?;
     revoke(config, context).await.map_err(|failure| failure.append("the login is still saved"))?;
     if !context.dry_run() {
         dir.remove_login()?;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use agent::{AgentError, Config};
 use agent_tests::{Cluster, eventually, own_uid, soon};
-use chancery_client::Identity;
+use chancery_client::Credentials;
 use proto::rpc::RpcChannel as _;
 use proto::workload::{X509svid, X509svidRequest};
 use tokio::sync::oneshot;
@@ -139,7 +139,7 @@ async fn client_reconnects_and_keeps_spiffe_id() {
     let agent = start(dir.path(), Some(node.token()));
     agent.wait_for_svid(dir.path()).await;
     let socket = dir.path().join("agent.sock");
-    let identity = Identity::from_workload_api(&socket, None).await.expect("fetch workload identity");
+    let identity = Credentials::from_workload_api(&socket, None).await.expect("fetch workload identity");
     let first = identity.spki();
     agent.stop().await;
     // Without the cache the agent generates new keys. The older entry becomes the default identity.
@@ -150,7 +150,7 @@ async fn client_reconnects_and_keeps_spiffe_id() {
     let is_default = || async { (restarted.wait_for_svid(dir.path()).await.hint == "other").then_some(()) };
     eventually("the new entry is the default", is_default).await;
     let named =
-        Identity::from_workload_api(&socket, Some(&node.cluster.id("api"))).await.expect("fetch workload identity");
+        Credentials::from_workload_api(&socket, Some(&node.cluster.id("api"))).await.expect("fetch workload identity");
     assert_eq!(identity.spki(), named.spki());
     restarted.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Output, Stdio};
 
-use chancery_client::{BearerToken, Client, Config, Identity};
+use chancery_client::{BearerToken, Client, Config, Credentials};
 use proto::kms::v1::EncryptStreamStart;
 use transport::credentials::{CredentialsDir, Profile};
 
@@ -54,7 +54,7 @@ async fn token_authenticates_until_revoked() {
     );
     assert_fails(&cluster.cli(&cluster.root, &["auth", "login"]), 5, "holds an operator key");
 
-    let identity = Identity::bearer(BearerToken::from_file(&path).expect("reads"));
+    let identity = Credentials::bearer(BearerToken::from_file(&path).expect("reads"));
     let client = Client::connect(Config::new(vec![address.clone()], identity, cluster.key_hash)).await;
     let (crypto, start) = (client.expect("connects").crypto(), EncryptStreamStart { name: key, ..Default::default() });
     crypto.encrypt_stream(start, b"order".as_slice(), tokio::io::sink()).await.expect("a stream carries the token");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chancery_client::{BearerToken, Client, Config, Identity};
+use chancery_client::{BearerToken, Client, Config, Credentials};
 use crypto::sign::P256Signer;
 use proto::access::v1 as access;
 use proto::cluster::v1 as wire;
@@ -208,7 +208,11 @@ async fn scim_client(fixture: &BackupFixture) -> Client {
     let token = BearerToken::new(created["token"].as_str().expect("a token").as_bytes()).expect("valid token");
     let config = Config {
         timeout: WAIT_TIMEOUT,
-        ..Config::new(vec![fixture.cluster.nodes[0].api_address()], Identity::bearer(token), fixture.cluster.key_hash)
+        ..Config::new(
+            vec![fixture.cluster.nodes[0].api_address()],
+            Credentials::bearer(token),
+            fixture.cluster.key_hash,
+        )
     };
     Client::connect(config).await.expect("connects")
 }

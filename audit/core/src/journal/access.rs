@@ -183,3 +183,17 @@ impl AccessEvent {
         hex::encode(crypto::hash::sha256(text.as_bytes()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hash_of_a_providers_group_matches_existing_journals() {
+        let member = Member::parse("identityProviders/corp/groups/SRE").expect("valid member");
+        assert_eq!(
+            AccessEvent::member_hash(&member),
+            "463fd55f5311ae2050c95fbfd47b489514ccf5fd090e28c90e30977c85ca2c68"
+        );
+    }
+}

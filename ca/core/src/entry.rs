@@ -12,7 +12,7 @@ use types::limits::{
 };
 use types::path_prefixes::is_under;
 use types::{
-    AgentName, Labels, MeshMode, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain,
+    AgentName, Cause, Labels, MeshMode, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain,
 };
 
 use crate::{DnsName, Pattern, Template, TemplateValues};
@@ -345,7 +345,8 @@ impl NamespaceGrant<'_> {
             Some(name) => Err(Refusal::new(
                 Reason::OutsideNamespace,
                 format!("DNS name `{name}` is not under a suffix granted to namespace `{}`", self.namespace),
-            )),
+            )
+            .with_cause(Cause::DnsSuffixNotGranted)),
         }
     }
 
@@ -358,7 +359,7 @@ impl NamespaceGrant<'_> {
         let others = if path_prefixes.is_empty() { "" } else { " or under one of its path prefixes" };
         let own = format!("spiffe://{trust_domain}/ns/{namespace}/");
         let message = format!("`{id}` is outside namespace `{namespace}`: use an ID under `{own}`{others}");
-        Refusal::new(Reason::OutsideNamespace, message)
+        Refusal::new(Reason::OutsideNamespace, message).with_cause(Cause::IdOutsideNamespace)
     }
 }
 

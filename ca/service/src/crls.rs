@@ -16,7 +16,7 @@ use state::State;
 use state::rows::{CertificateIssuer, CertificateIssuerVersion};
 use tokio::sync::Mutex;
 use types::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
-use types::{CertificateIssuerName, Reason, Refusal, Revision, SpkiHash, Time};
+use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, Revision, SpkiHash, Time};
 
 /// A stalled connection keeps only the chunks in its send buffer in memory.
 const CHUNK_BYTES: usize = 4_096;
@@ -167,7 +167,8 @@ fn select<'a>(
     name: &CertificateIssuerName,
     version: Option<u32>,
 ) -> Result<(&'a CertificateIssuer, Vec<Version<'a>>), Refusal> {
-    let issuer = state.certificate_issuer(name).ok_or_else(|| Refusal::not_found("certificate issuer", name))?;
+    let issuer =
+        state.certificate_issuer(name).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))?;
     let all = issuer.versions.iter().map(|(number, row)| (*number, row));
     let versions: Vec<Version<'a>> =
         all.filter(|(number, row)| row.chain.is_some() && version.is_none_or(|wanted| wanted == *number)).collect();

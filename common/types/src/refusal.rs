@@ -1,10 +1,12 @@
-//! Refusals: expected error responses, as opposed to faults. Callers match on the reason.
+//! Refusals: expected error responses, as opposed to faults. Callers match on the reason and the cause, never on the
+//! message.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::REFUSAL_MESSAGE_BYTES_MAX;
+use crate::{Cause, Millis, ResourceKind};
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident = $text:literal;)*) => {
@@ -143,40 +145,64 @@ pub struct Refusal {
     pub reason: Reason,
     /// The human-readable message: lowercase, without a final period, with user input in backticks.
     pub message: String,
+    /// Boxed, to keep every `Result` with a refusal small.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<Box<Cause>>,
 }
 
 impl Refusal {
     /// Creates a refusal.
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self { reason, message: shorten(message.into()) }
+        Self { reason, message: shorten(message.into()), cause: None }
     }
 
     /// Creates the refusal used both for a missing resource and for one that the caller may not see.
     #[must_use]
-    pub fn not_found(kind: &str, name: &impl std::fmt::Display) -> Self {
+    pub fn not_found(kind: ResourceKind, name: &impl std::fmt::Display) -> Self {
         Self::new(Reason::NotFound, format!("{kind} `{name}` was not found, or you may not see it"))
+            .with_cause(Cause::NotFound(kind))
     }
 
-    /// Creates a [`Reason::RateLimited`] refusal. The delay is rounded up to milliseconds and ends the message, so that
-    /// it reaches the user through every node and client that passes the refusal on.
+    /// Creates a [`Reason::RateLimited`] refusal. The delay is rounded up to milliseconds, and also ends the message.
     #[must_use]
     pub fn rate_limited(message: &str, delay: Duration) -> Self {
-        let millis = delay.as_nanos().div_ceil(1_000_000).max(1);
+        let millis = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1);
         Self::new(Reason::RateLimited, format!("{message}; retry in {millis}ms"))
+            .with_cause(Cause::RetryAfter(Millis(millis)))
+    }
+
+    /// Returns the cause, which only some refusals have.
+    #[must_use]
+    pub fn cause(&self) -> Option<Cause> {
+        self.cause.as_deref().copied()
     }
 
     /// Returns the delay of a refusal created by [`Refusal::rate_limited`].
     #[must_use]
     pub fn retry_delay(&self) -> Option<Duration> {
-        let (_, delay) = self.message.rsplit_once("; retry in ").filter(|_| self.reason == Reason::RateLimited)?;
-        delay.strip_suffix("ms")?.parse().ok().map(Duration::from_millis)
+        match self.cause()? {
+            Cause::RetryAfter(delay) => Some(delay.to_std()),
+            _ => None,
+        }
+    }
+
+    /// Replaces the cause.
+    #[must_use]
+    pub fn with_cause(self, cause: impl Into<Option<Cause>>) -> Self {
+        Self { cause: cause.into().map(Box::new), ..self }
+    }
+
+    /// Replaces the reason, and keeps the message and the cause.
+    #[must_use]
+    pub fn with_reason(self, reason: Reason) -> Self {
+        Self { reason, ..self }
     }
 
     /// Prefixes the message with `name`, to identify one item among several.
     #[must_use]
     pub fn with_prefix(self, name: &impl std::fmt::Display) -> Self {
-        Self::new(self.reason, format!("{name}: {}", self.message))
+        Self { message: shorten(format!("{name}: {}", self.message)), ..self }
     }
 }
 
@@ -204,6 +230,13 @@ impl std::error::Error for Refusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn delay_comes_from_the_cause_and_survives_a_prefix() {
+        let refusal = Refusal::rate_limited("slow down", Duration::from_micros(1_500)).with_prefix(&"item");
+        assert_eq!(refusal.retry_delay(), Some(Duration::from_millis(2)));
+        assert_eq!(Refusal::new(Reason::RateLimited, refusal.message).retry_delay(), None);
+    }
 
     #[test]
     fn messages_that_quote_long_input_are_shortened() {

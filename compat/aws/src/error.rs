@@ -45,7 +45,7 @@ impl From<Refusal> for Error {
 }
 
 impl From<HttpError> for Error {
-    fn from(HttpError { status, refusal: Refusal { reason, message }, .. }: HttpError) -> Self {
+    fn from(HttpError { status, refusal: Refusal { reason, message, .. }, .. }: HttpError) -> Self {
         let name = match reason {
             Reason::NotFound => "NotFoundException",
             Reason::PermissionDenied

@@ -7,7 +7,7 @@ use kms::vault::Derivation;
 use kms::{Algorithm, Origin, VersionState};
 use proto::kms::v1 as wire;
 use state::State;
-use types::{AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, Time};
+use types::{AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind, Time};
 
 use crate::client::Client;
 use crate::request::{Request, requests};
@@ -93,7 +93,9 @@ impl Client<'_> {
         };
         let key = match find(self.state()?) {
             Some(key) => key,
-            None => find(self.fresh_state().await?).ok_or_else(|| Refusal::not_found("key", &created.name))?,
+            None => {
+                find(self.fresh_state().await?).ok_or_else(|| Refusal::not_found(ResourceKind::Key, &created.name))?
+            }
         };
         Ok((key, created))
     }

@@ -14,7 +14,7 @@ use proto::compat::v1 as wire;
 use state::rows::{Mount, MountKind, MountSettings};
 use state::{Command, MountCommand, Reply, State};
 use types::limits::MOUNT_PATH_BYTES_MAX;
-use types::{Action, Millis, Reason, Refusal};
+use types::{Action, Millis, Reason, Refusal, ResourceKind};
 
 use crate::VaultFeature;
 
@@ -125,7 +125,7 @@ fn required(mount: Option<&wire::Mount>) -> Result<&wire::Mount, Refusal> {
 }
 
 fn find<'a>(state: &'a State, path: &str) -> Result<&'a Mount, Refusal> {
-    state.mount(path).ok_or_else(|| Refusal::not_found("mount", &format!("{path:.MOUNT_PATH_BYTES_MAX$}")))
+    state.mount(path).ok_or_else(|| Refusal::not_found(ResourceKind::Mount, &format!("{path:.MOUNT_PATH_BYTES_MAX$}")))
 }
 
 fn settings(mount: &wire::Mount) -> Result<MountSettings, Refusal> {

@@ -107,7 +107,7 @@ impl From<Refusal> for Error {
 
 impl From<HttpError> for Error {
     fn from(HttpError { status, refusal, header }: HttpError) -> Self {
-        let Refusal { reason, mut message } = refusal;
+        let Refusal { reason, mut message, .. } = refusal;
         let status = match reason {
             // The Vault Agent logs in again when it sees these words.
             Reason::CredentialRejected => {

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
-use types::{Millis, Reason, Refusal, Time};
+use types::{Cause, Millis, Reason, Refusal, Time};
 
 use crate::refusals;
 
@@ -48,5 +48,5 @@ pub fn waiting_period(requested: Option<Millis>, min_period: Millis) -> Result<M
 #[must_use]
 pub fn deletion_protected() -> Refusal {
     let message = "the key has deletion protection: check with the person who enabled it, then turn it off";
-    Refusal::new(Reason::PreconditionFailed, message)
+    Refusal::new(Reason::PreconditionFailed, message).with_cause(Cause::DeletionProtection)
 }

@@ -8,7 +8,7 @@ use kernel::node::unsealed::UnsealedNode;
 use kms::WrappedMaterial;
 use kms::wrapping::MaterialWrapContext;
 use state::{Command, KeyCommand, State};
-use types::{KeyName, NamespaceName, Refusal};
+use types::{KeyName, NamespaceName, Refusal, ResourceKind};
 
 /// Generates material for a key's next version if its algorithm is slow to generate. Otherwise returns `None`.
 ///
@@ -54,9 +54,9 @@ pub(crate) fn add_version_command(
     cause: kms::RotationCause,
     wrap_material: impl FnOnce(WrappedKek<'_>, MaterialWrapContext<'_>) -> Result<WrappedMaterial, Refusal>,
 ) -> Result<Command, Refusal> {
-    let key = state.key(namespace, name).ok_or_else(|| Refusal::not_found("key", name))?;
+    let key = state.key(namespace, name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
     key.check_usable()?;
-    let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("key", name))?;
+    let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
     state.check_not_closed(namespace)?;
     let binding =
         MaterialWrapContext { namespace, key_id: key.id, version: key.next_version()?, algorithm: key.algorithm };

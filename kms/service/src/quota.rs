@@ -15,7 +15,7 @@ use kms::{Key, KeyVersion, Usage, VersionUsage};
 use parking_lot::{Mutex, MutexGuard};
 use state::{Command, Reply, State, UsageCommand};
 use tokio::sync::{Notify, mpsc};
-use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
 
 use crate::metrics::{KmsMetrics, UsageCounters};
 
@@ -389,8 +389,10 @@ async fn request_block(
     let FetchRequest { namespace, name, version, .. } = request;
     {
         let state = unsealed.state();
-        let key = state.key(namespace, name).ok_or_else(|| Refusal::not_found("key", name))?;
-        let row = state.key_version(&key.id, *version).ok_or_else(|| Refusal::not_found("key version", version))?;
+        let key = state.key(namespace, name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
+        let row = state
+            .key_version(&key.id, *version)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, version))?;
         state.check_usable(namespace)?;
         check_within_limit(&state, key, (*version, row), min_amount).map_err(map_limits_removed)?;
     }

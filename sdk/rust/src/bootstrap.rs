@@ -17,7 +17,7 @@ use types::SpkiHash;
 
 use crate::config::Config;
 use crate::credentials::Credentials;
-use crate::error::{Error, NodeFailure};
+use crate::error::{Error, NodeFailure, NodeFailureKind};
 use crate::retry_policy::{RetryDecision, classify, timed_out};
 
 /// Result of trying every endpoint once.
@@ -57,25 +57,27 @@ pub(crate) async fn fetch_from_any(
     let mut refusal = None;
     for address in &config.endpoints {
         let fetched = fetch(address, &config.credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
-        let message = match fetched {
+        let (kind, message) = match fetched {
             Ok(document) => return Ok(FetchOutcome::Document(Box::new(document))),
             Err(FetchError::Setup(error)) => return Err(error),
             Err(FetchError::Untrusted(error)) => {
                 any_reachable = true;
                 let message = error.to_string();
                 trust_error = Some(error);
-                message
+                (NodeFailureKind::Other, message)
             }
-            Err(FetchError::Request(RetryDecision::Retry { message, unreachable, .. })) => {
+            Err(FetchError::Request(RetryDecision::Retry { kind, message, unreachable, .. })) => {
                 any_reachable |= !unreachable;
-                message
+                (kind, message)
             }
             Err(FetchError::Request(RetryDecision::Sealed)) => {
                 sealed_count += 1;
                 any_reachable = true;
-                "sealed".to_owned()
+                (NodeFailureKind::Sealed, "sealed".to_owned())
             }
-            Err(FetchError::Request(RetryDecision::UntrustedKey)) => "the node's key is not pinned".to_owned(),
+            Err(FetchError::Request(RetryDecision::UntrustedKey)) => {
+                (NodeFailureKind::Other, "the node's key is not pinned".to_owned())
+            }
             Err(FetchError::Request(
                 RetryDecision::Fail(error)
                 | RetryDecision::NotInitialized(error)
@@ -84,10 +86,10 @@ pub(crate) async fn fetch_from_any(
                 // The server is not authenticated. It may be a removed node, which must not hide the others.
                 let message = error.to_string();
                 refusal = refusal.or(Some(error));
-                message
+                (NodeFailureKind::Other, message)
             }
         };
-        failures.push(NodeFailure { address: address.clone(), message });
+        failures.push(NodeFailure { address: address.clone(), kind, message });
     }
     match refusal.or_else(|| trust_error.map(Error::from)) {
         Some(error) => Err(error),

@@ -28,7 +28,7 @@ use types::{Reason, Refusal};
 use crate::bootstrap::{self, FetchOutcome};
 use crate::config::Config;
 use crate::credentials::Credentials;
-use crate::error::{Error, NodeFailure};
+use crate::error::{Error, NodeFailure, NodeFailureKind};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
@@ -493,14 +493,15 @@ impl Client {
                 RetryDecision::Fail(error) => return Err(final_error.unwrap_or(error)),
                 RetryDecision::Sealed => {
                     sealed_count += 1;
-                    retry.record_failure(node, "sealed".to_owned());
+                    retry.record_failure(node, NodeFailureKind::Sealed, "sealed".to_owned());
                 }
                 RetryDecision::NotInitialized(error) => {
-                    retry.record_failure(node, error.to_string());
+                    retry.record_failure(node, NodeFailureKind::Other, error.to_string());
                     uninitialized.push(error);
                 }
                 RetryDecision::UntrustedKey => {
-                    retry.record_failure(node, "the node's key is not in the cluster's trust document".to_owned());
+                    let message = "the node's key is not in the cluster's trust document".to_owned();
+                    retry.record_failure(node, NodeFailureKind::Other, message);
                     retry.refresh_trust_once(self).await?;
                 }
                 RetryDecision::RateLimited { error, retry_after } => {
@@ -509,8 +510,8 @@ impl Client {
                     retry.retry_after = retry.retry_after.max(retry_after);
                     is_rate_limited = true;
                 }
-                RetryDecision::Retry { message, refusal, retry_after, .. } => {
-                    retry.record_failure(node, message);
+                RetryDecision::Retry { kind, message, refusal, retry_after, .. } => {
+                    retry.record_failure(node, kind, message);
                     retry.refusal = most_informative(retry.refusal.take(), refusal);
                     retry.retry_after = retry.retry_after.max(retry_after.unwrap_or_default());
                 }
@@ -613,8 +614,8 @@ impl RetryState {
         }
     }
 
-    fn record_failure(&mut self, node: &NodeConnection, message: String) {
-        self.failures.push(NodeFailure { address: node.address.clone(), message });
+    fn record_failure(&mut self, node: &NodeConnection, kind: NodeFailureKind, message: String) {
+        self.failures.push(NodeFailure { address: node.address.clone(), kind, message });
     }
 
     async fn refresh_trust_once(&mut self, client: &Client) -> Result<(), Error> {
@@ -678,7 +679,7 @@ impl<A: Message + Default> ResponseStream<A> {
 fn verify_response<A: Checksummed>(response: A) -> Result<A, Status> {
     match response.verify_checksums() {
         Ok(()) => Ok(response),
-        Err(Refusal { reason, message }) => {
+        Err(Refusal { reason, message, .. }) => {
             let details = ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []);
             Err(Status::with_error_details(Code::Aborted, message, details))
         }

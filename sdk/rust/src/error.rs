@@ -1,11 +1,10 @@
 //! Errors returned by client calls.
 
 use tonic::{Code, Status};
-use tonic_types::StatusExt as _;
 use transport::Address;
-use transport::status::{ERROR_DOMAIN, reason_from_code};
+use transport::status::{reason_from_code, refusal};
 use transport::trust::TrustError;
-use types::{Reason, Refusal};
+use types::{Cause, Reason, Refusal};
 
 /// An error from a client call. [`Error::Refused`] is the service's decision; the other variants mean that no node
 /// could serve the call.
@@ -41,8 +40,21 @@ pub enum Error {
 pub struct NodeFailure {
     /// The node's address.
     pub address: Address,
+    /// How the attempt failed.
+    pub kind: NodeFailureKind,
     /// A description of the failure.
     pub message: String,
+}
+
+/// How an attempt on one node failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NodeFailureKind {
+    /// The node is sealed.
+    Sealed,
+    /// The node did not respond in time.
+    TimedOut,
+    /// Any other failure.
+    Other,
 }
 
 impl Error {
@@ -53,6 +65,15 @@ impl Error {
             Self::Refused { refusal, .. } => Some(refusal.reason),
             Self::AllSealed { .. } => Some(Reason::Sealed),
             Self::Unreachable { .. } | Self::Interrupted(_) | Self::Trust(_) | Self::Setup(_) => None,
+        }
+    }
+
+    /// Returns the cause of a refusal, which tells apart refusals with the same reason. Only some have one.
+    #[must_use]
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Refused { refusal, .. } => refusal.cause(),
+            _ => None,
         }
     }
 
@@ -86,15 +107,9 @@ impl Error {
     /// from its code.
     #[must_use]
     pub fn from_status(status: &Status) -> Self {
-        let reason = reason_from_details(status).unwrap_or_else(|| reason_from_code(status.code()));
-        Self::Refused { refusal: Refusal::new(reason, status.message()), code: status.code() }
+        let from_code = || Refusal::new(reason_from_code(status.code()), status.message());
+        Self::Refused { refusal: refusal(status).unwrap_or_else(from_code), code: status.code() }
     }
-}
-
-/// Returns the Chancery reason in a status, or `None` if the status came from the transport or a proxy.
-pub(crate) fn reason_from_details(status: &Status) -> Option<Reason> {
-    let info = status.get_details_error_info()?;
-    if info.domain == ERROR_DOMAIN { Reason::parse(&info.reason) } else { None }
 }
 
 impl std::fmt::Display for Error {
@@ -107,7 +122,7 @@ impl std::fmt::Display for Error {
             }
             Self::Unreachable { failures } => {
                 f.write_str("no node responded")?;
-                for (n, NodeFailure { address, message: detail }) in failures.iter().enumerate() {
+                for (n, NodeFailure { address, message: detail, .. }) in failures.iter().enumerate() {
                     write!(f, "{} {address}: {detail}", if n == 0 { ":" } else { ";" })?;
                 }
                 Ok(())
@@ -136,7 +151,8 @@ impl From<TrustError> for Error {
 
 #[cfg(test)]
 mod tests {
-    use tonic_types::ErrorDetails;
+    use tonic_types::{ErrorDetails, StatusExt as _};
+    use transport::status::ERROR_DOMAIN;
 
     use super::*;
 
@@ -150,7 +166,7 @@ mod tests {
         let error = Error::from_status(&status(Code::Unavailable, "NODE_NOT_READY", ERROR_DOMAIN));
         assert_eq!(error.reason(), Some(Reason::NodeNotReady));
         assert_eq!(error.to_string(), "key `x` was not found (NODE_NOT_READY)");
-        assert_eq!(reason_from_details(&status(Code::Unavailable, "SEALED", "elsewhere")), None);
+        assert_eq!(refusal(&status(Code::Unavailable, "SEALED", "elsewhere")), None);
         let foreign = Error::from_status(&Status::permission_denied("no"));
         assert_eq!(foreign.reason(), Some(Reason::PermissionDenied));
     }
@@ -168,6 +184,7 @@ mod tests {
     fn unreachable_message_lists_every_node() {
         let failure = |port, message: &str| NodeFailure {
             address: Address::parse(&format!("127.0.0.1:{port}")).expect("valid address"),
+            kind: NodeFailureKind::Other,
             message: message.to_owned(),
         };
         let error = Error::Unreachable { failures: vec![failure(1, "a"), failure(2, "b")] };

@@ -51,10 +51,10 @@ pub use credentials::Credentials;
 pub use crypto::SecretBytes;
 /// Wraps keys for import and unwraps exported keys.
 pub use crypto::key_wrap;
-pub use error::{Error, NodeFailure};
+pub use error::{Error, NodeFailure, NodeFailureKind};
 pub use freshness::IndexToken;
 pub use transport::credentials::PassphraseSource;
 pub use transport::tls::KeepAlive;
 pub use transport::{Address, AddressError, batch};
 /// Name, identifier and error types used in the public API.
-pub use types::{NamespaceName, Reason, Refusal, SpiffeId, SpkiHash};
+pub use types::{Cause, NamespaceName, Reason, Refusal, ResourceKind, SpiffeId, SpkiHash};

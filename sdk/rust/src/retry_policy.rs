@@ -8,7 +8,7 @@ use tonic_types::StatusExt as _;
 use transport::tls::{ConnectFailure, ConnectFailureKind};
 use types::Reason;
 
-use crate::error::{Error, reason_from_details};
+use crate::error::{Error, NodeFailureKind};
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -24,6 +24,7 @@ pub(crate) enum RetryDecision {
     NotInitialized(Error),
     /// Another node, or this one later, may succeed. The refusal is returned if none does.
     Retry {
+        kind: NodeFailureKind,
         message: String,
         refusal: Option<Error>,
         /// Minimum retry delay requested by the node.
@@ -39,8 +40,8 @@ pub(crate) enum RetryDecision {
 
 /// Classifies a failed attempt from its status and the connector's last failure.
 pub(crate) fn classify(status: &Status, connect_failure: Option<ConnectFailure>) -> RetryDecision {
-    if let Some(reason) = reason_from_details(status) {
-        return classify_refusal(reason, status);
+    if let Some(refusal) = transport::status::refusal(status) {
+        return classify_refusal(refusal.reason, status);
     }
     // A status without a Chancery reason came from the transport.
     match (status.code(), connect_failure) {
@@ -49,14 +50,19 @@ pub(crate) fn classify(status: &Status, connect_failure: Option<ConnectFailure>)
             Some(ConnectFailure { kind, message }),
         ) => match kind {
             ConnectFailureKind::UntrustedKey => RetryDecision::UntrustedKey,
-            ConnectFailureKind::Unreachable => retry(message, None, true),
-            ConnectFailureKind::Handshake => retry(message, None, false),
+            ConnectFailureKind::Unreachable => retry(NodeFailureKind::Other, message, true),
+            ConnectFailureKind::TimedOut => retry(NodeFailureKind::TimedOut, message, true),
+            ConnectFailureKind::Handshake => retry(NodeFailureKind::Other, message, false),
         },
-        (Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Aborted, _) => {
-            retry(describe_transport_error(status), None, false)
+        // tonic reports an expired timeout as `Cancelled`.
+        (Code::Cancelled | Code::DeadlineExceeded, _) => {
+            retry(NodeFailureKind::TimedOut, describe_transport_error(status), false)
+        }
+        (Code::Unavailable | Code::Unknown | Code::Aborted, _) => {
+            retry(NodeFailureKind::Other, describe_transport_error(status), false)
         }
         (Code::Internal, None) if std::error::Error::source(status).is_some() => {
-            retry(describe_transport_error(status), None, false)
+            retry(NodeFailureKind::Other, describe_transport_error(status), false)
         }
         _ => RetryDecision::Fail(Error::from_status(status)),
     }
@@ -64,7 +70,7 @@ pub(crate) fn classify(status: &Status, connect_failure: Option<ConnectFailure>)
 
 /// Returns the decision for an attempt that timed out.
 pub(crate) fn timed_out() -> RetryDecision {
-    retry("no response in time".to_owned(), None, false)
+    retry(NodeFailureKind::TimedOut, "no response in time".to_owned(), false)
 }
 
 /// Chooses the error to report if all attempts fail. Returns `newer`, unless `older` says that the change was committed
@@ -105,6 +111,7 @@ fn classify_refusal(reason: Reason, status: &Status) -> RetryDecision {
         | Reason::JournalPending
         | Reason::DiskFull
         | Reason::ChecksumMismatch => RetryDecision::Retry {
+            kind: NodeFailureKind::Other,
             message: error.to_string(),
             refusal: Some(error),
             retry_after: status.get_details_retry_info().and_then(|info| info.retry_delay),
@@ -114,8 +121,8 @@ fn classify_refusal(reason: Reason, status: &Status) -> RetryDecision {
     }
 }
 
-fn retry(message: String, refusal: Option<Error>, unreachable: bool) -> RetryDecision {
-    RetryDecision::Retry { message, refusal, retry_after: None, unreachable }
+fn retry(kind: NodeFailureKind, message: String, unreachable: bool) -> RetryDecision {
+    RetryDecision::Retry { kind, message, refusal: None, retry_after: None, unreachable }
 }
 
 /// Describes a transport failure by its innermost cause, which says more than tonic's "transport error".
@@ -190,6 +197,15 @@ mod tests {
         }
         assert_eq!(name(&classify(&Status::unimplemented(""), None)), "final");
         assert_eq!(name(&classify(&Status::internal("bug"), None)), "final");
+    }
+
+    #[test]
+    fn timeouts_are_told_apart_from_other_failures() {
+        let is_timeout = |decision| matches!(decision, RetryDecision::Retry { kind: NodeFailureKind::TimedOut, .. });
+        let connect = |kind| classify(&Status::unavailable(""), Some(ConnectFailure { kind, message: String::new() }));
+        assert!(is_timeout(timed_out()) && is_timeout(classify(&Status::deadline_exceeded(""), None)));
+        assert!(is_timeout(connect(ConnectFailureKind::TimedOut)));
+        assert!(!is_timeout(connect(ConnectFailureKind::Unreachable)));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, no_leader};
-use types::{NodeId, Reason, Refusal, limits};
+use types::{NodeId, Reason, Refusal, ResourceKind, limits};
 
 use crate::peers::hello;
 
@@ -28,7 +28,7 @@ pub(crate) async fn choose_successor(
     let precondition_failed = |text: String| Refusal::new(Reason::PreconditionFailed, text);
     let successors = unsealed.raft.transfer_candidates();
     let candidates = match to {
-        Some(to) if unsealed.state().node(to).is_none() => return Err(Refusal::not_found("node", &to)),
+        Some(to) if unsealed.state().node(to).is_none() => return Err(Refusal::not_found(ResourceKind::Node, &to)),
         Some(to) if !unsealed.raft.membership().is_voter(to) => {
             return Err(precondition_failed(format!(
                 "{to} is a learner: promote it first with `chancery cluster promote {to}`"

@@ -11,7 +11,7 @@ use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
-use kernel::wire::approval::{approval_response, to_wire};
+use kernel::wire::approval::{approval_response, parse_name, to_wire};
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::cluster::v1 as wire;
@@ -20,14 +20,6 @@ use types::approvals::ApprovalKind;
 use types::{Action, Reason, Refusal, Revision};
 
 use crate::AccessFeature;
-
-/// Parses a resource name of the form `approvals/{n}`.
-fn number(name: &str) -> Result<Revision, Refusal> {
-    let number = name.strip_prefix("approvals/").and_then(|number| number.parse().ok()).map(Revision);
-    number.ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{name}` is not a valid approval name: use approvals/NUMBER"))
-    })
-}
 
 fn rules(state: &State) -> wire::ApprovalRules {
     let Some(rules) = state.approval_rules() else {
@@ -48,11 +40,11 @@ impl Mutation<AccessFeature> for wire::ApproveRequest {
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (spki, signature) = (self.spki.clone(), self.signature.clone());
-        Ok(Command::Approval(ApprovalCommand::Approve { approval: number(&self.name)?, spki, signature }))
+        Ok(Command::Approval(ApprovalCommand::Approve { approval: parse_name(&self.name)?, spki, signature }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
-        approval_response(context.state, number(&self.name)?)
+        approval_response(context.state, parse_name(&self.name)?)
     }
 }
 
@@ -66,7 +58,7 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::Approval(ApprovalCommand::Delete { approval: number(&self.name)?, action: Self::ACTION }))
+        Ok(Command::Approval(ApprovalCommand::Delete { approval: parse_name(&self.name)?, action: Self::ACTION }))
     }
 
     fn response(
@@ -126,7 +118,7 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
     }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Approval, Detail), Refusal> {
-        Ok((approval_response(&context.state, number(&self.name)?)?, Detail::new()))
+        Ok((approval_response(&context.state, parse_name(&self.name)?)?, Detail::new()))
     }
 }
 

@@ -19,7 +19,7 @@ use policy::{Authorizer, Decision, Document, PolicySet, Request, Resource};
 use proto::access::v1 as wire;
 use state::State;
 use types::limits::{ASSUMED_ATTRIBUTES_MAX, BATCH_ITEMS_MAX};
-use types::{Action, Authentication, GroupName, NamespaceName, PolicyName, Principal, Reason, Refusal};
+use types::{Action, Authentication, GroupName, NamespaceName, PolicyName, Principal, Reason, Refusal, ResourceKind};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -50,7 +50,7 @@ impl Query<AccessFeature> for wire::EvaluatePoliciesRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::EvaluatePoliciesResponse, Detail), Refusal> {
         let parent = context.target.containing_namespace().cloned();
         if let Some(namespace) = &parent {
-            context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+            context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         }
         if self.requests.len() > BATCH_ITEMS_MAX {
             let text = format!("a call can evaluate at most {BATCH_ITEMS_MAX} requests: split it into several calls");

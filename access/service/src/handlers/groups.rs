@@ -17,7 +17,7 @@ use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, GroupCommand, Reply, State, rows};
 use types::limits::GROUP_MEMBERS_MAX;
-use types::{Action, GroupName, Member, Principal, Reason, Refusal};
+use types::{Action, GroupName, Member, Principal, Reason, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
@@ -160,7 +160,7 @@ fn parse_members(state: &State, members: &[String]) -> Result<BTreeSet<Member>, 
 }
 
 fn group_response(state: &State, name: &GroupName) -> Result<wire::Group, Refusal> {
-    state.group(name).map(|row| to_wire(state, name, row)).ok_or_else(|| Refusal::not_found("group", name))
+    state.group(name).map(|row| to_wire(state, name, row)).ok_or_else(|| Refusal::not_found(ResourceKind::Group, name))
 }
 
 fn to_wire(state: &State, name: &GroupName, row: &rows::Group) -> wire::Group {

@@ -16,7 +16,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use state::{Command, IdentityProviderCommand, Reply, State, rows};
-use types::{Action, IdentityProviderName, Reason, Refusal, Scope, limits};
+use types::{Action, IdentityProviderName, Reason, Refusal, ResourceKind, Scope, limits};
 
 use super::policies::unmatched_user_name;
 use crate::AccessFeature;
@@ -50,8 +50,10 @@ impl Mutation<AccessFeature> for wire::SetIdentityProviderRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::IdentityProvider, Refusal> {
         let name = resource_name::identity_provider(&requested(self)?.name)?;
-        let row =
-            context.state.identity_provider(&name).ok_or_else(|| Refusal::not_found("identity provider", &name))?;
+        let row = context
+            .state
+            .identity_provider(&name)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::IdentityProvider, &name))?;
         let mut provider = to_wire(context.state, &name, row);
         if row.config.lowercases_names() {
             provider.warnings.extend(unmatched_user_name(context.state, &name, |_| true));

@@ -23,7 +23,7 @@ use types::limits::{
     LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
     LOGIN_TTL_DEFAULT, SECRET_ID_BYTES_MIN,
 };
-use types::{Action, Authentication, LoginRoleName, Principal, Reason, Refusal, SpiffeId, TokenId};
+use types::{Action, Authentication, LoginRoleName, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId};
 use zeroize::Zeroizing;
 
 use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
@@ -296,7 +296,10 @@ fn hash_secret_id(
 }
 
 fn find<'a>(state: &'a State, name: &LoginRoleName) -> Result<(&'a LoginRole, Principal), Refusal> {
-    state.login_role(name).zip(state.login_role_principal(name)).ok_or_else(|| Refusal::not_found("login role", name))
+    state
+        .login_role(name)
+        .zip(state.login_role_principal(name))
+        .ok_or_else(|| Refusal::not_found(ResourceKind::LoginRole, name))
 }
 
 fn requested(request: &wire::SetLoginRoleRequest) -> Result<&wire::LoginRole, Refusal> {

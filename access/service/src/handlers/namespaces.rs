@@ -19,20 +19,20 @@ use kernel::wire::page;
 use kernel::wire::time::parse_duration;
 use proto::cluster::v1 as wire;
 use state::{Command, NamespaceCommand, Reply, State};
-use types::{Action, KeyId, NamespaceName, Refusal};
+use types::{Action, KeyId, NamespaceName, Refusal, ResourceKind};
 
 use crate::{AccessFeature, wire as cluster};
 
 /// Parses a namespace name and checks that the namespace still matches the caller's etag.
 fn check_namespace_etag(state: &State, full_name: &str, etag: &str) -> Result<NamespaceName, Refusal> {
     let name = resource_name::namespace(full_name)?;
-    let row = state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
+    let row = state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
     check_etag(state, etag, row.revision)?;
     Ok(name)
 }
 
 fn namespace_response(state: &State, ns: &NamespaceName) -> Result<wire::Namespace, Refusal> {
-    let row = state.namespace(ns).ok_or_else(|| Refusal::not_found("namespace", ns))?;
+    let row = state.namespace(ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, ns))?;
     Ok(cluster::namespace(state, ns, row))
 }
 
@@ -90,7 +90,7 @@ impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (name, namespace) = parse_update(self)?;
-        let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
+        let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
         check_etag(context.state, &namespace.etag, row.revision)?;
         Ok(Command::Namespace(NamespaceCommand::Update {
             name,

@@ -13,13 +13,13 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals};
 use proto::cluster::v1 as wire;
 use state::{Command, OperatorCommand, RemainingAccess, RemainingItem, Reply, State};
-use types::{Action, OperatorName, Principal, Reason, Refusal};
+use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
 
 fn operator_response(state: &State, name: &OperatorName) -> Result<wire::Operator, Refusal> {
-    let row = state.operator(name).ok_or_else(|| Refusal::not_found("operator", name))?;
+    let row = state.operator(name).ok_or_else(|| Refusal::not_found(ResourceKind::Operator, name))?;
     Ok(principals::operator(state, name, row))
 }
 

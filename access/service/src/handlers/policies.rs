@@ -19,7 +19,7 @@ use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
 use types::limits::POLICY_SET_FILES_MAX;
-use types::{Action, IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, Revision, Scope};
+use types::{Action, IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Revision, Scope};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -79,7 +79,7 @@ impl Query<AccessFeature> for wire::ListPoliciesRequest {
         let state: &State = &context.state;
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
-            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let prefix = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
         let to_wire = |(name, row): (&PolicyName, &rows::PolicyDocument)| wire::Policy {

@@ -18,7 +18,7 @@ use policy::Settings;
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RoleCommand, State};
 use types::limits::BINDING_TTL_MAX;
-use types::{Action, Binding, Millis, Principal, Reason, Refusal, Role};
+use types::{Action, Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
 
 use crate::{AccessFeature, wire as cluster};
 
@@ -96,7 +96,7 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
         let state: &State = &context.state;
         let (namespace, now) = (context.target.containing_namespace(), effective_time(state));
         if let Some(name) = namespace {
-            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let after = page::parse_token(&self.page_token, parse_page_token)?;
         let size = page::size(self.page_size)?;

@@ -30,7 +30,8 @@ use proto::access::v1 as wire;
 use serde_json::{Map, Value};
 use state::{AccessTokenCommand, AccessTokenKind, AwsSession, Command, Reply, State, TokenGrant, TokenOrigin, rows};
 use types::{
-    Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, Revision, Time, TokenId, limits,
+    Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Revision, Time, TokenId,
+    limits,
 };
 
 use crate::AccessFeature;
@@ -280,7 +281,10 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
             return Err(cannot_create_tokens());
         }
         let provider = resource_name::identity_provider(&self.identity_provider)?;
-        context.state.identity_provider(&provider).ok_or_else(|| Refusal::not_found("identity provider", &provider))?;
+        context
+            .state
+            .identity_provider(&provider)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::IdentityProvider, &provider))?;
         let expires = effective_time(context.state).after(scim_token_ttl(self)?);
         let authentication = Authentication { is_token: true, ..Authentication::default() };
         let id = derive_id(context);

@@ -20,7 +20,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::{page, time};
 use proto::audit::v1 as wire;
 use types::limits::AUDIT_SEARCHES_MAX;
-use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal};
+use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
 use crate::{AuditFeature, wire as audit};
 
@@ -125,7 +125,7 @@ impl Filter {
     ) -> Result<Self, Refusal> {
         let namespace = match context.target {
             Target::Namespace(name) => {
-                context.state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+                context.state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
                 Some(context.target.to_string())
             }
             _ => None,

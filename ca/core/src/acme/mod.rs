@@ -15,7 +15,8 @@ pub use challenge::{ChallengeKind, challenge_token, is_challenge_certificate};
 pub use jws::{Binding, SignedRequest, Signer};
 pub use key::{AccountKey, Thumbprint};
 pub use operation::Operation;
-pub use problem::{Problem, ProblemType};
+pub use problem::Problem;
+pub use types::ProblemType;
 pub use url::{AcmePath, Resource};
 
 /// The JWS algorithms that account keys may use.

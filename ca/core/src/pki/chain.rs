@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
-use types::{Reason, Refusal, Time};
+use types::{Cause, Reason, Refusal, Time};
 
 use super::path::{self, CaCertificate};
 use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der, invalid};
@@ -116,7 +116,7 @@ impl Chain {
                     certificate.label(),
                     certificate.constraints
                 );
-                return Err(Refusal::new(Reason::PermissionDenied, message));
+                return Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed));
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use types::limits::{
     UNSTORED_LEAF_TTL_MAX, VAULT_NAME_BYTES_MAX, VAULT_ROLE_BYTES_MAX,
 };
 use types::wildcard::matches_pattern;
-use types::{Millis, Reason, Refusal};
+use types::{Cause, Millis, Reason, Refusal};
 
 use super::{CertificateName, IpRange, Subject, invalid};
 use crate::parsed::KeyKind;
@@ -173,7 +173,7 @@ impl Profile {
                 _ => "it matches none of the profile's DNS patterns",
             };
             let message = format!("cannot issue `{name}`: {problem}; use another name or profile");
-            return Err(Refusal::new(Reason::PermissionDenied, message));
+            return Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use types::{Reason, Refusal};
+use types::{Cause, Reason, Refusal};
 
 use super::{CertificateName, IpRange};
 use crate::DnsName;
@@ -49,7 +49,7 @@ impl NameScope {
             }
             if self.reserved.iter().any(|host| name.covers(host) || (is_loopback(host) && name.covers("localhost"))) {
                 let message = format!("`{name}` is reserved for the cluster's nodes: use another name or address");
-                return Err(Refusal::new(Reason::PermissionDenied, message));
+                return Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed));
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use kernel::common::clock::ClockReading;
 use kernel::node::Node;
-use types::{CertificateIssuerName, Reason, Refusal};
+use types::{CertificateIssuerName, Reason, Refusal, ResourceKind};
 
 use crate::crls::{self, SharedFile};
 use crate::metrics::pki::PkiMetrics;
@@ -115,7 +115,7 @@ async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<(
             Some(version) => issuer.versions.get(&version),
             None => issuer.active().map(|(_, row)| row),
         });
-        row.and_then(|row| row.chain.clone()).ok_or_else(|| Refusal::not_found("certificate issuer", name))
+        row.and_then(|row| row.chain.clone()).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))
     };
     let whole = |bytes: Vec<u8>| (bytes.len(), Body::from(bytes));
     Ok(match file {

@@ -69,8 +69,10 @@ impl KeepAlive {
 /// The reason that a connection attempt failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectFailureKind {
-    /// The TCP connection failed, or the attempt timed out.
+    /// The TCP connection failed.
     Unreachable,
+    /// The TCP connection and the TLS handshake took too long.
+    TimedOut,
     /// The server's key is not pinned.
     UntrustedKey,
     /// The TLS handshake failed, for example because the server is not a node or rejected the client certificate.
@@ -123,7 +125,7 @@ impl Connector {
     pub async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
         let attempt = tokio::time::timeout(HANDSHAKE_TIMEOUT.to_std(), self.try_connect());
         let outcome = attempt.await.unwrap_or_else(|_| {
-            Err((ConnectFailureKind::Unreachable, io::Error::new(io::ErrorKind::TimedOut, "no response in time")))
+            Err((ConnectFailureKind::TimedOut, io::Error::new(io::ErrorKind::TimedOut, "no response in time")))
         });
         let (failure, outcome) = match outcome {
             Ok(stream) => (None, Ok(stream)),
@@ -201,7 +203,7 @@ fn classify_error(error: &io::Error) -> ConnectFailureKind {
 
 fn describe(kind: ConnectFailureKind, error: &io::Error) -> String {
     match kind {
-        ConnectFailureKind::Unreachable => match error.kind() {
+        ConnectFailureKind::Unreachable | ConnectFailureKind::TimedOut => match error.kind() {
             io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
             _ => error.to_string(),
         },

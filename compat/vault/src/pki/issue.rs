@@ -7,7 +7,7 @@ use kernel::common::clock;
 use kernel::wire::time;
 use proto::ca::v1 as wire;
 use serde_json::{Map, Value};
-use types::{Millis, Reason, Refusal};
+use types::{Cause, Millis, Refusal};
 use vault_role::Role;
 
 use super::{Engine, to_pem, with_colons};
@@ -80,12 +80,7 @@ async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -
 
 /// A name that the role does not allow is status 400, because clients take 403 to mean that their token is bad.
 fn to_error(refusal: Refusal) -> Error {
-    let is_about_name = refusal.message.starts_with("cannot issue `") || refusal.message.contains("` is reserved for");
-    if refusal.reason == Reason::PermissionDenied && is_about_name {
-        Error::invalid(refusal.message)
-    } else {
-        refusal.into()
-    }
+    if refusal.cause() == Some(Cause::NameNotAllowed) { Error::invalid(refusal.message) } else { refusal.into() }
 }
 
 impl Parameters {

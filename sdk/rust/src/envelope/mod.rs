@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes};
 use parking_lot::Mutex;
-use types::{NamespaceName, Reason, Refusal};
+use types::{Cause, NamespaceName, Reason, Refusal};
 
 pub use kms::envelope::ENVELOPE_HEADER_BYTES;
 pub use kms::{CiphertextKind, EncryptionContext, EnvelopeFormat, HEADER_BYTES, Header, Suite};
@@ -207,7 +207,7 @@ fn check_not_vault(ciphertext: &[u8]) -> Result<(), Refusal> {
     if ciphertext.starts_with(b"vault:v") {
         let message = "envelope encryption does not support keys and ciphertexts in Vault's format: use a native key, or \
                        call Encrypt and Decrypt with the key's name";
-        return Err(Refusal::new(Reason::WrongPurpose, message));
+        return Err(Refusal::new(Reason::WrongPurpose, message).with_cause(Cause::VaultFormat));
     }
     Ok(())
 }

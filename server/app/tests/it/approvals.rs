@@ -78,6 +78,7 @@ async fn guarded_change_needs_approval_and_runs_once() {
     for node in 0..3 {
         let error = cluster.node_client(node).await.keys().destroy(destroy.clone()).await.expect_err("refuses");
         assert_eq!(error.reason(), Some(Reason::ApprovalRequired));
+        assert!(matches!(error.cause(), Some(types::Cause::ApprovalPending(_))), "{error:?}");
         assert!(error.to_string().contains("0 of 1"), "{error}");
     }
     let approved = approve(&alice, &signer).await;

@@ -46,6 +46,7 @@ mod pki;
 mod policy_enforcement;
 mod rate_limits;
 mod read_consistency;
+mod refusal_causes;
 mod registration_entries;
 mod regressions;
 mod responses;

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
 use chancery_client::recipient::RecipientKey;
 use serde_json::{Value, json};
-use types::{Millis, Reason, Refusal};
+use types::{Millis, Reason, Refusal, ResourceKind};
 
 use crate::support::json_client::{JsonClient, Responses, entry_request, text};
 use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
@@ -42,7 +42,7 @@ async fn refusal(client: &JsonClient, rpc: &str, request: &Value) -> Refusal {
 
 /// Asserts that the call is denied, and that the error names the statement `id` of the policy `test`.
 async fn assert_forbidden(client: &JsonClient, rpc: &str, request: &Value, id: &str) {
-    let Refusal { reason, message } = refusal(client, rpc, request).await;
+    let Refusal { reason, message, .. } = refusal(client, rpc, request).await;
     assert_eq!(reason, Reason::PermissionDenied, "{rpc} {request}: {message}");
     assert!(message.contains(&format!("policies/test#{id}`")), "{rpc} {request}: {message}");
 }
@@ -156,7 +156,7 @@ async fn key_scoped_decrypter_is_denied_other_keys() {
     for rpc in ["KeyService.GetKey", "CryptoService.BatchDecrypt"] {
         for id in ["payroll", "missing"] {
             let request = json!({"name": format!("{NAMESPACE}/keys/{id}")});
-            assert_eq!(refusal(&app, rpc, &request).await, Refusal::not_found("key", &id), "{rpc}");
+            assert_eq!(refusal(&app, rpc, &request).await, Refusal::not_found(ResourceKind::Key, &id), "{rpc}");
         }
     }
     assert_audited(&admin, CARDS, "allow", Some("roles/key-decrypter")).await;

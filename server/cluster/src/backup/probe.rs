@@ -7,7 +7,7 @@ use kms::wrapping::MaterialWrapContext;
 use kms::{Binding, Ciphertext, EncryptionContext};
 use serde::{Deserialize, Serialize};
 use state::State;
-use types::{NamespaceName, Reason, Refusal, limits};
+use types::{NamespaceName, Reason, Refusal, ResourceKind, limits};
 
 const INFO: &[u8] = b"chancery backup probe v1";
 const SALT_BYTES: usize = 32;
@@ -134,7 +134,7 @@ fn derive_probe_key(
 
 /// Returns the wrapped key of a namespace from the state.
 pub(crate) fn wrapped_key<'a>(state: &'a State, namespace: &NamespaceName) -> Result<WrappedKek<'a>, Refusal> {
-    let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     Ok(namespace_kek(state, row))
 }
 

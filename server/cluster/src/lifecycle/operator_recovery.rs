@@ -18,7 +18,7 @@ use kernel::wire::principals;
 use prost::Message as _;
 use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse};
 use state::{Command, IdempotencyKey, OperatorCommand, SealKind, SealProof};
-use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, SpkiHash, Time};
+use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
 
 use crate::seal;
 use crate::seal::{SealContext, SealCredential, SealError, SealRecord, SealStore, UnsealedRoots, seal_refusal};
@@ -236,7 +236,7 @@ async fn propose(unsealed: &UnsealedNode, command: &Command, key: IdempotencyKey
 }
 
 fn build_response(state: &StateView, name: &OperatorName) -> Result<RecoverOperatorResponse, Refusal> {
-    let row = state.operator(name).ok_or_else(|| Refusal::not_found("operator", name))?;
+    let row = state.operator(name).ok_or_else(|| Refusal::not_found(ResourceKind::Operator, name))?;
     let cluster_row =
         state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
     Ok(RecoverOperatorResponse {

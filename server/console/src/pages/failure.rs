@@ -1,7 +1,7 @@
 //! A failed API call, and how pages explain it.
 
 use http::StatusCode;
-use types::{Action, Reason, Refusal, Role};
+use types::{Action, Cause, Reason, Refusal, Role};
 
 use super::access::roles_with;
 use super::view::{Part, Tone, capitalize};
@@ -59,14 +59,19 @@ impl Failure {
             Reason::PermissionDenied => vec![notice(Tone::Warning, "Permission denied", &permission)],
             Reason::NotFound => vec![notice(Tone::Warning, "Not found, or not visible to you", &permission)],
             Reason::ApprovalRequired => {
-                let command = message.split('`').find(|quoted| quoted.starts_with("chancery auth approval approve "));
+                let command = match self.refusal.cause() {
+                    Some(Cause::ApprovalPending(id)) => {
+                        Some(format!("chancery auth approval approve approvals/{}", id.0))
+                    }
+                    _ => None,
+                };
                 let advice = if command.is_some() {
                     "Nothing has changed yet. Once the request is approved, submit this form again."
                 } else {
                     "Nothing has changed. An admin can request the approval by running the form's command."
                 };
                 let mut parts = vec![notice(Tone::Info, "This change needs approval", advice)];
-                parts.extend(command.map(|command| Part::Command(command.to_owned())));
+                parts.extend(command.map(Part::Command));
                 parts
             }
             Reason::PropagationPending | Reason::JournalPending => {

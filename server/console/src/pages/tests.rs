@@ -21,7 +21,7 @@ use proto::kms::v1::{
 };
 use proto::security::v1::{Chart, Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
 use tower::ServiceExt as _;
-use types::{Action, Reason, Refusal, RequestId, SpkiHash, Time};
+use types::{Action, Cause, Reason, Refusal, RequestId, Revision, SpkiHash, Time};
 
 use crate::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 
@@ -361,7 +361,8 @@ async fn form_keeps_its_input_and_reports_the_result_once() {
     assert!(retry.html.contains("value=\"cards\"") && retry.html.contains("value=\"ed25519\" selected"));
     assert_eq!(id(&retry), id(&form));
 
-    tenant.refuse(Action::CreateKey, Reason::ApprovalRequired, "run `chancery auth approval approve approvals/4`");
+    let refusal = Refusal::new(Reason::ApprovalRequired, "wait").with_cause(Cause::ApprovalPending(Revision(4)));
+    tenant.0.replies.lock().insert(Action::CreateKey, Err(refusal));
     let pending = tenant.submit(path, &retry, fields).await;
     assert!(pending.html.contains("<code>chancery auth approval approve approvals/4</code>"));
     assert_ne!(id(&pending), id(&form));

@@ -1,7 +1,7 @@
 //! Etags, which let a client change a resource only if it has not changed since it was read (AIP-154).
 
 use state::State;
-use types::{Reason, Refusal, Revision};
+use types::{Cause, Reason, Refusal, Revision};
 
 /// Returns the etag for a resource revision. Etags are unique across cluster generations.
 #[must_use]
@@ -20,7 +20,8 @@ pub fn check_etag(state: &State, given: &str, revision: Revision) -> Result<(), 
     Err(Refusal::new(
         Reason::PreconditionFailed,
         "the resource has changed since you read it: read it again and use the new etag",
-    ))
+    )
+    .with_cause(Cause::EtagMismatch))
 }
 
 #[cfg(test)]
@@ -33,6 +34,9 @@ mod tests {
         assert!(check_etag(&state, "", Revision(7)).is_ok());
         assert!(check_etag(&state, &etag(&state, Revision(7)), Revision(7)).is_ok());
         let other = check_etag(&state, "r6", Revision(7));
-        assert_eq!(other.map_err(|r| r.reason), Err(Reason::PreconditionFailed));
+        assert_eq!(
+            other.map_err(|r| (r.reason, r.cause())),
+            Err((Reason::PreconditionFailed, Some(Cause::EtagMismatch)))
+        );
     }
 }

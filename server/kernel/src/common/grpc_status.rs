@@ -1,31 +1,29 @@
 //! Converts refusals to and from gRPC statuses. Each status has a standard code for generic clients, and a
-//! `google.rpc.ErrorInfo` with the Chancery reason.
+//! `google.rpc.ErrorInfo` with the Chancery reason and cause.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use transport::status::ERROR_DOMAIN;
-use types::{Reason, Refusal};
+pub use transport::status::refusal;
+use types::{Cause, Reason, Refusal};
 
 /// Converts a refusal to a status, adding `RetryInfo` if the error is transient.
 #[must_use]
 pub fn status(refusal: &Refusal) -> Status {
     let mut details = ErrorDetails::new();
-    details.set_error_info(refusal.reason.as_str(), ERROR_DOMAIN, std::collections::HashMap::new());
+    details.set_error_info(refusal.reason.as_str(), ERROR_DOMAIN, metadata(refusal));
     if let Some(delay) = retry_after(refusal) {
         details.set_retry_info(Some(delay));
     }
     Status::with_error_details(code(refusal.reason), refusal.message.clone(), details)
 }
 
-/// Extracts the refusal from a status. Returns `None` if the status did not come from Chancery.
-#[must_use]
-pub fn refusal(status: &Status) -> Option<Refusal> {
-    let info = status.get_details_error_info()?;
-    (info.domain == ERROR_DOMAIN)
-        .then(|| Reason::parse(&info.reason))?
-        .map(|reason| Refusal::new(reason, status.message()))
+/// Returns the `metadata` of a refusal's `ErrorInfo`.
+pub(crate) fn metadata(refusal: &Refusal) -> HashMap<String, String> {
+    refusal.cause().map(|cause| (Cause::METADATA_KEY.to_owned(), cause.to_string())).into_iter().collect()
 }
 
 /// Returns the gRPC code for a reason.
@@ -96,7 +94,8 @@ mod tests {
     #[test]
     fn refusals_round_trip_through_status() {
         for reason in Reason::ALL {
-            let original = Refusal::new(*reason, "test message");
+            let cause = (*reason == Reason::PreconditionFailed).then_some(Cause::EtagMismatch);
+            let original = Refusal::new(*reason, "test message").with_cause(cause);
             let status = status(&original);
             assert_eq!(refusal(&status), Some(original));
             assert_ne!(status.code(), Code::Ok);

@@ -57,6 +57,7 @@ impl IntoResponse for HttpError {
                 "@type": "type.googleapis.com/google.rpc.ErrorInfo",
                 "reason": refusal.reason.as_str(),
                 "domain": ERROR_DOMAIN,
+                "metadata": grpc_status::metadata(&refusal),
             }],
         }});
         let mut headers = HeaderMap::from_iter(header);

@@ -10,7 +10,7 @@ use crypto::Secret;
 use kms::wrapping::{split_key_set, with_key_set};
 use state::rows::CertificateIssuerKey;
 use state::{SignedCertificate, State};
-use types::{CertificateProfileName, Millis, NamespaceName, Reason, Refusal, SpkiHash, Time};
+use types::{CertificateProfileName, Millis, NamespaceName, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use crate::common::errors::{internal, log_internal};
 use crate::keystore::key_sets;
@@ -109,7 +109,7 @@ fn build_certificate(
         state.check_inventory_capacity(namespace, 0)?;
     }
     let rules = state.certificate_profile(namespace, profile);
-    let rules = rules.ok_or_else(|| Refusal::not_found("certificate profile", profile))?;
+    let rules = rules.ok_or_else(|| Refusal::not_found(ResourceKind::CertificateProfile, profile))?;
     let inactive = || {
         let message = format!("certificate issuer `{}` has no chain yet: ask an admin to import it", rules.issuer);
         Refusal::new(Reason::PreconditionFailed, message)

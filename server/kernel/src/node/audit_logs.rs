@@ -19,7 +19,7 @@ use proto::member::v1::{
 use state::State;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use types::{NodeId, Reason, Refusal, limits};
+use types::{NodeId, Reason, Refusal, ResourceKind, limits};
 
 use crate::node::audit_placement::keeps;
 use crate::node::unsealed::UnsealedNode;
@@ -256,7 +256,7 @@ pub async fn serve_leaves(
     unsealed: &UnsealedNode,
     request: &FetchAuditLeavesRequest,
 ) -> Result<FetchAuditLeavesResponse, Refusal> {
-    let log = LogName::parse(&request.log).ok_or_else(|| Refusal::not_found("audit log", &request.log))?;
+    let log = LogName::parse(&request.log).ok_or_else(|| Refusal::not_found(ResourceKind::AuditLog, &request.log))?;
     let chunk = unsealed.audit.read(log, request.start_index, request.end_index, FETCH_BYTES_MAX).await?;
     let proof = unsealed.audit.prove_consistency(log, chunk.end(), request.tree_size).await.ok().flatten();
     Ok(FetchAuditLeavesResponse {
@@ -272,7 +272,7 @@ pub async fn serve_leaves(
 /// # Errors
 /// Fails if the end of a range cannot be read, for example because its file was deleted a moment ago.
 pub async fn stored_ranges(unsealed: &UnsealedNode, log: &str) -> Result<ListAuditRangesResponse, Refusal> {
-    let log = LogName::parse(log).ok_or_else(|| Refusal::not_found("audit log", &log))?;
+    let log = LogName::parse(log).ok_or_else(|| Refusal::not_found(ResourceKind::AuditLog, &log))?;
     let (size, mut start) = (local_head(unsealed, log).size, unsealed.state().audit_log(log).pruned.size());
     let mut ranges = Vec::new();
     for gap in unsealed.audit.missing(log).into_iter().chain(std::iter::once(size..size)) {

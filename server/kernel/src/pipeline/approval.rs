@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::CreateApprovalRequest;
 use state::{ApprovalCommand, Command, Reply};
-use types::{Action, Reason, Refusal};
+use types::{Action, Cause, Reason, Refusal};
 
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
@@ -19,7 +19,7 @@ use super::target::Target;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 use crate::request_fields;
-use crate::wire::approval::approval_response;
+use crate::wire::approval::{approval_response, parse_name};
 
 /// Creates an approval for a refused request, unless one exists. `request` is encoded as approvers sign it. Returns a
 /// refusal that reports the approval's status.
@@ -48,19 +48,19 @@ async fn create_approval(
     let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller).await;
     let result = result.and_then(Response::decode::<wire::Approval>);
     scope.record_metrics(&result);
-    let text = match result {
-        Ok(approval) => {
-            let approval = approval.message;
-            let (given, required) = (approval.signatures.len(), approval.required_approvals);
-            format!(
-                "{given} of {required} other admins have approved this request: have each run `chancery auth approval \
-                 approve {}`, then send the request again",
-                approval.name
-            )
+    let approval = match result {
+        Ok(approval) => approval.message,
+        Err(error) => {
+            let text = format!("{}; the approval could not be created: {}", refusal.message, error.message);
+            return Refusal::new(Reason::ApprovalRequired, text);
         }
-        Err(error) => format!("{}; the approval could not be created: {}", refusal.message, error.message),
     };
-    Refusal::new(Reason::ApprovalRequired, text)
+    let (given, required, name) = (approval.signatures.len(), approval.required_approvals, approval.name);
+    let text = format!(
+        "{given} of {required} other admins have approved this request: have each run `chancery auth approval approve \
+         {name}`, then send the request again"
+    );
+    Refusal::new(Reason::ApprovalRequired, text).with_cause(parse_name(&name).ok().map(Cause::ApprovalPending))
 }
 
 /// Like [`request_approval`], for a key operation, which does not go through the leader. Returns `refused` unchanged

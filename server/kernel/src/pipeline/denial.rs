@@ -3,7 +3,7 @@
 
 use policy::{Decision, Request, Settings};
 use state::State;
-use types::{Action, Binding, FrontEnd, NamespaceName, Principal, Reason, Refusal, Scope};
+use types::{Action, Binding, FrontEnd, NamespaceName, Principal, Reason, Refusal, ResourceKind, Scope};
 
 use super::target::Target;
 
@@ -139,16 +139,18 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
 }
 
 /// Returns the kind and name by which a refusal refers to `target`.
-fn describe_target(target: &Target) -> (&'static str, String) {
+fn describe_target(target: &Target) -> (ResourceKind, String) {
     match target {
-        Target::Cluster | Target::Named(_) | Target::IdentityProvider(_) => ("resource", target.to_string()),
-        Target::Namespace(ns) | Target::Ciphertext(ns, _) => ("namespace", ns.to_string()),
-        Target::Key(_, key) => ("key", key.to_string()),
-        Target::Entry(_, entry) => ("entry", entry.to_string()),
-        Target::Agent(agent) => ("agent", agent.to_string()),
-        Target::Operator(operator) => ("operator", operator.to_string()),
-        Target::Alias(_, alias) => ("alias", alias.to_string()),
+        Target::Cluster | Target::Named(_) | Target::IdentityProvider(_) => {
+            (ResourceKind::Resource, target.to_string())
+        }
+        Target::Namespace(ns) | Target::Ciphertext(ns, _) => (ResourceKind::Namespace, ns.to_string()),
+        Target::Key(_, key) => (ResourceKind::Key, key.to_string()),
+        Target::Entry(_, entry) => (ResourceKind::Entry, entry.to_string()),
+        Target::Agent(agent) => (ResourceKind::Agent, agent.to_string()),
+        Target::Operator(operator) => (ResourceKind::Operator, operator.to_string()),
+        Target::Alias(_, alias) => (ResourceKind::Alias, alias.to_string()),
         // Use the same wording as for a key, so that the refusal does not reveal the alias's target.
-        Target::Aliased(_, alias, _) => ("key", alias.to_string()),
+        Target::Aliased(_, alias, _) => (ResourceKind::Key, alias.to_string()),
     }
 }

@@ -3,6 +3,7 @@
 use state::State;
 use types::{
     AgentName, AliasName, EntryName, IdentityProviderName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
+    ResourceKind,
 };
 
 use crate::common::resource_name;
@@ -64,7 +65,7 @@ impl Target {
             Self::Key(ns, key) | Self::Aliased(ns, _, Some(key)) | Self::Ciphertext(ns, Some(key)) => {
                 Ok((ns.clone(), key.clone()))
             }
-            Self::Aliased(_, alias, None) => Err(Refusal::not_found("key", alias)),
+            Self::Aliased(_, alias, None) => Err(Refusal::not_found(ResourceKind::Key, alias)),
             _ => Err(Refusal::new(Reason::Internal, "the request's target is not a key")),
         }
     }

@@ -3,10 +3,21 @@
 use proto::cluster::v1 as wire;
 use state::State;
 use state::rows::PendingChange;
-use types::{Refusal, Revision};
+use types::{Reason, Refusal, ResourceKind, Revision};
 
 use super::time::timestamp;
 use crate::common::clock;
+
+/// Parses a resource name of the form `approvals/{n}`.
+///
+/// # Errors
+/// Returns [`Reason::InvalidArgument`] for any other name.
+pub fn parse_name(name: &str) -> Result<Revision, Refusal> {
+    let number = name.strip_prefix("approvals/").and_then(|number| number.parse().ok()).map(Revision);
+    number.ok_or_else(|| {
+        Refusal::new(Reason::InvalidArgument, format!("`{name}` is not a valid approval name: use approvals/NUMBER"))
+    })
+}
 
 /// Converts an approval, with the signatures that are still valid.
 pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approval {
@@ -35,6 +46,6 @@ pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approv
 /// # Errors
 /// Returns `NotFound` if it does not exist.
 pub fn approval_response(state: &State, id: Revision) -> Result<wire::Approval, Refusal> {
-    let row = state.approval(id).ok_or_else(|| Refusal::not_found("approval", &id.0))?;
+    let row = state.approval(id).ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &id.0))?;
     Ok(to_wire(state, id, row))
 }

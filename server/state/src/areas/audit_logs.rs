@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use audit::{Frontier, Gap, GapCause, Head, LogName};
 use types::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
-use types::{Action, NodeId, Reason, Refusal};
+use types::{Action, NodeId, Reason, Refusal, ResourceKind};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -254,7 +254,7 @@ fn record_lost(ctx: &mut ApplyContext<'_>, log: LogName, ranges: &[LostRange]) -
 }
 
 fn find_head(state: &State, log: LogName) -> Result<Head, Refusal> {
-    state.audit_head(log).ok_or_else(|| Refusal::not_found("audit log", &log))
+    state.audit_head(log).ok_or_else(|| Refusal::not_found(ResourceKind::AuditLog, &log))
 }
 
 fn gaps(log: LogName, row: &AuditLog) -> Vec<Gap> {

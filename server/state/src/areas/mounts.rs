@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use kms::vault::VaultName;
 use types::limits::{MOUNT_DESCRIPTION_BYTES_MAX, MOUNT_PATH_BYTES_MAX, MOUNTS_MAX};
-use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal};
+use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
@@ -28,7 +28,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &MountCommand) -> Handl
     let (path, old, new) = match command {
         MountCommand::Create { path, namespace, kind, settings } => {
             check_new_path(ctx.state, path)?;
-            ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+            ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
             ctx.state.check_not_closed(namespace)?;
             let (id, namespace, kind, settings) = (ctx.revision, namespace.clone(), kind.clone(), settings.clone());
             (path, None, Some(Mount { id, namespace, kind, settings, created: ctx.now, revision: id }))
@@ -148,7 +148,7 @@ impl State {
 }
 
 fn find(state: &State, path: &str) -> Result<Mount, Refusal> {
-    state.mount(path).cloned().ok_or_else(|| Refusal::not_found("mount", &format!("{path:.128}")))
+    state.mount(path).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Mount, &format!("{path:.128}")))
 }
 
 fn check_new_path(state: &State, path: &str) -> Result<(), Refusal> {

@@ -117,7 +117,7 @@ fn stored_types_are_unchanged() {
     let actions: BTreeSet<String> = Action::ALL.iter().map(stored_name).collect();
     definitions.insert(("types", "Action".to_owned()), actions.into_iter().collect());
     definitions.insert(("types", "Reason".to_owned()), variants(Reason::ALL));
-    definitions.insert(("ca", "ProblemType".to_owned()), variants(ca::acme::ProblemType::ALL));
+    definitions.insert(("types", "ProblemType".to_owned()), variants(types::ProblemType::ALL));
     definitions.insert(("kms", "Algorithm".to_owned()), variants(kms::Algorithm::ALL));
     let text: String = definitions
         .iter()

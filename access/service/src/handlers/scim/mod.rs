@@ -15,7 +15,7 @@ use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, State};
 use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
-use types::{Action, IdentityProviderName, Reason, Refusal, RequestId};
+use types::{Action, IdentityProviderName, Reason, Refusal, RequestId, ResourceKind};
 
 use self::filter::{Kind, ScimFilter};
 use crate::AccessFeature;
@@ -56,7 +56,7 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimUser, Refusal> {
         let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
-        user(context.state, &provider, &id, false).ok_or_else(|| Refusal::not_found("user", &id))
+        user(context.state, &provider, &id, false).ok_or_else(|| Refusal::not_found(ResourceKind::User, &id))
     }
 }
 
@@ -140,7 +140,8 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimGroup, Refusal> {
         let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
-        group(context.state, &provider, &id, self.omit_members).ok_or_else(|| Refusal::not_found("group", &id))
+        group(context.state, &provider, &id, self.omit_members)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Group, &id))
     }
 }
 
@@ -220,7 +221,7 @@ impl Listing {
         let only =
             (self.parent != ALL_PROVIDERS).then(|| resource_name::identity_provider(&self.parent)).transpose()?;
         if let Some(provider) = only.as_ref().filter(|provider| state.identity_provider(provider).is_none()) {
-            return Err(Refusal::not_found("identity provider", provider));
+            return Err(Refusal::not_found(ResourceKind::IdentityProvider, provider));
         }
         let (filter, size) = (ScimFilter::parse(&self.filter)?, page::size(self.page_size)?);
         let after = page::parse_token(&self.page_token, |text| {

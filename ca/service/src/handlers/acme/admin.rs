@@ -18,7 +18,7 @@ use proto::ca::v1 as wire;
 use state::rows::{AcmeKey, AcmeKeySettings};
 use state::{AcmeCommand, Command, Reply, State};
 use types::limits::{ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_DEFAULT};
-use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Refusal};
+use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Refusal, ResourceKind};
 
 use super::{certificate_settings, derive_id, key_secret, resources};
 use crate::CaFeature;
@@ -66,7 +66,8 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let ((namespace, profile), id) = (resource_name::certificate_profile(&self.profile)?, new_key_id(context));
-        let row = context.state.acme_key(&namespace, id).ok_or_else(|| Refusal::not_found("ACME key", &id))?;
+        let row =
+            context.state.acme_key(&namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeKey, &id))?;
         let hmac_key = if self.validate_only {
             String::new()
         } else {
@@ -113,7 +114,10 @@ impl Mutation<CaFeature> for wire::DeactivateAcmeAccountRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let (namespace, id) = resource_name::acme_account(&self.name)?;
-        let row = context.state.acme_account(&namespace, id).ok_or_else(|| Refusal::not_found("ACME account", &id))?;
+        let row = context
+            .state
+            .acme_account(&namespace, id)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::AcmeAccount, &id))?;
         Ok(resources::account(&namespace, id, row))
     }
 }
@@ -128,7 +132,7 @@ impl Query<CaFeature> for wire::ListAcmeKeysRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
-        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let (after, size) = (page::parse_token(&self.page_token, AcmeKeyId::from_hex)?, page::size(self.page_size)?);
         let result = list_page(&self.filter, "chancery.ca.v1.AcmeKey", size, after, |after, size| {
             context.state.acme_keys(namespace, after, size).map(|(id, row)| to_wire(namespace, id, row))
@@ -148,7 +152,7 @@ impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
-        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let (after, size) =
             (page::parse_token(&self.page_token, AcmeAccountId::from_hex)?, page::size(self.page_size)?);
         let result = list_page(&self.filter, "chancery.ca.v1.AcmeAccount", size, after, |after, size| {

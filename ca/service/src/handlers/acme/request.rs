@@ -52,7 +52,7 @@ pub(super) fn authenticate(
         Err(refusal) if matches!(refusal.reason, Reason::NotFound | Reason::LimitExceeded | Reason::Internal) => {
             Err(refusal)
         }
-        Err(refusal) => Err(Refusal::new(Reason::CredentialRejected, refusal.message)),
+        Err(refusal) => Err(refusal.with_reason(Reason::CredentialRejected)),
     }
 }
 
@@ -236,7 +236,7 @@ mod tests {
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use policy::roles::ACME_ACCOUNT;
     use serde_json::json;
-    use types::FrontEnd;
+    use types::{Cause, FrontEnd};
 
     use super::*;
 
@@ -249,7 +249,7 @@ mod tests {
         let (url, state, credentials) = (url(sent_to), State::new(), Credentials::anonymous(FrontEnd::Grpc));
         let is_accepted = |action: &Action| {
             let result = authenticate(*action, &url, jws.as_bytes(), None, &state, &credentials);
-            result.is_err_and(|refusal| refusal.message.starts_with("accountDoesNotExist"))
+            result.is_err_and(|refusal| refusal.cause() == Some(Cause::Acme(ProblemType::AccountDoesNotExist)))
         };
         ACME_ACCOUNT.iter().copied().filter(is_accepted).collect()
     }

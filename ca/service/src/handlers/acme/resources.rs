@@ -8,7 +8,7 @@ use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::State;
 use state::rows::{AcmeAccount, AcmeAuthorization, AcmeChallengeState, AcmeOrder, AcmeStatus};
-use types::{AcmeAccountId, AcmeOrderId, NamespaceName, Principal, Refusal, Time};
+use types::{AcmeAccountId, AcmeOrderId, NamespaceName, Principal, Refusal, ResourceKind, Time};
 
 /// Returns the resource that a verified request's URL names, if it belongs to the request's account.
 pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeResponse, Refusal> {
@@ -39,7 +39,7 @@ pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeR
             let row = state.acme_order(namespace, owner, id)?;
             let found = row.authorization(index)?;
             if !found.offered().contains(&kind) {
-                return Err(Refusal::not_found("challenge", &kind.as_str()));
+                return Err(Refusal::not_found(ResourceKind::Challenge, &kind.as_str()));
             }
             response.challenge = Some(challenge(found, kind, challenge_token(&row.seed, index)));
         }
@@ -121,7 +121,7 @@ fn certificate_chain(
     owner: AcmeAccountId,
     serial: Serial,
 ) -> Result<String, Refusal> {
-    let not_found = || Refusal::not_found("certificate", &serial.to_hex());
+    let not_found = || Refusal::not_found(ResourceKind::Certificate, &serial.to_hex());
     let requester = Some(Principal::AcmeAccount(namespace.clone(), owner));
     let row = state.certificate(namespace, &serial).filter(|row| row.requester == requester).ok_or_else(not_found)?;
     let chain = state.certificate_chain(row).ok_or_else(not_found)?;

@@ -20,14 +20,14 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{AgentCommand, Command, Reply, State};
-use types::{Action, AgentName, Reason, Refusal, limits};
+use types::{Action, AgentName, Reason, Refusal, ResourceKind, limits};
 
 use crate::CaFeature;
 use crate::connected_agents::ConnectedAgents;
 use crate::wire::identity as ca;
 
 pub(super) fn agent_response(state: &State, name: &AgentName) -> Result<wire::Agent, Refusal> {
-    let row = state.agent(name).ok_or_else(|| Refusal::not_found("agent", name))?;
+    let row = state.agent(name).ok_or_else(|| Refusal::not_found(ResourceKind::Agent, name))?;
     Ok(ca::agent(state, name, row))
 }
 

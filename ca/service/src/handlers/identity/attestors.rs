@@ -21,7 +21,7 @@ use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
 use state::{AttestorCommand, Command, Reply, State, rows};
-use types::{Action, AttestorName, Reason, Refusal, Time, limits};
+use types::{Action, AttestorName, Reason, Refusal, ResourceKind, Time, limits};
 
 use super::agents::agent_response;
 use super::token_review;
@@ -149,7 +149,7 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Attestor, Refusal> {
         let name = resource_name::attestor(&self.attestor.clone().unwrap_or_default().name)?;
-        let row = context.state.attestor(&name).ok_or_else(|| Refusal::not_found("attestor", &name))?;
+        let row = context.state.attestor(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Attestor, &name))?;
         Ok(to_wire(context.state, &name, row))
     }
 }

@@ -13,7 +13,7 @@ use kernel::request_fields;
 use kernel::wire::time::duration;
 use proto::ca::v1 as wire;
 use state::{AuthorityCommand, Command, Reply, State};
-use types::{Action, Reason, Refusal};
+use types::{Action, Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -128,7 +128,7 @@ impl Mutation<CaFeature> for wire::TaintAuthorityRequest {
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Authority, Refusal> {
         let key = resource_name::authority(&self.name)?;
-        let stored = context.state.authority(&key).ok_or_else(|| Refusal::not_found("authority", &key))?;
+        let stored = context.state.authority(&key).ok_or_else(|| Refusal::not_found(ResourceKind::Authority, &key))?;
         Ok(ca::authority(context.state, stored, effective_time(context.state)))
     }
 }

@@ -19,7 +19,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::time::{parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use types::limits::{AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX, DNS_NAMES_MAX, SVID_TTL_DEFAULT};
-use types::{Action, NodeId, Profile, Reason, Refusal};
+use types::{Action, NodeId, Profile, Reason, Refusal, ResourceKind};
 
 use super::svid::{dns_suffixes, recheck_before_signing};
 use crate::CaFeature;
@@ -71,7 +71,7 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
     ) -> Result<(wire::IssueCertificateResponse, Detail), Refusal> {
         let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
         let ns = resource_name::namespace(&self.parent)?;
-        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found("namespace", &ns))?;
+        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         let (purpose, profile) = match self.profile() {
             wire::CertificateProfile::Server => (Purpose::Server, Profile::Server),
             wire::CertificateProfile::Client => (Purpose::Client, Profile::Client),
@@ -98,7 +98,7 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
                 None => self.csr,
             };
             let (key, suffixes) = (RequestedKey::from_csr(&csr)?, dns_suffixes(&state, &ns));
-            let trust_domain = state.trust_domain().ok_or_else(|| Refusal::not_found("namespace", &ns))?;
+            let trust_domain = state.trust_domain().ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
             let signing_request = |now| HostSigningRequest {
                 purpose,
                 dns_names: &dns_names,

@@ -19,7 +19,7 @@ use policy::Settings;
 use proto::ca::v1 as wire;
 use state::{Command, EntryBody, EntryCommand, Reply, State};
 use types::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
-use types::{Action, EntryName, NamespaceName, Reason, Refusal};
+use types::{Action, EntryName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -30,7 +30,7 @@ pub(crate) fn find_entry<'a>(
     ns: &NamespaceName,
     name: &EntryName,
 ) -> Result<&'a ::ca::Entry, Refusal> {
-    state.entry(ns, name).ok_or_else(|| Refusal::not_found("entry", name))
+    state.entry(ns, name).ok_or_else(|| Refusal::not_found(ResourceKind::Entry, name))
 }
 
 fn entry_response(state: &State, full_name: &str) -> Result<wire::Entry, Refusal> {
@@ -174,7 +174,7 @@ impl Query<CaFeature> for wire::WatchEntriesRequest {
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (ns, caller) = (resource_name::namespace(&self.parent)?, context.caller.clone());
-        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found("namespace", &ns))?;
+        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         let mut last_sent: Option<StateView> = None;
         let next_messages = move |WatchCheck { unsealed, state, .. }: &WatchCheck<'_>| {
             reauthorize(unsealed, state, &caller)?;

@@ -16,7 +16,7 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{Command, FederationCommand, Reply, State, rows};
-use types::{Action, Reason, Refusal, SpiffeId, TrustDomain};
+use types::{Action, Reason, Refusal, ResourceKind, SpiffeId, TrustDomain};
 
 use crate::CaFeature;
 use crate::wire::identity::parse_trust_domain;
@@ -93,7 +93,8 @@ impl Mutation<CaFeature> for wire::SetRelationshipRequest {
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Relationship, Refusal> {
         let name = parse_trust_domain(&self.relationship.clone().unwrap_or_default().trust_domain)?;
-        let row = context.state.federation(&name).ok_or_else(|| Refusal::not_found("trust domain", &name))?;
+        let row =
+            context.state.federation(&name).ok_or_else(|| Refusal::not_found(ResourceKind::TrustDomain, &name))?;
         Ok(to_wire(context.state, &name, row))
     }
 }

@@ -14,7 +14,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{Command, Reply, RevocationAction, RevocationCommand};
-use types::{Action, Reason, Refusal};
+use types::{Action, Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -67,7 +67,7 @@ macro_rules! impl_revocation_mutation {
                 let (ns, target) = (resource_name::namespace(&self.parent)?, $target(self)?);
                 let row = context.state.revocations(&ns).find(|(stored, _)| **stored == target);
                 row.map(|(target, row)| ca::revocation(&ns, target, row))
-                    .ok_or_else(|| Refusal::not_found("revocation", &target))
+                    .ok_or_else(|| Refusal::not_found(ResourceKind::Revocation, &target))
             }
         }
     };

@@ -28,7 +28,8 @@ use state::State;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
 use types::path_prefixes::is_under;
 use types::{
-    Action, AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, TrustDomain,
+    Action, AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, ResourceKind, Revision, SpkiHash,
+    TrustDomain,
 };
 
 use crate::CaFeature;
@@ -244,7 +245,8 @@ fn check_issuable(
     let sequence = state.sequence_at(Revision(state.index()));
     let agent = caller.spki.unwrap_or(SpkiHash([0; 32]));
     let serial = Serial::for_svid(crypto::entropy::array(), sequence, &agent);
-    let trust_domain = state.trust_domain().ok_or_else(|| Refusal::not_found("entry", &entry_name))?.clone();
+    let trust_domain =
+        state.trust_domain().ok_or_else(|| Refusal::not_found(ResourceKind::Entry, &entry_name))?.clone();
     let dns_suffixes = dns_suffixes(state, &ns);
     let assigned = state.namespace(&ns).into_iter().flat_map(|row| &row.settings.path_prefixes);
     let path_prefixes = assigned.filter(|prefix| is_under(identity.spiffe_id.path(), prefix)).cloned().collect();

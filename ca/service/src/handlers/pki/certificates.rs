@@ -21,7 +21,7 @@ use kernel::wire::time::parse_duration;
 use proto::ca::v1 as wire;
 use state::{CertificateCommand, Command, Page, Reply, SignedCertificate, State};
 use types::limits::CERTIFICATE_FILE_BYTES_MAX;
-use types::{Action, NamespaceName, Reason, Refusal, Time};
+use types::{Action, NamespaceName, Reason, Refusal, ResourceKind, Time};
 
 use super::{invalid, prepare_command, prepared_command};
 use crate::CaFeature;
@@ -88,7 +88,7 @@ impl Query<CaFeature> for wire::ListCertificatesRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
-        state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let within = self.expires_within.as_ref().map(|within| parse_duration("expires_within", within)).transpose()?;
         let now = clock::now();
         let after = page::parse_token(&self.page_token, parse_cursor)?.max(within.map(|_| (now, Serial::MIN)));
@@ -174,8 +174,9 @@ pub(super) fn replied_serial(reply: &Reply) -> Result<Serial, Refusal> {
 
 /// Returns a certificate with its DER and its chain.
 pub(super) fn describe(state: &State, namespace: &NamespaceName, serial: Serial) -> Result<wire::Certificate, Refusal> {
-    let row =
-        state.certificate(namespace, &serial).ok_or_else(|| Refusal::not_found("certificate", &serial.to_hex()))?;
+    let row = state
+        .certificate(namespace, &serial)
+        .ok_or_else(|| Refusal::not_found(ResourceKind::Certificate, &serial.to_hex()))?;
     Ok(wire::Certificate {
         certificate: row.der.clone(),
         chain: state.certificate_chain(row).map(|chain| chain.certificates().to_vec()).unwrap_or_default(),

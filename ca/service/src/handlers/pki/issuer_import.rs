@@ -15,8 +15,8 @@ use proto::ca::v1 as wire;
 use proto::kms::v1::{KeyFormat as WireFormat, WrappedKey};
 use state::rows::CertificateRevocation;
 use state::{CertificateIssuerCommand, Command, State};
-use types::Refusal;
 use types::limits::CHAIN_CANDIDATES_MAX;
+use types::{Refusal, ResourceKind};
 
 use super::issuer_versions::rsa_algorithm;
 use super::issuers::{parse_settings, required};
@@ -91,8 +91,9 @@ fn unwrap_key(
 fn wrapping_material(keyring: &Keyring, state: &State, wrapped: &WrappedKey) -> Result<Arc<KeyMaterial>, Refusal> {
     let ((namespace, name), version) = (resource_name::key(&wrapped.wrapping_key)?, wrapped.wrapping_version);
     let found = state.namespace(&namespace).zip(state.key(&namespace, &name));
-    let (owner, key) = found.ok_or_else(|| Refusal::not_found("key", &name))?;
-    let row = state.key_version(&key.id, version).ok_or_else(|| Refusal::not_found("key version", &version))?;
+    let (owner, key) = found.ok_or_else(|| Refusal::not_found(ResourceKind::Key, &name))?;
+    let row =
+        state.key_version(&key.id, version).ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &version))?;
     state.check_usable(&namespace)?;
     key.check_version_usable(version, row)?;
     let binding = MaterialWrapContext { namespace: &namespace, key_id: key.id, version, algorithm: key.algorithm };

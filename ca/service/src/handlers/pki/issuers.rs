@@ -15,7 +15,7 @@ use proto::ca::v1 as wire;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
-use types::{Action, CertificateIssuerName, Refusal};
+use types::{Action, CertificateIssuerName, Refusal, ResourceKind};
 
 use super::invalid;
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
@@ -150,7 +150,8 @@ pub(super) fn find<'a>(
     name: &str,
 ) -> Result<(CertificateIssuerName, &'a CertificateIssuer), Refusal> {
     let name = resource_name::certificate_issuer(name)?;
-    let row = state.certificate_issuer(&name).ok_or_else(|| Refusal::not_found("certificate issuer", &name))?;
+    let row =
+        state.certificate_issuer(&name).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, &name))?;
     Ok((name, row))
 }
 

@@ -14,7 +14,7 @@ use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{CertificateProfileCommand, Command, Reply, State};
 use types::limits::PROFILE_RULES_MAX;
-use types::{Action, CertificateProfileName, Refusal};
+use types::{Action, CertificateProfileName, Refusal, ResourceKind};
 
 use super::invalid;
 use crate::CaFeature;
@@ -100,7 +100,7 @@ impl Query<CaFeature> for wire::ListCertificateProfilesRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
-        state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let after = page::parse_token(&self.page_token, |text| CertificateProfileName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let page = list_page(&self.filter, "chancery.ca.v1.PkiProfile", size, after, |after, size| {
@@ -126,6 +126,6 @@ fn required(request: &wire::SetCertificateProfileRequest) -> Result<&wire::PkiPr
 fn describe(state: &State, name: &str) -> Result<wire::PkiProfile, Refusal> {
     let (namespace, name) = resource_name::certificate_profile(name)?;
     let row = state.certificate_profile(&namespace, &name);
-    let row = row.ok_or_else(|| Refusal::not_found("certificate profile", &name))?;
+    let row = row.ok_or_else(|| Refusal::not_found(ResourceKind::CertificateProfile, &name))?;
     Ok(pki::profile(state, &namespace, &name, row))
 }

@@ -106,7 +106,7 @@ impl<A: Checksummed> BatchOutput<A> {
 }
 
 /// Converts the refusal of one item to its wire form.
-pub(crate) fn item_error(Refusal { reason, message }: Refusal) -> wire::ItemError {
+pub(crate) fn item_error(Refusal { reason, message, .. }: Refusal) -> wire::ItemError {
     wire::ItemError { code: grpc_status::code(reason).into(), reason: reason.as_str().to_owned(), message }
 }
 

@@ -11,7 +11,7 @@ use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use types::limits::{AUDIT_TEXT_BYTES_MAX, BATCH_BYTES_MAX, MASKING_VALUES_MAX};
-use types::{Action, Reason, Refusal};
+use types::{Action, Reason, Refusal, ResourceKind};
 use zeroize::Zeroizing;
 
 use super::batch_items::{ItemResults, item_error, map_items};
@@ -213,7 +213,7 @@ fn check_version_exists(context: &QueryContext<'_>, field: &str, version: u32) -
     }
     // A disabled key does not reveal which versions exist.
     key.check_usable()?;
-    Err(Refusal::not_found("key version", &version))
+    Err(Refusal::not_found(ResourceKind::KeyVersion, &version))
 }
 
 /// Returns a masker for a version of the target key. Any call that names a disabled version counts as a denied use of

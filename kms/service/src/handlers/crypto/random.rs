@@ -8,7 +8,7 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
-use types::{Action, Reason, Refusal, limits};
+use types::{Action, Reason, Refusal, ResourceKind, limits};
 
 use crate::KmsFeature;
 
@@ -22,7 +22,7 @@ impl Query<KmsFeature> for wire::GenerateRandomRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateRandomResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
-        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found("namespace", &ns))?;
+        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         context.state.check_usable(&ns)?;
         let length = usize::try_from(self.length_bytes).unwrap_or(usize::MAX);
         if !(1..=limits::RANDOM_BYTES_MAX).contains(&length) {

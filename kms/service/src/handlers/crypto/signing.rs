@@ -16,7 +16,7 @@ use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
 use types::limits::CONTEXT_TEXT_BYTES_MAX;
-use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal};
+use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
@@ -80,7 +80,7 @@ pub(crate) fn check_version_exists(
 ) -> Result<(), Refusal> {
     let id = find_key(&context.state, ns, key)?.id;
     match context.state.key_version(&id, number) {
-        None if number != 0 => Err(Refusal::not_found("key version", &number)),
+        None if number != 0 => Err(Refusal::not_found(ResourceKind::KeyVersion, &number)),
         _ => Ok(()),
     }
 }

@@ -15,12 +15,12 @@ use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::rows::Alias;
 use state::{AliasCommand, Command, Reply, State};
-use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal};
+use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::{KmsFeature, wire as kms};
 
 fn find_alias<'a>(state: &'a State, ns: &NamespaceName, alias: &AliasName) -> Result<&'a Alias, Refusal> {
-    state.alias(ns, alias).ok_or_else(|| Refusal::not_found("alias", alias))
+    state.alias(ns, alias).ok_or_else(|| Refusal::not_found(ResourceKind::Alias, alias))
 }
 
 fn alias_response(state: &State, full_name: &str) -> Result<wire::Alias, Refusal> {

@@ -27,7 +27,7 @@ use proto::kms::v1 as wire;
 use state::{ApprovalCommand, Command, KeyCommand, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
 use types::limits::VAULT_IMPORT_BYTES_MAX;
-use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
+use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, ResourceKind, Revision};
 
 use super::{
     added_version_response, check_key_etag, find_key, into_pre_active, key_settings, prepared_material, target,
@@ -214,7 +214,7 @@ fn wrap_versions(
     key_id: KeyId,
     algorithm: Algorithm,
     versions: &[CheckedVersion],
-) -> Result<Vec<ImportedMaterial>, Refusal> {
+) -> Result<Vec<kms::ImportedMaterial>, Refusal> {
     let row =
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     let wrap = |version: &CheckedVersion| {
@@ -260,7 +260,7 @@ fn check_wrapping_key(state: &State, namespace: &NamespaceName, imported: &wire:
         ));
     }
     if state.key_version(&key.id, number).is_none() {
-        return Err(Refusal::not_found("key version", &number));
+        return Err(Refusal::not_found(ResourceKind::KeyVersion, &number));
     }
     usable_version_in(state, &ns, &name, number).map(drop)
 }

@@ -31,7 +31,7 @@ use kernel::wire::page;
 use policy::Settings;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
-use types::{Action, AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
+use types::{Action, AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
 
 use crate::handlers::crypto::key_material::material;
 use crate::handlers::crypto::signing::checked_context;
@@ -43,7 +43,7 @@ use crate::{KmsFeature, wire as kms};
 /// # Errors
 /// Returns `NotFound` with the same message that an unauthorized caller gets.
 pub(crate) fn find_key<'a>(state: &'a State, ns: &NamespaceName, key: &KeyName) -> Result<&'a ::kms::Key, Refusal> {
-    state.key(ns, key).ok_or_else(|| Refusal::not_found("key", key))
+    state.key(ns, key).ok_or_else(|| Refusal::not_found(ResourceKind::Key, key))
 }
 
 /// Maximum number of destruction receipts, and of versions scheduled for destruction, returned with a key.
@@ -122,7 +122,10 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         let id = KeyId(crypto::entropy::array());
         let algorithm = kms::parse_algorithm(self.algorithm)?;
         let pregenerated = prepared_material(&context.prepared);
-        let row = context.state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
+        let row = context
+            .state
+            .namespace(&namespace)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
         // A destroyed namespace has no key encryption key left to wrap the material with.
         context.state.check_not_closed(&namespace)?;
         let binding = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
@@ -317,7 +320,7 @@ fn validate_create(state: &State, request: &wire::CreateKeyRequest, algorithm: A
     if state.key(&namespace, &name).is_some() {
         return Err(Refusal::new(Reason::AlreadyExists, format!("key `{name}` already exists: choose another name")));
     }
-    let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
+    let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
     state.check_not_closed(&namespace)?;
     let at = ChangeStamp { now: state.time(), revision: Revision::NONE };
     let (settings, minimums) = (key_settings(state, &namespace, request)?, row.settings.min_periods());
@@ -396,7 +399,7 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
         let key = find_key(&context.state, &ns, &key_name)?;
         let number = if self.version == 0 { key.primary } else { self.version };
         let row = context.state.key_version(&key.id, number);
-        let row = row.ok_or_else(|| Refusal::not_found("key version", &number))?;
+        let row = row.ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &number))?;
         let name = kms::version_name(&ns, &key_name, number);
         let public = match checked_context(key, self.derivation_context)? {
             Some(derivation) => {

@@ -13,7 +13,7 @@ use kernel::wire::{page, time};
 use proto::kms::v1 as wire;
 use state::rows::Hold;
 use state::{Command, HoldCommand, Reply};
-use types::{Action, HoldName, NamespaceName, Refusal};
+use types::{Action, HoldName, NamespaceName, Refusal, ResourceKind};
 
 use super::{hold_name, namespace_target, parse_subject_in, subject_name};
 use crate::KmsFeature;
@@ -35,7 +35,8 @@ impl Mutation<KmsFeature> for wire::CreateHoldRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Hold, Refusal> {
         let (namespace, name) = resource_name::hold(&self.name)?;
-        let hold = context.state.hold(&namespace, &name).ok_or_else(|| Refusal::not_found("hold", &name))?;
+        let hold =
+            context.state.hold(&namespace, &name).ok_or_else(|| Refusal::not_found(ResourceKind::Hold, &name))?;
         Ok(to_wire(&namespace, &name, hold))
     }
 }
@@ -69,7 +70,7 @@ impl Query<KmsFeature> for wire::ListHoldsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
-        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let after = page::parse_token(&self.page_token, |text| HoldName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
         let result = list_page(&self.filter, "chancery.kms.v1.Hold", size, after, |after, size| {

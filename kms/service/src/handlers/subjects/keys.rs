@@ -8,7 +8,7 @@ use ::kms::wrapping::{split_key_set, with_key_set};
 use crypto::LockedSecret;
 use kernel::keystore::keyring::{Keyring, namespace_kek, unwrap_failure};
 use state::State;
-use types::{NamespaceName, Refusal, SubjectHash};
+use types::{NamespaceName, Refusal, ResourceKind, SubjectHash};
 
 /// The secrets of one namespace that a call about its subjects needs.
 pub(super) struct SubjectKeys<'a> {
@@ -23,7 +23,7 @@ pub(super) struct SubjectKeys<'a> {
 impl<'a> SubjectKeys<'a> {
     /// Unwraps the namespace's key-encryption key. Fails if the namespace is missing or destroyed.
     pub(super) fn open(keyring: &'a Keyring, state: &State, namespace: &NamespaceName) -> Result<Self, Refusal> {
-        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         // A namespace that is only scheduled for destruction still has its key, and its subjects can still be held.
         if row.kek_wrapped.is_empty() {
             state.check_not_closed(namespace)?;

@@ -14,7 +14,7 @@ use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::{Command, Reply, State, SubjectCommand};
 use types::limits::{BATCH_ITEMS_MAX, SUBJECTS_QUOTA_DEFAULT};
-use types::{Action, NamespaceName, Refusal, SubjectHash};
+use types::{Action, NamespaceName, Refusal, ResourceKind, SubjectHash};
 
 use super::keys::SubjectKeys;
 use super::{SubjectFormatter, check_item_count, namespace_target, parse_subject_in};
@@ -57,7 +57,7 @@ impl Query<KmsFeature> for wire::ListSubjectsRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (state, namespace) = (&context.state, context.target.namespace()?);
-        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let (size, after) = (page::size(self.page_size)?, page::parse_token(&self.page_token, SubjectHash::from_hex)?);
         let formatter = SubjectFormatter::new(state, namespace);
         let result = list_page(&self.filter, "chancery.kms.v1.Subject", size, after, |after, size| {

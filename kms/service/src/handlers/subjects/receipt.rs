@@ -15,7 +15,7 @@ use proto::kms::v1 as wire;
 use state::rows::SubjectState;
 use state::{ErasureReceipt, ErasureStatus};
 use types::limits::PAGE_SIZE_MAX;
-use types::{Action, Millis, NodeId, Reason, Refusal, Time};
+use types::{Action, Millis, NodeId, Reason, Refusal, ResourceKind, Time};
 
 use super::keys::SubjectKeys;
 use crate::KmsFeature;
@@ -52,7 +52,8 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
             let text = "`subject_id` is not the ID of this subject: get its name from LookupSubjects";
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
-        let row = state.subject(&namespace, subject).ok_or_else(|| Refusal::not_found("subject", &subject))?;
+        let row =
+            state.subject(&namespace, subject).ok_or_else(|| Refusal::not_found(ResourceKind::Subject, &subject))?;
         let SubjectState::Erased { at, revision } = row.state else {
             let text = format!("subject `{subject}` is active, so it has no receipt: erase it first");
             return Err(Refusal::new(Reason::PreconditionFailed, text));

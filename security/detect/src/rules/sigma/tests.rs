@@ -50,7 +50,7 @@ fn run(text: &str, calls: &[(u64, &str)]) -> Vec<Alert> {
 #[test]
 fn stored_rule_with_former_names_still_matches() {
     let rule = "title: Test\nlogsource: {product: chancery}\ndetection:\n  \
-                call: {api.operation: IssuerService.DeleteIssuer, resource: issuers/corp}\n  condition: call\n";
+                call: {api.operation: IssuerService.DeleteIssuer, resources.uid: issuers/corp}\n  condition: call\n";
     let action = "IdentityProviderService.DeleteIdentityProvider";
     let found = alerts(config(rule), [record(0, WEB, action, "identityProviders/corp", "", json!({}))]);
     assert!(found.iter().any(|alert| alert.title == "Test"), "{found:?}");

@@ -13,7 +13,7 @@ use proto::compliance::v1 as wire;
 use state::rows::{Authored, ComplianceException};
 use state::{Command, ComplianceCommand, Reply, State};
 use types::limits::EXCEPTION_DURATION_MAX;
-use types::{Action, CheckName, ExceptionName, Millis, Refusal};
+use types::{Action, CheckName, ExceptionName, Millis, Refusal, ResourceKind};
 
 use super::status::find_check;
 use crate::SecurityFeature;
@@ -53,7 +53,7 @@ impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = exception_name(&self.name)?;
-        let row = context.state.exception(&name).ok_or_else(|| Refusal::not_found("exception", &name))?;
+        let row = context.state.exception(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Exception, &name))?;
         Ok(to_wire(context.state, &name, row))
     }
 }

@@ -11,7 +11,7 @@ use kernel::wire::budget::budget;
 use kernel::wire::time::duration;
 use proto::security::v1 as wire;
 use types::limits::{BUDGET_PERIOD_MIN, USAGE_LIMIT_MAX};
-use types::{Action, Budget, Millis, NodeId, Refusal};
+use types::{Action, Budget, Millis, NodeId, Refusal, ResourceKind};
 
 use crate::SecurityFeature;
 use crate::detection::lookups::Lookups;
@@ -38,7 +38,7 @@ impl Query<SecurityFeature> for wire::GetBudgetSuggestionRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::BudgetSuggestion, Detail), Refusal> {
         let (namespace, name) = context.target.key()?;
-        context.state.key(&namespace, &name).ok_or_else(|| Refusal::not_found("key", &name))?;
+        context.state.key(&namespace, &name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, &name))?;
         if !context.unsealed.is_leader() {
             return Err(no_leader());
         }

@@ -20,7 +20,7 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Page, Reply, State};
 use types::detection::{Window, WindowKind};
-use types::{Action, IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, WindowName};
+use types::{Action, IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, ResourceKind, WindowName};
 
 use super::rules::existing_rule;
 use crate::SecurityFeature;
@@ -43,7 +43,10 @@ impl Mutation<SecurityFeature> for wire::SetIndicatorListRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = list_name(&self.name)?;
-        let row = context.state.indicator_list(&name).ok_or_else(|| Refusal::not_found("indicator list", &name))?;
+        let row = context
+            .state
+            .indicator_list(&name)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::IndicatorList, &name))?;
         Ok(list_to_wire(context.state, &name, row))
     }
 }
@@ -100,7 +103,8 @@ impl Mutation<SecurityFeature> for wire::CreateCanaryRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let (namespace, key) = resource_name::key(&self.key)?;
-        let row = context.state.canary(&namespace, &key).ok_or_else(|| Refusal::not_found("canary", &key))?;
+        let row =
+            context.state.canary(&namespace, &key).ok_or_else(|| Refusal::not_found(ResourceKind::Canary, &key))?;
         Ok(canary_to_wire(&namespace, &key, row))
     }
 }
@@ -158,7 +162,10 @@ impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = window_name(&self.name)?;
-        Ok(window_to_wire(&name, context.state.window(&name).ok_or_else(|| Refusal::not_found("window", &name))?))
+        Ok(window_to_wire(
+            &name,
+            context.state.window(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Window, &name))?,
+        ))
     }
 }
 

@@ -15,7 +15,7 @@ use proto::security::v1 as wire;
 use state::rows::Finding;
 use state::{Command, FindingCommand, FindingId, Page, Reply, State};
 use types::detection::{Evidence, EvidenceSource, Verdict};
-use types::{Action, NamespaceName, Refusal, Scope};
+use types::{Action, NamespaceName, Refusal, ResourceKind, Scope};
 
 use super::detection::invalid;
 use super::responses;
@@ -36,7 +36,7 @@ impl Query<SecurityFeature> for wire::ListFindingsRequest {
         let state: &State = &context.state;
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
-            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
         let size = page::size(self.page_size)?;
@@ -105,7 +105,7 @@ fn finding_id(name: &str) -> Result<FindingId, Refusal> {
 
 /// Returns a finding with its evidence and chart. `reader` is the namespace that the call is limited to.
 fn describe(state: &State, id: FindingId, reader: Option<&NamespaceName>) -> Result<wire::Finding, Refusal> {
-    let row = state.finding(id).ok_or_else(|| Refusal::not_found("finding", &id))?;
+    let row = state.finding(id).ok_or_else(|| Refusal::not_found(ResourceKind::Finding, &id))?;
     let item = |item: &Evidence| wire::Evidence {
         record: item.record.clone(),
         event_time: timestamp(item.at),

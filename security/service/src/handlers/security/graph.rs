@@ -14,7 +14,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::State;
-use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal};
+use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
 use super::status::leader_progress;
 use crate::SecurityFeature;
@@ -53,7 +53,7 @@ impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
         };
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
-            context.state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            context.state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let starting = || Refusal::new(Reason::NodeNotReady, "the detector is starting: try again in a moment");
         let progress = leader_progress(context.unsealed).await?.ok_or_else(starting)?;

@@ -14,7 +14,7 @@ use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::rows::{Finding, Response, ResponseState};
 use state::{Command, FindingId, Page, Reply, ResponseCommand, State};
-use types::{Action, NamespaceName, Reason, Refusal};
+use types::{Action, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::findings::source_name;
 use crate::SecurityFeature;
@@ -33,7 +33,7 @@ impl Query<SecurityFeature> for wire::ListResponsesRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListResponsesResponse, Detail), Refusal> {
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace.filter(|name| context.state.namespace(name).is_none()) {
-            return Err(Refusal::not_found("namespace", name));
+            return Err(Refusal::not_found(ResourceKind::Namespace, name));
         }
         let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
         let size = page::size(self.page_size)?;
@@ -61,7 +61,8 @@ impl Mutation<SecurityFeature> for wire::UndoResponseRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Response, Refusal> {
         let id = parse_name(&self.name)?;
         let rows = context.state.response(id).zip(context.state.finding(id));
-        rows.map(|(row, finding)| to_wire(id, row, finding, None)).ok_or_else(|| Refusal::not_found("response", &id))
+        rows.map(|(row, finding)| to_wire(id, row, finding, None))
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Response, &id))
     }
 }
 

@@ -20,7 +20,7 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Reply, State};
 use types::limits::{RULE_BYTES_MAX, RULES_MAX};
-use types::{Action, Reason, Refusal, RuleName};
+use types::{Action, Reason, Refusal, ResourceKind, RuleName};
 
 use super::detection::{invalid, page_by_name};
 use crate::SecurityFeature;
@@ -54,7 +54,7 @@ impl Mutation<SecurityFeature> for wire::SetRuleRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = rule_name(&self.name)?;
-        let row = context.state.rule(&name).ok_or_else(|| Refusal::not_found("rule", &name))?;
+        let row = context.state.rule(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Rule, &name))?;
         Ok(stored_to_wire(context.state, &name, row))
     }
 }
@@ -112,7 +112,11 @@ pub(super) fn rule_name(name: &str) -> Result<RuleName, Refusal> {
 /// Parses the name of a shipped or user-written rule that exists.
 pub(super) fn existing_rule(state: &State, name: &str) -> Result<RuleName, Refusal> {
     let name = rule_name(name)?;
-    if is_shipped(&name) || state.rule(&name).is_some() { Ok(name) } else { Err(Refusal::not_found("rule", &name)) }
+    if is_shipped(&name) || state.rule(&name).is_some() {
+        Ok(name)
+    } else {
+        Err(Refusal::not_found(ResourceKind::Rule, &name))
+    }
 }
 
 fn is_shipped(name: &RuleName) -> bool {

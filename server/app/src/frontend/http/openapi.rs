@@ -149,7 +149,12 @@ fn error_schema() -> Value {
     let detail = json!({
         "type": "object",
         "required": ["@type", "reason", "domain"],
-        "properties": { "@type": string, "reason": string, "domain": string },
+        "properties": {
+            "@type": string,
+            "reason": string,
+            "domain": string,
+            "metadata": { "type": "object", "additionalProperties": string },
+        },
     });
     let error = json!({
         "type": "object",

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
 use transport::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
-use types::{Reason, Refusal, SpkiHash};
+use types::{Cause, Reason, Refusal, SpkiHash};
 
 use super::{Cluster, WAIT_TIMEOUT, now};
 
@@ -129,7 +129,8 @@ impl JsonClient {
             return Ok(body);
         }
         let reason = Reason::parse(text(&body["error"]["details"][0]["reason"])).expect("known reason");
-        Err(Refusal::new(reason, text(&body["error"]["message"])))
+        let cause = body["error"]["details"][0]["metadata"]["cause"].as_str().and_then(Cause::parse);
+        Err(Refusal::new(reason, text(&body["error"]["message"])).with_cause(cause))
     }
 
     /// Enrolls an operator without any role, and returns its client.
@@ -234,7 +235,8 @@ fn find_rpc(name: &str) -> &'static MethodDescriptor {
 }
 
 fn refusal(status: &Status) -> Refusal {
-    Refusal::new(Error::from_status(status).reason().expect("a status has a reason"), status.message())
+    let error = Error::from_status(status);
+    Refusal::new(error.reason().expect("a status has a reason"), status.message()).with_cause(error.cause())
 }
 
 /// Encodes any request, and decodes responses of the given type to JSON.

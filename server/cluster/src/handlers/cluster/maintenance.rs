@@ -11,7 +11,7 @@ use kernel::pipeline::query::{Consistency, Query};
 use kernel::pipeline::relay::RelayedQuery;
 use kernel::pipeline::target::Target;
 use proto::cluster::v1 as wire;
-use types::{Action, NodeId, Reason, Refusal};
+use types::{Action, NodeId, Reason, Refusal, ResourceKind};
 
 use crate::ClusterFeature;
 use crate::leadership::{choose_successor, transfer_leadership};
@@ -83,7 +83,7 @@ impl Query<ClusterFeature> for wire::DrainNodeRequest {
         if id != unsealed.node {
             // The request could not be relayed to the node that it names.
             return Err(match unsealed.state().node(id) {
-                None => Refusal::not_found("node", &id),
+                None => Refusal::not_found(ResourceKind::Node, &id),
                 Some(_) => Refusal::new(
                     Reason::NoQuorum,
                     format!("cannot drain {id}: the node is unreachable, so it is not serving clients"),

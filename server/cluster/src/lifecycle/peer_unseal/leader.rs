@@ -16,7 +16,7 @@ use kernel::node::unsealed::{StateView, UnsealedNode, no_leader, node_proposal};
 use proto::member::v1::{EncryptedRootKey, UnsealPeerRequest, UnsealPeerResponse};
 use raft::PeerInfo;
 use state::{Command, KeyTransfer, PeerUnsealCommand};
-use types::{Action, NodeId, Reason, Refusal, RootId, limits};
+use types::{Action, NodeId, Reason, Refusal, ResourceKind, RootId, limits};
 
 use crate::key_transfer::PeerTransfer;
 use crate::peers::hello;
@@ -144,7 +144,7 @@ async fn is_at_registered_address(
     to: NodeId,
     peer: &PeerInfo,
 ) -> Result<bool, Refusal> {
-    let row = state.node(to).ok_or_else(|| Refusal::not_found("node", &to))?;
+    let row = state.node(to).ok_or_else(|| Refusal::not_found(ResourceKind::Node, &to))?;
     if !unsealed.raft.membership().is_voter(to) {
         let text = format!("{to} is not a voter: only voters can use peer unseal");
         return Err(Refusal::new(Reason::PermissionDenied, text));

@@ -11,7 +11,7 @@ use types::limits::{
     ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX,
     LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX,
 };
-use types::{Action, Authentication, Millis, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
+use types::{Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
 
 use super::aws_sessions;
 use super::credentials::CredentialError;
@@ -73,7 +73,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
             let is_logout = matches!(command, AccessTokenCommand::Logout { .. });
             let holder = ctx.state.access_token(id).map(|row| row.grant.principal.clone());
             let holder = holder.filter(|holder| !is_logout || holder == ctx.actor);
-            let holder = holder.ok_or_else(|| Refusal::not_found("access token", id))?;
+            let holder = holder.ok_or_else(|| Refusal::not_found(ResourceKind::AccessToken, id))?;
             let ids = with_descendants(ctx.state, *id);
             (holder, revoke(ctx, ids))
         }

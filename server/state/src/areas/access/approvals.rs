@@ -8,7 +8,7 @@ use types::limits::{
     APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX,
     APPROVALS_PER_OPERATOR_MAX,
 };
-use types::{Action, OperatorName, Principal, Reason, Refusal, Revision, Time};
+use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -336,7 +336,7 @@ pub(crate) fn delete_all(ctx: &mut ApplyContext<'_>) {
 
 fn find_pending(ctx: &ApplyContext<'_>, approval_id: Revision) -> Result<PendingChange, Refusal> {
     let row = ctx.state.approval(approval_id).filter(|row| is_pending(row, ctx.now, ctx.leader_time)).cloned();
-    row.ok_or_else(|| Refusal::not_found("approval", &approval_id.0))
+    row.ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &approval_id.0))
 }
 
 /// Whether a request can still be approved and executed. It is valid for `APPROVAL_TTL` by both cluster time and the

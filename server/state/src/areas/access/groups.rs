@@ -10,7 +10,9 @@ use types::approvals::ApprovalKind;
 use types::limits::{
     GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
 };
-use types::{Action, Binding, GroupName, IdentityProviderName, Member, Principal, Reason, Refusal, Role};
+use types::{
+    Action, Binding, Cause, GroupName, IdentityProviderName, Member, Principal, Reason, Refusal, ResourceKind, Role,
+};
 
 use super::roles;
 use crate::areas::checks;
@@ -187,13 +189,14 @@ fn update(
     remove: &BTreeSet<Member>,
     description: Option<&str>,
 ) -> HandlerResult {
-    let old = ctx.state.group(name).ok_or_else(|| Refusal::not_found("group", name))?;
+    let old = ctx.state.group(name).ok_or_else(|| Refusal::not_found(ResourceKind::Group, name))?;
     if let Some(member) = add.intersection(remove).next() {
         return refuse(Reason::InvalidArgument, format!("`{member}` is both added and removed: choose one"));
     }
     // A misspelled name must not look like a successful removal.
     if let Some(member) = remove.difference(&old.members).next() {
-        return refuse(Reason::NotFound, format!("`{member}` is not listed as a member of group `{name}`"));
+        let message = format!("`{member}` is not listed as a member of group `{name}`");
+        return Err(Refusal::new(Reason::NotFound, message).with_cause(Cause::NotFound(ResourceKind::GroupMember)));
     }
     let members: BTreeSet<Member> = old.members.difference(remove).chain(add).cloned().collect();
     let description = description.unwrap_or(old.description.as_str()).to_owned();
@@ -254,7 +257,7 @@ fn write(
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &GroupName) -> HandlerResult {
-    let row = ctx.state.group(name).cloned().ok_or_else(|| Refusal::not_found("group", name))?;
+    let row = ctx.state.group(name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Group, name))?;
     ctx.audit_text_change("description", &row.description, "");
     audit_members(ctx, &REMOVED_FIELDS, row.members.iter());
     ctx.audit_count_change("member_count", row.members.len() as u64, 0);
@@ -277,9 +280,11 @@ fn check_member(state: &State, member: &Member) -> Result<(), Refusal> {
     match member {
         Member::Principal(principal) => roles::check_grantee(state, principal),
         Member::External { provider, .. } if !state.identity_provider_table().contains(provider) => {
-            Err(Refusal::not_found("identity provider", provider))
+            Err(Refusal::not_found(ResourceKind::IdentityProvider, provider))
         }
-        Member::Attestor(name) if state.attestor(name).is_none() => Err(Refusal::not_found("attestor", name)),
+        Member::Attestor(name) if state.attestor(name).is_none() => {
+            Err(Refusal::not_found(ResourceKind::Attestor, name))
+        }
         Member::External { .. } | Member::Attestor(_) => Ok(()),
     }
 }

@@ -5,7 +5,7 @@ use audit::AccessEvent;
 use ca::attest::TokenIssuer;
 use types::approvals::ApprovalKind;
 use types::limits::IDENTITY_PROVIDERS_MAX;
-use types::{Action, CredentialKind, IdentityProviderName, Member, Principal, Reason, Refusal, Revision};
+use types::{Action, CredentialKind, IdentityProviderName, Member, Principal, Reason, Refusal, ResourceKind, Revision};
 
 use super::{access_tokens, aws_sessions, groups, login_roles, roles, scim, signals};
 use crate::areas::checks;
@@ -208,7 +208,8 @@ fn revoke_disallowed(
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName) -> HandlerResult {
-    let row = ctx.state.identity_provider(name).ok_or_else(|| Refusal::not_found("identity provider", name))?;
+    let row =
+        ctx.state.identity_provider(name).ok_or_else(|| Refusal::not_found(ResourceKind::IdentityProvider, name))?;
     let old_values = settings(&row.config);
     ctx.audit_changes(&old_values, &Values::new());
     let scim_client = Principal::IdentityProvider(name.clone());

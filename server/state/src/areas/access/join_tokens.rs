@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use types::approvals::ApprovalKind;
 use types::limits::{JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX};
-use types::{Action, AgentName, Binding, NamespaceName, Principal, Reason, Refusal, Role, Scope, Time, TokenId};
+use types::{
+    Action, AgentName, Binding, NamespaceName, Principal, Reason, Refusal, ResourceKind, Role, Scope, Time, TokenId,
+};
 
 use super::roles;
 use crate::areas::checks;
@@ -105,7 +107,7 @@ pub(crate) fn create(
     if let JoinKind::Replacement(old) = kind
         && ctx.state.node(*old).is_none()
     {
-        return Err(Refusal::not_found("node", old));
+        return Err(Refusal::not_found(ResourceKind::Node, old));
     }
     let expired = ctx.state.expired_tokens(ctx.now).take(PRUNED_PER_ENTRY).collect::<Vec<_>>();
     checks::capacity("join tokens", ctx.state.token_table().len().saturating_sub(expired.len()), JOIN_TOKENS_MAX)?;
@@ -174,7 +176,7 @@ pub(crate) fn missing_deliverer_bindings(
     let namespaces =
         if allowed_namespaces.is_empty() && !has_roles { std::slice::from_ref(&default) } else { allowed_namespaces };
     if let Some(unknown) = namespaces.iter().find(|name| !state.namespace_table().contains(name)) {
-        return Err(Refusal::not_found("namespace", unknown));
+        return Err(Refusal::not_found(ResourceKind::Namespace, unknown));
     }
     let namespaces: BTreeSet<_> = namespaces.iter().cloned().collect();
     let required = namespaces.into_iter().map(|namespace| Binding {

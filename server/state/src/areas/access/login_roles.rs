@@ -7,7 +7,8 @@ use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
 use types::{
-    Action, CredentialKind, IdentityProviderName, LoginRoleName, Millis, Principal, Reason, Refusal, SpiffeId, TokenId,
+    Action, CredentialKind, IdentityProviderName, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind,
+    SpiffeId, TokenId,
 };
 
 use super::access_tokens;
@@ -35,7 +36,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &LoginRoleCommand) -> H
     match command {
         LoginRoleCommand::Set { name, settings } => set(ctx, name, settings),
         LoginRoleCommand::Delete { name } => {
-            let row = ctx.state.login_role(name).ok_or_else(|| Refusal::not_found("login role", name))?;
+            let row = ctx.state.login_role(name).ok_or_else(|| Refusal::not_found(ResourceKind::LoginRole, name))?;
             let old_values = values(&row.settings);
             ctx.audit_changes(&old_values, &Values::new());
             let count = remove(ctx, name);
@@ -187,7 +188,7 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
     if allowed_ip_ranges.len() > LOGIN_ROLE_LIST_ITEMS_MAX {
         return invalid(format!("a login role can have at most {LOGIN_ROLE_LIST_ITEMS_MAX} IP ranges"));
     }
-    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     state.check_not_closed(namespace)?;
     let Some(method) = method else { return Ok(()) };
     let is_text =
@@ -206,7 +207,9 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
     }
     if let Some(jwt) = &method.jwt {
         jwt.conditions.check()?;
-        state.identity_provider(&jwt.provider).ok_or_else(|| Refusal::not_found("identity provider", &jwt.provider))?;
+        state
+            .identity_provider(&jwt.provider)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::IdentityProvider, &jwt.provider))?;
     }
     for (path, role) in settings.selectors() {
         if let Some((other, _)) = state.selected_login_role(&path, &role).filter(|(other, _)| *other != name) {

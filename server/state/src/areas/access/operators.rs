@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
-use types::{Action, OperatorName, Principal, Reason, Refusal, SpkiHash, Time};
+use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use super::join_tokens;
 use super::{approvals, break_glass, roles};
@@ -148,7 +148,7 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
 /// Revokes an operator and removes its roles and memberships. A later enrollment under the same name starts with none.
 pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
     let Some(row) = ctx.state.operator_table().get(name).cloned() else {
-        return Err(Refusal::not_found("operator", name));
+        return Err(Refusal::not_found(ResourceKind::Operator, name));
     };
     if row.revoked.is_some() {
         return refuse(Reason::PreconditionFailed, format!("operator `{name}` is already revoked"));
@@ -226,7 +226,7 @@ pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Ti
 
 fn find_unrevoked(ctx: &ApplyContext<'_>, name: &OperatorName) -> Result<Operator, Refusal> {
     match ctx.state.operator(name) {
-        None => Err(Refusal::not_found("operator", name)),
+        None => Err(Refusal::not_found(ResourceKind::Operator, name)),
         Some(row) if row.revoked.is_some() => {
             refuse(Reason::PreconditionFailed, format!("operator `{name}` is revoked: enroll it again with a new key"))
         }

@@ -9,7 +9,7 @@ use types::limits::{
     AUDIT_TEXT_BYTES_MAX, NAMESPACE_POLICIES_BYTES_MAX, NAMESPACE_POLICIES_MAX, POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX,
     POLICY_SET_FILES_MAX,
 };
-use types::{Action, NamespaceName, PolicyName, Reason, Refusal, Scope};
+use types::{Action, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Scope};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
@@ -121,7 +121,7 @@ impl State {
         delete: &BTreeSet<PolicyName>,
     ) -> Result<(), Refusal> {
         if let Some(name) = namespace {
-            self.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            self.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
             self.check_not_destroyed(name)?;
         }
         let none = BTreeMap::new();
@@ -130,7 +130,7 @@ impl State {
             return refuse(Reason::InvalidArgument, format!("policy `{name}` is both set and deleted: choose one"));
         }
         if let Some(name) = delete.iter().find(|name| !old.contains_key(*name)) {
-            return Err(Refusal::not_found("policy", name));
+            return Err(Refusal::not_found(ResourceKind::Policy, name));
         }
         if let Some((name, _)) = set.iter().find(|(_, text)| text.len() > POLICY_BYTES_MAX) {
             let message = format!("policy `{name}` is larger than {POLICY_BYTES_MAX} bytes: split it into several");

@@ -10,8 +10,8 @@ use types::approvals::ApprovalKind;
 use types::budget::Disclosure;
 use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX, CREDENTIAL_EXPIRY_WARNING};
 use types::{
-    Action, Binding, Budget, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal, Role,
-    Scope, Time,
+    Action, Binding, Budget, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal,
+    ResourceKind, Role, Scope, Time,
 };
 
 use super::join_tokens;
@@ -263,14 +263,14 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
     match principal {
         // An agent can get its role before it enrolls, so that its entries can be created in advance.
         Principal::Agent(name) if state.agent(name).is_some_and(|row| row.banned) => {
-            Err(Refusal::not_found("agent", name))
+            Err(Refusal::not_found(ResourceKind::Agent, name))
         }
         Principal::Operator(name) if state.operator(name).is_none_or(|row| row.revoked.is_some()) => {
-            Err(Refusal::not_found("operator", name))
+            Err(Refusal::not_found(ResourceKind::Operator, name))
         }
-        Principal::Group(name) if state.group(name).is_none() => Err(Refusal::not_found("group", name)),
+        Principal::Group(name) if state.group(name).is_none() => Err(Refusal::not_found(ResourceKind::Group, name)),
         Principal::User(user) if !state.identity_provider_table().contains(user.provider()) => {
-            Err(Refusal::not_found("identity provider", user.provider()))
+            Err(Refusal::not_found(ResourceKind::IdentityProvider, user.provider()))
         }
         Principal::User(user) if state.canonical_user_name(user.provider(), user.name())? != user.name() => refuse(
             Reason::InvalidArgument,
@@ -445,7 +445,7 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
         Role::Auditor | Role::Deliverer | Role::PolicyAdmin | Role::SubjectUser | Role::SubjectAdmin => (false, false),
         Role::CertificateRequester | Role::CertificateAdmin => (false, false),
     };
-    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     let too_narrow = |what: &str| {
         let message = format!("the role `{role}` cannot be limited to {what}: grant it in the whole namespace");
         Refusal::new(Reason::InvalidArgument, message)
@@ -455,7 +455,7 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
         Scope::Key(..) if !applies_to_key => Err(too_narrow("a key")),
         Scope::Key(_, name) => {
             let key = state.key(namespace, name).filter(|key| key.destroyed.is_none());
-            key.map(|_| ()).ok_or_else(|| Refusal::not_found("key", name))
+            key.map(|_| ()).ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))
         }
         Scope::Labels(..) if !applies_to_labels => Err(too_narrow("labels")),
         Scope::Labels(_, labels) if labels.is_empty() || labels.len() > BINDING_LABELS_MAX => {

@@ -11,7 +11,7 @@ use audit::AccessEvent;
 use types::limits::{
     SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
 };
-use types::{Action, IdentityProviderName, Member, Reason, Refusal, Signals, UserId};
+use types::{Action, IdentityProviderName, Member, Reason, Refusal, ResourceKind, Signals, UserId};
 
 use super::{groups, signals};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -386,11 +386,11 @@ fn mapping(provider: &IdentityProviderName, group: &ScimGroup) -> Member {
 }
 
 fn find_user(state: &State, provider: &IdentityProviderName, id: &str) -> Result<ScimUser, Refusal> {
-    state.scim_user(provider, id).cloned().ok_or_else(|| Refusal::not_found("user", &id))
+    state.scim_user(provider, id).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::User, &id))
 }
 
 fn find_group(state: &State, provider: &IdentityProviderName, id: &str) -> Result<ScimGroup, Refusal> {
-    state.scim_group(provider, id).cloned().ok_or_else(|| Refusal::not_found("group", &id))
+    state.scim_group(provider, id).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Group, &id))
 }
 
 /// Checks that a provider that has `count` users or groups may create another.
@@ -403,7 +403,7 @@ fn check_new(
     is_id_taken: bool,
 ) -> Result<(), Refusal> {
     if !state.identity_provider_table().contains(provider) {
-        return Err(Refusal::not_found("identity provider", provider));
+        return Err(Refusal::not_found(ResourceKind::IdentityProvider, provider));
     }
     if is_id_taken {
         return refuse(Reason::AlreadyExists, "the SCIM ID is in use: try again with a new request ID");

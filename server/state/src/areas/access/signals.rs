@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use audit::AccessEvent;
 use types::limits::{SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use types::{
-    Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, Revision, RiskLevel, Time,
+    Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, ResourceKind, Revision,
+    RiskLevel, Time,
 };
 
 use super::access_tokens;
@@ -222,7 +223,7 @@ impl State {
 
 fn receive(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName, event: &SecurityEvent) -> HandlerResult {
     if !ctx.state.identity_provider_table().contains(provider) {
-        return Err(Refusal::not_found("identity provider", provider));
+        return Err(Refusal::not_found(ResourceKind::IdentityProvider, provider));
     }
     if event.subjects.iter().any(|key| provider_of(key) != Some(provider)) {
         return refuse(Reason::PermissionDenied, "an event can affect only the users of its identity provider");
@@ -309,10 +310,10 @@ fn apply_event(
 fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) -> HandlerResult {
     match principal {
         Principal::User(user) if !ctx.state.identity_provider_table().contains(user.provider()) => {
-            return Err(Refusal::not_found("identity provider", user.provider()));
+            return Err(Refusal::not_found(ResourceKind::IdentityProvider, user.provider()));
         }
         Principal::Operator(name) if !ctx.state.operator_table().contains(name) => {
-            return Err(Refusal::not_found("operator", name));
+            return Err(Refusal::not_found(ResourceKind::Operator, name));
         }
         // With a policy on risk, one admin could otherwise lock out the others without the limits on suspensions.
         Principal::Operator(name)
@@ -325,7 +326,7 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
             return refuse(Reason::PreconditionFailed, message);
         }
         Principal::Agent(name) if !ctx.state.agent_table().contains(name) => {
-            return Err(Refusal::not_found("agent", name));
+            return Err(Refusal::not_found(ResourceKind::Agent, name));
         }
         Principal::User(_) | Principal::Operator(_) | Principal::Agent(_) | Principal::Workload(_) => {}
         _ => {

@@ -3,7 +3,9 @@
 use audit::AccessEvent;
 use ca::acme::{AccountKey, Binding, Problem, ProblemType};
 use types::limits::{ACME_ACCOUNT_KEY_CHANGES_MAX, ACME_ACCOUNTS_MAX, ACME_ACCOUNTS_PER_NAMESPACE_MAX};
-use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
+use types::{
+    AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
+};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::shares::ClusterUse;
@@ -213,7 +215,8 @@ pub(super) fn deactivate(
     id: AcmeAccountId,
     status: AcmeAccountStatus,
 ) -> HandlerResult {
-    let old = ctx.state.acme_account(namespace, id).ok_or_else(|| Refusal::not_found("ACME account", &id))?.status;
+    let old =
+        ctx.state.acme_account(namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeAccount, &id))?.status;
     if ctx.state.close_acme_account(namespace, id, status, ctx.leader_time) {
         ctx.audit_text_change("status", old.as_str(), status.as_str());
         ctx.add_to_journal(AccessEvent::AcmeAccountDeactivated { namespace: namespace.clone(), id: id.to_hex() });

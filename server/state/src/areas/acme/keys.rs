@@ -5,7 +5,7 @@ use types::limits::{
     ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX,
     ACME_KEYS_PER_NAMESPACE_MAX,
 };
-use types::{AcmeKeyId, NamespaceName, Reason, Refusal};
+use types::{AcmeKeyId, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -77,7 +77,9 @@ pub(super) fn create(
 }
 
 pub(super) fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, id: AcmeKeyId) -> HandlerResult {
-    let old = values(&ctx.state.acme_key(namespace, id).ok_or_else(|| Refusal::not_found("ACME key", &id))?.settings);
+    let old = values(
+        &ctx.state.acme_key(namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeKey, &id))?.settings,
+    );
     ctx.audit_changes(&old, &Values::new());
     ctx.state.remove_acme_key(&(namespace.clone(), id));
     ctx.add_to_journal(AccessEvent::AcmeKeyDeleted { namespace: namespace.clone(), id: id.to_hex() });

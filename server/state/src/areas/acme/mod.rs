@@ -8,7 +8,7 @@ mod keys;
 pub(crate) mod orders;
 
 use ca::acme::{ProblemType, Thumbprint};
-use types::{AcmeAccountId, Action, CertificateProfileName, NamespaceName, Principal, Refusal};
+use types::{AcmeAccountId, Action, CertificateProfileName, NamespaceName, Principal, Refusal, ResourceKind};
 
 use crate::areas::context::{ApplyContext, HandlerResult};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -81,7 +81,7 @@ impl State {
     ) -> Result<&CertificateProfile, Refusal> {
         let row = self.certificate_profile(namespace, profile).filter(|row| row.spec.acme);
         row.filter(|_| !cleanup::is_destroyed(self, namespace))
-            .ok_or_else(|| Refusal::not_found("ACME directory", &format_args!("{namespace}/{profile}")))
+            .ok_or_else(|| Refusal::not_found(ResourceKind::AcmeDirectory, &format_args!("{namespace}/{profile}")))
     }
 }
 

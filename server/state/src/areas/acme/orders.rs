@@ -7,7 +7,9 @@ use types::limits::{
     ACME_AUTHORIZATIONS_MAX, ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX,
     ACME_FAILURE_CHARS_MAX, ACME_ORDER_TTL,
 };
-use types::{AcmeAccountId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
+use types::{
+    AcmeAccountId, AcmeOrderId, Cause, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
+};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::{certificates, shares};
@@ -53,7 +55,7 @@ impl State {
         id: AcmeOrderId,
     ) -> Result<&AcmeOrder, Refusal> {
         let row = self.acme_order_table().get(&(namespace.clone(), id)).filter(|row| row.account == account);
-        row.ok_or_else(|| Refusal::not_found("order", &id))
+        row.ok_or_else(|| Refusal::not_found(ResourceKind::Order, &id))
     }
 
     /// Returns the orders of an account. This reads all orders of its namespace.
@@ -77,7 +79,7 @@ impl AcmeOrder {
     /// # Errors
     /// Returns `NotFound` if the order has fewer.
     pub fn authorization(&self, index: usize) -> Result<&AcmeAuthorization, Refusal> {
-        self.authorizations.get(index).ok_or_else(|| Refusal::not_found("authorization", &index))
+        self.authorizations.get(index).ok_or_else(|| Refusal::not_found(ResourceKind::Authorization, &index))
     }
 
     /// Checks that the order can be finalized at `now`.
@@ -104,7 +106,7 @@ pub(super) fn create(
     ctx.state.acme_profile(namespace, &owner.profile)?;
     ctx.state.check_certificate_names(namespace, &owner.profile, names).map_err(|refusal| match refusal.reason {
         Reason::InvalidArgument | Reason::PermissionDenied => {
-            Refusal { reason: refusal.reason, ..ProblemType::RejectedIdentifier.refusal(&refusal.message) }
+            refusal.with_cause(Cause::Acme(ProblemType::RejectedIdentifier))
         }
         _ => refusal,
     })?;
@@ -142,7 +144,7 @@ pub(super) fn respond(
     let order = ctx.state.acme_order(namespace, account, id)?.clone();
     let mut authorization = order.authorization(index)?.clone();
     if !authorization.offered().contains(&kind) {
-        return Err(Refusal::not_found("challenge", &kind.as_str()));
+        return Err(Refusal::not_found(ResourceKind::Challenge, &kind.as_str()));
     }
     if authorization.challenge.is_none() {
         check_active(&order, &authorization, ctx.leader_time)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use audit::{Head, LogName};
 use types::approvals::ApprovalKind;
 use types::limits::{CLOCK_JUMP_MAX, NODES_MAX, VOTERS_MAX};
-use types::{Action, NodeId, Principal, Reason, Refusal, TokenId};
+use types::{Action, NodeId, Principal, Reason, Refusal, ResourceKind, TokenId};
 
 use super::clock;
 use crate::areas::access::join_tokens;
@@ -135,7 +135,7 @@ fn seal_not_allowed(allowed: &BTreeSet<SealKind>) -> String {
 /// Records a node's new addresses or seal types.
 pub(crate) fn update(ctx: &mut ApplyContext<'_>, node: NodeId, change: &NodeChange) -> HandlerResult {
     let Some(row) = ctx.state.node(node).cloned() else {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     };
     let old = &row.info;
     let info = match change {
@@ -172,7 +172,7 @@ pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> Handler
     let NodeReport { node, clock, audit_size, audit_root, api_address, max_version, serves_bundle, state_hash: _ } =
         report;
     let Some(row) = ctx.state.node_table().get(node).cloned() else {
-        return Err(Refusal::not_found("node", node));
+        return Err(Refusal::not_found(ResourceKind::Node, node));
     };
     checks::address("API", api_address)?;
     if let Some(committed) = ctx.state.report(*node) {
@@ -241,7 +241,7 @@ pub(crate) fn remove(
     compromised: bool,
 ) -> HandlerResult {
     let Some(row) = ctx.state.node_table().get(&node).cloned() else {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     };
     let voters = ctx.state.voters();
     if voters.len() == 1 && voters.contains(&node) {
@@ -332,7 +332,7 @@ fn clear_replacement(ctx: &mut ApplyContext<'_>, node: NodeId) {
 /// Promotes a learner to a voter. It starts voting once it has caught up.
 pub(crate) fn promote(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
     let Some(row) = ctx.state.node_table().get(&node).cloned() else {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     };
     if row.is_voter {
         return refuse(Reason::PreconditionFailed, format!("{node} is already a voter"));

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use types::approvals::ApprovalKind;
 use types::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
-use types::{Action, HoldName, NamespaceName, Reason, Refusal, SubjectHash};
+use types::{Action, HoldName, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
 use super::namespace_id;
 use crate::areas::checks;
@@ -124,7 +124,9 @@ fn create(
     }
     // A hold on a mistyped subject would protect nothing.
     if let Some(subject) = subject {
-        ctx.state.subject_key(namespace, subject)?.ok_or_else(|| Refusal::not_found("subject", &subject))?;
+        ctx.state
+            .subject_key(namespace, subject)?
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Subject, &subject))?;
     }
     checks::capacity("holds", ctx.state.hold_table().len(), HOLDS_MAX)?;
     let count = ctx.state.holds_after(namespace, None).count();
@@ -150,7 +152,7 @@ fn create(
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &HoldName) -> HandlerResult {
-    let hold = ctx.state.hold(namespace, name).cloned().ok_or_else(|| Refusal::not_found("hold", name))?;
+    let hold = ctx.state.hold(namespace, name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Hold, name))?;
     audit_hold(ctx, &hold);
     ctx.state.remove_hold(&(namespace.clone(), name.clone()));
     Ok(Reply::Done)

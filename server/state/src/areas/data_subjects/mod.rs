@@ -11,7 +11,7 @@ use std::ops::Bound;
 use kms::subject::SubjectKey;
 use types::approvals::ApprovalKind;
 use types::limits::{BATCH_ITEMS_MAX, ERASED_SUBJECT_ROWS_MIN, SUBJECT_ROWS_MAX, SUBJECTS_QUOTA_DEFAULT};
-use types::{Action, KeyId, NamespaceName, Reason, Refusal, SubjectHash};
+use types::{Action, KeyId, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
@@ -167,8 +167,11 @@ fn erase(
     check_batch_size(subjects.len())?;
     let (mut tombstones, mut earlier_erasures) = (BTreeMap::new(), BTreeSet::new());
     for subject in subjects {
-        let row =
-            ctx.state.subject_table().get(&(id, *subject)).ok_or_else(|| Refusal::not_found("subject", subject))?;
+        let row = ctx
+            .state
+            .subject_table()
+            .get(&(id, *subject))
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Subject, subject))?;
         if let Some(revision) = row.erased_by() {
             earlier_erasures.insert(revision);
         } else {
@@ -252,7 +255,7 @@ fn check_batch_size(count: usize) -> Result<(), Refusal> {
 }
 
 fn namespace_id(state: &State, namespace: &NamespaceName) -> Result<KeyId, Refusal> {
-    state.namespace(namespace).map(|row| row.id).ok_or_else(|| Refusal::not_found("namespace", namespace))
+    state.namespace(namespace).map(|row| row.id).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))
 }
 
 fn erased_error(subject: SubjectHash) -> Refusal {

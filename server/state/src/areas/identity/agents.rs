@@ -3,7 +3,7 @@
 
 use ca::Authority;
 use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
-use types::{Action, AgentName, Principal, Reason, Refusal, SpkiHash, Time, TokenId};
+use types::{Action, AgentName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time, TokenId};
 
 use crate::areas::access::join_tokens;
 use crate::areas::access::roles;
@@ -149,7 +149,7 @@ pub(crate) fn enroll(
 
 fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerResult {
     let Some(row) = ctx.state.agent(name).cloned() else {
-        return Err(Refusal::not_found("agent", name));
+        return Err(Refusal::not_found(ResourceKind::Agent, name));
     };
     if row.banned || (row.revoked.is_some() && !ban) {
         let status = if row.banned { "banned" } else { "evicted" };
@@ -196,7 +196,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
 /// Records that the agent has pushed a bundle to all its subscribed streams. Authority activation waits for this.
 fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tainted_replaced: bool) -> HandlerResult {
     let Some(row) = ctx.state.agent(name).cloned() else {
-        return Err(Refusal::not_found("agent", name));
+        return Err(Refusal::not_found(ResourceKind::Agent, name));
     };
     if row.revoked.is_some() || ctx.now >= row.expires {
         return refuse(Reason::CredentialRejected, format!("agent `{name}` is revoked or its enrollment has expired"));

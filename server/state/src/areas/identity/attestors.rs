@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use types::limits::{ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
-use types::{Action, AgentName, AttestorName, Binding, Member, Principal, Reason, Refusal, Revision, SpkiHash, Time};
+use types::{
+    Action, AgentName, AttestorName, Binding, Member, Principal, Reason, Refusal, ResourceKind, Revision, SpkiHash,
+    Time,
+};
 
 use super::agents;
 use crate::areas::access::join_tokens;
@@ -36,7 +39,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AttestorCommand) -> Ha
     match command {
         AttestorCommand::Set { name, attestor } => set(ctx, name, attestor),
         AttestorCommand::Delete { name } => {
-            let row = ctx.state.attestor(name).ok_or_else(|| Refusal::not_found("attestor", name))?;
+            let row = ctx.state.attestor(name).ok_or_else(|| Refusal::not_found(ResourceKind::Attestor, name))?;
             let old_values = settings(&row.attestor);
             ctx.state.remove_attestor(name);
             groups::remove_member(ctx, &Member::Attestor(name.clone()));
@@ -82,7 +85,7 @@ fn set(ctx: &mut ApplyContext<'_>, name: &AttestorName, attestor: &ca::Attestor)
         return refuse(Reason::InvalidArgument, "the attestor must allow its agents at least one namespace");
     }
     if let Some(unknown) = attestor.allowed_namespaces.iter().find(|name| !ctx.state.namespace_table().contains(name)) {
-        return Err(Refusal::not_found("namespace", unknown));
+        return Err(Refusal::not_found(ResourceKind::Namespace, unknown));
     }
     if !ctx.state.attestor_table().contains(name) {
         checks::capacity("attestors", ctx.state.attestor_table().len(), ATTESTORS_MAX)?;

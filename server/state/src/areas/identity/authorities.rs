@@ -2,7 +2,7 @@
 //! are due.
 
 use ca::{Authority, AuthorityState, Step};
-use types::{Action, NodeId, Reason, Refusal, SpkiHash, Time};
+use types::{Action, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -94,7 +94,7 @@ fn publish(
         return refuse(Reason::NotInitialized, "the cluster is not initialized");
     };
     if !ctx.state.node_table().contains(&node) {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     }
     let mut authority = Authority::generated(node, certificate.to_vec(), jwt_key.to_vec(), &trust_domain, ctx.now)?;
     if authority.not_after != not_after || generated > not_after {
@@ -139,7 +139,7 @@ fn remove_expired(ctx: &mut ApplyContext<'_>) {
 /// Takes a lifecycle step that is due. Duplicate and early proposals are refused, so the leader can safely repeat them.
 fn advance(ctx: &mut ApplyContext<'_>, key: &SpkiHash, step: AuthorityStep) -> HandlerResult {
     let Some(mut authority) = ctx.state.authority(key).cloned() else {
-        return Err(Refusal::not_found("authority", key));
+        return Err(Refusal::not_found(ResourceKind::Authority, key));
     };
     let step = match step {
         AuthorityStep::Activate => Step::Activate,
@@ -164,7 +164,7 @@ fn advance(ctx: &mut ApplyContext<'_>, key: &SpkiHash, step: AuthorityStep) -> H
 /// Taints an authority whose key may be compromised. Its root stays in the bundle until its SVIDs are replaced, unless
 /// `force` is set.
 fn taint(ctx: &mut ApplyContext<'_>, key: &SpkiHash, force: bool) -> HandlerResult {
-    let state = ctx.state.authority(key).ok_or_else(|| Refusal::not_found("authority", key))?.state;
+    let state = ctx.state.authority(key).ok_or_else(|| Refusal::not_found(ResourceKind::Authority, key))?.state;
     if state == AuthorityState::Retired || (state == AuthorityState::Tainted && !force) {
         let message = format!("authority `{key}` is already {state} and no longer signs");
         return refuse(Reason::PreconditionFailed, message);

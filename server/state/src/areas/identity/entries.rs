@@ -8,7 +8,7 @@ use audit::Detail;
 use ca::pki::CertificateName;
 use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
 use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION};
-use types::{Action, EntryName, Millis, NamespaceName, Reason, Refusal, Revision, Time, TrustDomain};
+use types::{Action, EntryName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, Time, TrustDomain};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -53,7 +53,7 @@ struct NamespaceScope<'a> {
 
 impl<'a> NamespaceScope<'a> {
     fn load(state: &'a State, namespace: &NamespaceName) -> Result<Self, Refusal> {
-        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         state.check_not_closed(namespace)?;
         let trust_domain = state
             .trust_domain()
@@ -255,7 +255,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     let (old, entry) = {
         let scope = NamespaceScope::load(ctx.state, namespace)?;
         let Some(old) = ctx.state.entry(namespace, name) else {
-            return Err(Refusal::not_found("entry", name));
+            return Err(Refusal::not_found(ResourceKind::Entry, name));
         };
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;
@@ -280,7 +280,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
 
 fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName) -> HandlerResult {
     let Some(old) = ctx.state.entry(namespace, name).cloned() else {
-        return Err(Refusal::not_found("entry", name));
+        return Err(Refusal::not_found(ResourceKind::Entry, name));
     };
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
     // A backup has the entry with the same expiry, or the journal has the change that brought the expiry forward.

@@ -4,7 +4,7 @@
 use ca::EndpointProfile;
 use ca::federation::{is_newer, parse_bundle};
 use types::limits::FEDERATIONS_MAX;
-use types::{Action, Reason, Refusal, Revision, TrustDomain};
+use types::{Action, Reason, Refusal, ResourceKind, Revision, TrustDomain};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -41,7 +41,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &FederationCommand) -> 
         }
         FederationCommand::Delete { trust_domain } => {
             let old_values = ctx.state.federation(trust_domain).map(values);
-            let old_values = old_values.ok_or_else(|| Refusal::not_found("trust domain", trust_domain))?;
+            let old_values = old_values.ok_or_else(|| Refusal::not_found(ResourceKind::TrustDomain, trust_domain))?;
             ctx.state.remove_federation(trust_domain);
             ctx.audit_changes(&old_values, &Values::new());
             Ok(Reply::Done)

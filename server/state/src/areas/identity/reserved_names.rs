@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use types::{Reason, Refusal};
+use types::{Cause, Reason, Refusal};
 
 use crate::store::State;
 
@@ -30,7 +30,7 @@ impl State {
     pub(super) fn check_not_reserved(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Refusal> {
         let Some(name) = names.into_iter().find(|name| self.is_reserved_name(name.as_ref())) else { return Ok(()) };
         let message = format!("`{}` is reserved for the cluster's nodes: use another name or address", name.as_ref());
-        Err(Refusal::new(Reason::PermissionDenied, message))
+        Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed))
     }
 }
 

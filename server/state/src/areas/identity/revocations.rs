@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use ca::{RevocationTarget, Serial, Template};
 use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SPIFFE_ID_BYTES_MAX, SVID_TTL_MAX};
-use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, SpiffeId, SpkiHash};
+use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, ResourceKind, SpiffeId, SpkiHash};
 
 use super::deliveries::DeliverySnapshot;
 use crate::areas::access::credentials::CredentialError;
@@ -166,7 +166,7 @@ impl State {
 fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refusal> {
     let RevocationCommand { namespace, target, action, reason, .. } = command;
     let trust_domain = ctx.state.trust_domain().filter(|_| ctx.state.namespace(namespace).is_some());
-    let trust_domain = trust_domain.ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let trust_domain = trust_domain.ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     target.check_owner(trust_domain, namespace, ctx.state.path_prefixes())?;
     if reason.len() > REVOCATION_REASON_BYTES_MAX || reason.chars().any(char::is_control) {
         let message = format!("the reason must be a single line of at most {REVOCATION_REASON_BYTES_MAX} bytes");

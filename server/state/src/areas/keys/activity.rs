@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use kms::{Key, KeyVersion, Purpose, VersionActivity, VersionState};
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX, VERSIONS_DESTROYED_MAX};
-use types::{KeyId, KeyName, NodeId, Reason, Refusal, Time};
+use types::{KeyId, KeyName, NodeId, Reason, Refusal, ResourceKind, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{ActivityCursor, LastUse, Node, Reply};
@@ -123,7 +123,7 @@ pub(crate) fn count_uses(
     uses: &[(KeyId, u32, kms::VersionActivity)],
 ) -> HandlerResult {
     let Some(admitted) = ctx.state.node(node).map(|row| row.admitted) else {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     };
     let counted = ctx.state.next_uncounted_record(node);
     if start != counted || end <= start {

@@ -5,7 +5,7 @@
 use std::ops::Bound;
 
 use types::limits::{ALIASES_MAX, ALIASES_PER_NAMESPACE_MAX};
-use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal};
+use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::lifecycle;
 use crate::areas::checks;
@@ -67,7 +67,7 @@ impl State {
 
 fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasName, key: &KeyName) -> HandlerResult {
     if ctx.state.namespace(namespace).is_none() {
-        return Err(Refusal::not_found("namespace", namespace));
+        return Err(Refusal::not_found(ResourceKind::Namespace, namespace));
     }
     if ctx.state.alias(namespace, name).is_some() {
         return refuse(
@@ -110,7 +110,7 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasNam
 }
 
 fn find_alias(ctx: &ApplyContext<'_>, namespace: &NamespaceName, name: &AliasName) -> Result<Alias, Refusal> {
-    ctx.state.alias(namespace, name).cloned().ok_or_else(|| Refusal::not_found("alias", name))
+    ctx.state.alias(namespace, name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Alias, name))
 }
 
 /// Checks that the target key exists in the namespace and is not destroyed.

@@ -6,7 +6,7 @@ use kms::{
     UsagePolicy, WrappedMaterial,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IMPORT_VERSIONS_MAX, VERSIONS_MAX};
-use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::activity::check_not_in_use;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -341,20 +341,20 @@ pub(crate) fn at(ctx: &ApplyContext<'_>) -> ChangeStamp {
 }
 
 pub(crate) fn min_periods(ctx: &ApplyContext<'_>, namespace: &NamespaceName) -> Result<MinPeriods, Refusal> {
-    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     Ok(row.settings.min_periods())
 }
 
 /// Returns a key, unless its namespace was destroyed. A namespace that is only scheduled for destruction is accepted.
 pub(crate) fn find_key(ctx: &ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName) -> Result<Key, Refusal> {
-    let key = ctx.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found("key", name))?;
+    let key = ctx.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
     ctx.state.check_not_destroyed(namespace)?;
     Ok(key)
 }
 
 pub(crate) fn find_version(ctx: &ApplyContext<'_>, key: &Key, number: u32) -> Result<KeyVersion, Refusal> {
     let row = ctx.state.key_version(&key.id, number).cloned();
-    row.ok_or_else(|| Refusal::not_found("key version", &number))
+    row.ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &number))
 }
 
 fn write(

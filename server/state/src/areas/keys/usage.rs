@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kms::VersionUsage;
-use types::{Action, KeyId, KeyName, NamespaceName, NodeId, Refusal};
+use types::{Action, KeyId, KeyName, NamespaceName, NodeId, Refusal, ResourceKind};
 
 use super::activity;
 use super::lifecycle::{find_key, find_version};
@@ -78,7 +78,7 @@ pub(crate) fn lease(
     min_block: kms::Usage,
 ) -> HandlerResult {
     if ctx.state.node(node).is_none() {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     }
     let key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;

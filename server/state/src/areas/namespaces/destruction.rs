@@ -5,7 +5,7 @@
 use kms::ScheduledDestruction;
 use kms::key::ChangeStamp;
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX};
-use types::{KeyId, Millis, NamespaceName, Reason, Refusal, Scope, Time};
+use types::{Cause, KeyId, Millis, NamespaceName, Reason, Refusal, ResourceKind, Scope, Time};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -138,7 +138,7 @@ fn put(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace) {
 }
 
 fn find_namespace(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<Namespace, Refusal> {
-    ctx.state.namespace(name).cloned().ok_or_else(|| Refusal::not_found("namespace", name))
+    ctx.state.namespace(name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))
 }
 
 /// Checks that the namespace has no legal hold and no key with deletion protection.
@@ -152,7 +152,7 @@ fn check_not_protected(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<(
         "{} keys in `{name}` have deletion protection: check with their owners and disable the protection first",
         keys.protected
     );
-    refuse(Reason::PreconditionFailed, message)
+    Err(Refusal::new(Reason::PreconditionFailed, message).with_cause(Cause::DeletionProtection))
 }
 
 /// Checks that no key in the namespace is still in use, unless `force` is set.

@@ -6,7 +6,7 @@ mod path_prefixes;
 use kms::MinPeriods;
 use types::approvals::ApprovalKind;
 use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
-use types::{Action, KeyId, NamespaceName, Profile, Reason, Refusal};
+use types::{Action, KeyId, NamespaceName, Profile, Reason, Refusal, ResourceKind};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
@@ -89,7 +89,7 @@ pub(crate) fn create(
 
 pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings: &NamespaceSettings) -> HandlerResult {
     let Some(row) = ctx.state.namespace_table().get(name) else {
-        return Err(Refusal::not_found("namespace", name));
+        return Err(Refusal::not_found(ResourceKind::Namespace, name));
     };
     ctx.state.check_not_destroyed(name)?;
     check_settings(settings)?;
@@ -143,7 +143,7 @@ pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal
 /// Releases a namespace from restore quarantine.
 pub(crate) fn release(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
     if !ctx.state.namespace_table().contains(name) {
-        return Err(Refusal::not_found("namespace", name));
+        return Err(Refusal::not_found(ResourceKind::Namespace, name));
     }
     let Some(Quarantine { reason, since, .. }) = ctx.state.quarantine(name).cloned() else {
         return refuse(Reason::PreconditionFailed, format!("namespace `{name}` is not in restore quarantine"));

@@ -9,7 +9,7 @@ use types::limits::{
     CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
     INVENTORY_BYTES_PER_NAMESPACE_MAX, SVID_BACKDATE, UNSTORED_LEAF_TTL_MAX,
 };
-use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Revision};
+use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
 
 use super::cleanup;
 use super::shares::ClusterUse;
@@ -114,7 +114,7 @@ pub(crate) fn revoke(
             }
             new_row(ctx, namespace, presented)?
         }
-        _ => return Err(Refusal::not_found("certificate", &serial.to_hex())),
+        _ => return Err(Refusal::not_found(ResourceKind::Certificate, &serial.to_hex())),
     };
     audit_certificate(ctx, serial, &row);
     let revocation = row.revocation.unwrap_or(CertificateRevocation { at: ctx.now, reason });

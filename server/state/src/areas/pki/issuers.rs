@@ -9,7 +9,7 @@ use types::limits::{
     CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
     CRL_LIFETIME_MIN,
 };
-use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, Revision, SpkiHash};
+use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -72,7 +72,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateIssuerComma
 
 impl State {
     pub(super) fn find_certificate_issuer(&self, name: &CertificateIssuerName) -> Result<&CertificateIssuer, Refusal> {
-        self.certificate_issuer(name).ok_or_else(|| Refusal::not_found("certificate issuer", name))
+        self.certificate_issuer(name).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))
     }
 
     /// Removes an issuer and the profiles that use it, so that they do not pass to a new issuer of the same name.

@@ -3,7 +3,7 @@
 use audit::PkiEvent;
 use ca::pki::{CertificateName, Profile};
 use types::limits::CERTIFICATE_PROFILES_MAX;
-use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal};
+use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -48,7 +48,8 @@ impl State {
         namespace: &NamespaceName,
         name: &CertificateProfileName,
     ) -> Result<&CertificateProfile, Refusal> {
-        self.certificate_profile(namespace, name).ok_or_else(|| Refusal::not_found("certificate profile", name))
+        self.certificate_profile(namespace, name)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::CertificateProfile, name))
     }
 
     /// Removes all profiles of a namespace.
@@ -67,7 +68,7 @@ fn set(
     spec: &Profile,
 ) -> HandlerResult {
     let state = &*ctx.state;
-    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     state.check_not_destroyed(namespace)?;
     state.find_certificate_issuer(issuer)?;
     spec.validate()?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use types::approvals::ApprovalKind;
 use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
-use types::{Action, Millis, NodeId, Principal, Reason, Refusal, Revision, Time};
+use types::{Action, Millis, NodeId, Principal, Reason, Refusal, ResourceKind, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -256,7 +256,7 @@ fn check_enabled(row: &PeerUnseal) -> Result<(), Refusal> {
 
 fn check_voter(state: &State, node: NodeId) -> Result<(), Refusal> {
     match state.node(node) {
-        None => Err(Refusal::not_found("node", &node)),
+        None => Err(Refusal::not_found(ResourceKind::Node, &node)),
         Some(row) if !row.is_voter => refuse(
             Reason::PermissionDenied,
             format!("{node} is a learner: only voters can receive the root key from a peer"),

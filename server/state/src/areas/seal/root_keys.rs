@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use types::approvals::ApprovalKind;
-use types::{Action, NamespaceName, NodeId, Reason, Refusal, RootId};
+use types::{Action, NamespaceName, NodeId, Reason, Refusal, ResourceKind, RootId};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -169,7 +169,7 @@ fn stage(ctx: &mut ApplyContext<'_>, epoch: u32, id: RootId) -> HandlerResult {
 fn confirm(ctx: &mut ApplyContext<'_>, node: NodeId, epoch: u32, id: RootId) -> HandlerResult {
     let (row, mut staged) = find_staged_with_id(ctx, epoch, id)?;
     if ctx.state.node(node).is_none() {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     }
     staged.confirmed.insert(node);
     put(ctx, RootKeys { staged: Some(staged), ..row });

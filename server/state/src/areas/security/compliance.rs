@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use types::approvals::ApprovalKind;
 use types::detection::Alert;
 use types::limits::{ALERT_TEXT_BYTES_MAX, EXCEPTION_DURATION_MAX, EXCEPTION_RETENTION, EXCEPTIONS_MAX};
-use types::{Action, CheckName, ExceptionName, Reason, Refusal};
+use types::{Action, CheckName, ExceptionName, Reason, Refusal, ResourceKind};
 
 use super::{findings, merging};
 use crate::areas::checks::{self, CLOCK_SLACK};
@@ -113,7 +113,9 @@ fn create_exception(ctx: &mut ApplyContext<'_>, name: &ExceptionName, new: &Comp
 }
 
 fn delete_exception(ctx: &mut ApplyContext<'_>, name: &ExceptionName) -> HandlerResult {
-    let old = exception_values(&ctx.state.exception(name).ok_or_else(|| Refusal::not_found("exception", name))?.value);
+    let old = exception_values(
+        &ctx.state.exception(name).ok_or_else(|| Refusal::not_found(ResourceKind::Exception, name))?.value,
+    );
     ctx.audit_changes(&old, &Values::new());
     ctx.state.remove_exception(name);
     Ok(Reply::Done)

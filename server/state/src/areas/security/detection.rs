@@ -12,7 +12,8 @@ use types::limits::{
     RULE_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX, WINDOW_DURATION_MAX, WINDOW_LEAD_MAX, WINDOWS_MAX,
 };
 use types::{
-    Action, IndicatorListName, KeyName, Millis, NamespaceName, Reason, Refusal, Revision, RuleName, WindowName,
+    Action, IndicatorListName, KeyName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, RuleName,
+    WindowName,
 };
 
 use super::responses;
@@ -177,7 +178,7 @@ fn set_rule(ctx: &mut ApplyContext<'_>, name: &RuleName, text: &str) -> Result<(
 }
 
 fn delete_rule(ctx: &mut ApplyContext<'_>, name: &RuleName) -> Result<(), Refusal> {
-    let old = rule_values(&ctx.state.rule(name).ok_or_else(|| Refusal::not_found("rule", name))?.value);
+    let old = rule_values(&ctx.state.rule(name).ok_or_else(|| Refusal::not_found(ResourceKind::Rule, name))?.value);
     ctx.audit_changes(&old, &Values::new());
     ctx.audit_text("weakened", "rule");
     ctx.state.remove_rule(name);
@@ -229,7 +230,7 @@ fn set_list(ctx: &mut ApplyContext<'_>, name: &IndicatorListName, indicators: &[
 }
 
 fn delete_list(ctx: &mut ApplyContext<'_>, name: &IndicatorListName) -> Result<(), Refusal> {
-    let old = ctx.state.indicator_list(name).ok_or_else(|| Refusal::not_found("indicator list", name))?;
+    let old = ctx.state.indicator_list(name).ok_or_else(|| Refusal::not_found(ResourceKind::IndicatorList, name))?;
     let old = list_values(&old.value);
     ctx.audit_changes(&old, &Values::new());
     ctx.audit_text("weakened", "indicators");
@@ -256,7 +257,7 @@ fn create_canary(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key: &Ke
 }
 
 fn delete_canary(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key: &KeyName) -> Result<(), Refusal> {
-    ctx.state.canary(namespace, key).ok_or_else(|| Refusal::not_found("canary", key))?;
+    ctx.state.canary(namespace, key).ok_or_else(|| Refusal::not_found(ResourceKind::Canary, key))?;
     ctx.audit_text_change("canary", &format!("namespaces/{namespace}/keys/{key}"), "");
     ctx.audit_text("weakened", "canary");
     ctx.state.remove_canary(&(namespace.clone(), key.clone()));
@@ -308,7 +309,8 @@ fn check_window(ctx: &ApplyContext<'_>, window: &Window) -> Result<(), Refusal> 
 }
 
 fn delete_window(ctx: &mut ApplyContext<'_>, name: &WindowName) -> Result<(), Refusal> {
-    let old = window_values(&ctx.state.window(name).ok_or_else(|| Refusal::not_found("window", name))?.value);
+    let old =
+        window_values(&ctx.state.window(name).ok_or_else(|| Refusal::not_found(ResourceKind::Window, name))?.value);
     ctx.audit_changes(&old, &Values::new());
     ctx.state.remove_window(name);
     Ok(())

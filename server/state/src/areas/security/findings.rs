@@ -2,7 +2,7 @@
 
 use types::detection::{Alert, Verdict};
 use types::limits::ALERT_TEXT_BYTES_MAX;
-use types::{Action, Reason, Refusal, Time};
+use types::{Action, Reason, Refusal, ResourceKind, Time};
 
 use super::merging::{self, Change};
 use super::{responses, retention};
@@ -79,7 +79,7 @@ pub(super) fn store(ctx: &mut ApplyContext<'_>, change: Change) -> HandlerResult
 }
 
 fn resolve(ctx: &mut ApplyContext<'_>, id: FindingId, verdict: Verdict, comment: &str) -> HandlerResult {
-    let mut row = ctx.state.finding(id).cloned().ok_or_else(|| Refusal::not_found("finding", &id))?;
+    let mut row = ctx.state.finding(id).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Finding, &id))?;
     if comment.len() > ALERT_TEXT_BYTES_MAX {
         return refuse(Reason::InvalidArgument, format!("a comment can be at most {ALERT_TEXT_BYTES_MAX} bytes"));
     }

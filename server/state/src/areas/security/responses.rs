@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use types::detection::ResponseStep;
 use types::limits::ALERT_TEXT_BYTES_MAX;
-use types::{Action, Reason, Refusal, Time};
+use types::{Action, Reason, Refusal, ResourceKind, Time};
 
 use super::response_plan::Planner;
 use crate::areas::access::access_tokens;
@@ -108,7 +108,7 @@ impl State {
 }
 
 fn start(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusal> {
-    let finding = ctx.state.finding_table().get(&id).ok_or_else(|| Refusal::not_found("finding", &id))?;
+    let finding = ctx.state.finding_table().get(&id).ok_or_else(|| Refusal::not_found(ResourceKind::Finding, &id))?;
     let Some(row) = Planner::new(ctx.state, ctx.leader_time).next(id, finding) else {
         return refuse(Reason::NotDue, "the finding needs no new or wider response");
     };
@@ -162,7 +162,7 @@ fn undo(ctx: &mut ApplyContext<'_>, id: FindingId, reason: &str) -> Result<Respo
 }
 
 fn active_row(state: &State, id: FindingId) -> Result<Response, Refusal> {
-    let row = state.response(id).ok_or_else(|| Refusal::not_found("response", &id))?;
+    let row = state.response(id).ok_or_else(|| Refusal::not_found(ResourceKind::Response, &id))?;
     if !row.is_active() {
         let message = format!("`responses/{id}` is not in effect: its state is `{}`", row.state.as_str());
         return refuse(Reason::PreconditionFailed, message);

@@ -155,6 +155,17 @@ mod tests {
     }
 
     #[test]
+    fn refusal_is_stored_with_or_without_a_cause() {
+        let plain = Refusal::new(types::Reason::NotFound, "no");
+        assert_eq!(decode_reply(b"\x81\xa3Err\x82\xa6reason\xa8NotFound\xa7message\xa2no"), Ok(Err(plain.clone())));
+        for cause in ["NOT_FOUND:key", "ETAG_MISMATCH", "ACME:badCSR", &format!("ACME_KEY_IN_USE:{}", "ab".repeat(16))]
+        {
+            let reply = Err(plain.clone().with_cause(types::Cause::parse(cause).expect("valid cause")));
+            assert_eq!(decode_reply(&encode_reply(&reply)), Ok(reply));
+        }
+    }
+
+    #[test]
     fn unknown_fields_and_variants_are_rejected() {
         let with_note = encode(&New::Put { id: 7, note: Some("x".to_owned()) });
         assert_eq!(decode::<Old>(&with_note), Err(DecodeError::Lossy));

@@ -18,8 +18,8 @@
 //! | `args` | The command tree, help examples, and which global flags each command accepts |
 //! | `dispatch` | Maps a parsed command to its function |
 //!
-//! To print an API message, list it in `output::api_json` and implement `Row` or `Show` for its text. Write a view
-//! struct only if the output adds to a message or hides a part of it.
+//! To print an API message, list it in `output::api_json` and write a function for its text or table. Write a
+//! view struct only if the output adds to a message or hides a part of it.
 
 mod args;
 mod commands;

@@ -10,8 +10,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{key_display_name, short_name};
+use crate::output::Table;
 use crate::output::fields::{format_fields, table_time};
-use crate::output::{Row, Show, Table};
 
 /// Subcommands of `alias`.
 #[derive(Subcommand, Debug)]
@@ -59,29 +59,19 @@ pub(crate) struct AliasNameArgs {
     name: String,
 }
 
-impl Row for Alias {
-    fn table() -> Table {
-        Table::new(["ALIAS", "KEY", "CREATED"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            key_display_name(&self.name),
-            short_name(&self.key).to_owned(),
-            table_time(self.create_time.as_ref()),
-        ]);
-    }
+fn alias_table(aliases: &[Alias]) -> Table {
+    Table::of(["ALIAS", "KEY", "CREATED"], aliases, |alias| {
+        [key_display_name(&alias.name), short_name(&alias.key).to_owned(), table_time(alias.create_time.as_ref())]
+    })
 }
 
-impl Show for Alias {
-    fn text(&self) -> String {
-        format_fields(&[
-            ("name", self.name.clone()),
-            ("key", self.key.clone()),
-            ("created", table_time(self.create_time.as_ref())),
-            ("etag", self.etag.clone()),
-        ])
-    }
+fn alias_text(alias: &Alias) -> String {
+    format_fields(&[
+        ("name", alias.name.clone()),
+        ("key", alias.key.clone()),
+        ("created", table_time(alias.create_time.as_ref())),
+        ("etag", alias.etag.clone()),
+    ])
 }
 
 /// Runs an `alias` subcommand.
@@ -135,12 +125,12 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         };
         keys.list_aliases(request).await.map(|page| (page.aliases, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, alias_table)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     let request = GetAliasRequest { name: context.alias_name(name)? };
-    context.print_message(&context.client().await?.keys().get_alias(request).await?)
+    context.print_message(&context.client().await?.keys().get_alias(request).await?, alias_text)
 }
 
 async fn delete(name: &str, context: &Context) -> Result<(), Failure> {

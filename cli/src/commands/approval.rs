@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
-use crate::output::{Format, List, Row, Show, Table, note, print_line};
+use crate::output::{Format, Show, Table, note, print_line};
 
 /// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
@@ -135,22 +135,18 @@ impl ApprovalView {
     }
 }
 
-impl Row for ApprovalView {
-    fn table() -> Table {
-        Table::new(["APPROVAL", "ACTION", "TARGET", "REQUESTER", "APPROVALS", "EXPIRES"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let (name, requester) = (short_name(&self.name).to_owned(), short_name(&self.requester).to_owned());
-        table.row([
+fn approval_table(approvals: &[ApprovalView]) -> Table {
+    Table::of(["APPROVAL", "ACTION", "TARGET", "REQUESTER", "APPROVALS", "EXPIRES"], approvals, |approval| {
+        let (name, requester) = (short_name(&approval.name).to_owned(), short_name(&approval.requester).to_owned());
+        [
             name,
-            self.action.clone(),
-            self.target(),
+            approval.action.clone(),
+            approval.target(),
             requester,
-            self.progress(),
-            table_time(self.expires.as_ref()),
-        ]);
-    }
+            approval.progress(),
+            table_time(approval.expires.as_ref()),
+        ]
+    })
 }
 
 impl Show for ApprovalView {
@@ -239,7 +235,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         approvals.list(request).await.map(|page| (page.approvals, page.next_page_token))
     };
     let views: Result<Vec<_>, _> = fetch_all_pages(fetch).await?.into_iter().map(to_view).collect();
-    context.print(&List(views?))
+    context.print_list(views?, approval_table)
 }
 
 async fn get(args: &ApprovalIdArgs, context: &Context) -> Result<Approval, Failure> {

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{cluster_key_hash, enum_name, fetch_status, rfc3339};
-use crate::output::{List, Row, Table, note};
+use crate::output::{Table, note};
 
 /// Subcommands of `attestor`.
 #[derive(Subcommand, Debug)]
@@ -145,28 +145,24 @@ impl From<Attestor> for AttestorView {
     }
 }
 
-impl Row for AttestorView {
-    fn table() -> Table {
-        Table::new(["NAME", "TRUST SOURCE", "AGENT", "NAMESPACES", "CONDITIONS", "STATUS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let namespaces: Vec<_> = self.allowed_namespaces.iter().map(|name| short_name(name)).collect();
-        let trust_source = match (&self.issuer, &self.kubernetes) {
+fn attestor_table(attestors: &[AttestorView]) -> Table {
+    Table::of(["NAME", "TRUST SOURCE", "AGENT", "NAMESPACES", "CONDITIONS", "STATUS"], attestors, |attestor| {
+        let namespaces: Vec<_> = attestor.allowed_namespaces.iter().map(|name| short_name(name)).collect();
+        let trust_source = match (&attestor.issuer, &attestor.kubernetes) {
             (Some(issuer), _) => issuer.issuer.clone(),
             (None, Some(_)) => "Kubernetes TokenReview".to_owned(),
-            (None, None) if self.aws_certificates.is_some() => "AWS instance identity".to_owned(),
-            (None, None) => format!("{} root CAs", self.roots),
+            (None, None) if attestor.aws_certificates.is_some() => "AWS instance identity".to_owned(),
+            (None, None) => format!("{} root CAs", attestor.roots),
         };
-        table.row([
-            short_name(&self.name).to_owned(),
+        [
+            short_name(&attestor.name).to_owned(),
             trust_source,
-            self.agent_id.clone(),
+            attestor.agent_id.clone(),
             namespaces.join(" "),
-            self.conditions.join(" "),
-            fetch_status(&self.status, &self.fetch_error),
-        ]);
-    }
+            attestor.conditions.join(" "),
+            fetch_status(&attestor.status, &attestor.fetch_error),
+        ]
+    })
 }
 
 pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(), Failure> {
@@ -178,7 +174,8 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
                 let request = ListAttestorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 agents.list_attestors(request).await.map(|page| (page.attestors, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AttestorView::from).collect()))
+            context
+                .print_list(fetch_all_pages(fetch).await?.into_iter().map(AttestorView::from).collect(), attestor_table)
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");

@@ -11,7 +11,7 @@ use crate::context::named::{self, NamedContext, NamedContexts};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::fields::or_dash;
-use crate::output::{List, Row, Table, note};
+use crate::output::{Table, note};
 
 /// Subcommands of `context`.
 #[derive(Subcommand, Debug)]
@@ -70,20 +70,16 @@ impl ContextView {
     }
 }
 
-impl Row for ContextView {
-    fn table() -> Table {
-        Table::new(["CURRENT", "NAME", "NAMESPACE", "PRINCIPAL", "ADDRESSES"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            if self.current { "*" } else { "" }.to_owned(),
-            self.name.clone(),
-            self.namespace.clone(),
-            or_dash(&self.principal),
-            or_dash(&self.addresses.join(",")),
-        ]);
-    }
+fn context_table(contexts: &[ContextView]) -> Table {
+    Table::of(["CURRENT", "NAME", "NAMESPACE", "PRINCIPAL", "ADDRESSES"], contexts, |context| {
+        [
+            if context.current { "*" } else { "" }.to_owned(),
+            context.name.clone(),
+            context.namespace.clone(),
+            or_dash(&context.principal),
+            or_dash(&context.addresses.join(",")),
+        ]
+    })
 }
 
 /// Runs a `context` subcommand.
@@ -93,7 +89,7 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
         ContextCommand::List => {
             let views = contexts.contexts.keys().map(|name| ContextView::new(name, &contexts));
             warn_if_overridden(&contexts);
-            return context.print(&List(views.collect::<Result<_, _>>()?));
+            return context.print_list(views.collect::<Result<_, _>>()?, context_table);
         }
         ContextCommand::Create { name } => {
             if contexts.contexts.contains_key(&name) {

@@ -17,7 +17,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::output::fields::{enum_name, fetch_status, or_dash, rfc3339, table_time};
-use crate::output::{List, Row, Table, note};
+use crate::output::{Table, note};
 
 /// Subcommands of `federation`.
 #[derive(Subcommand, Debug)]
@@ -101,22 +101,22 @@ impl From<Relationship> for RelationshipView {
     }
 }
 
-impl Row for RelationshipView {
-    fn table() -> Table {
-        Table::new(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE UPDATED", "STATUS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let updated = if self.update_time.is_none() { "never".to_owned() } else { table_time(self.updated.as_ref()) };
-        let url = or_dash(&self.endpoint_url);
-        table.row([
-            self.trust_domain.clone(),
-            self.endpoint_profile.to_owned(),
+fn relationship_table(relationships: &[RelationshipView]) -> Table {
+    Table::of(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE UPDATED", "STATUS"], relationships, |relationship| {
+        let updated = if relationship.update_time.is_none() {
+            "never".to_owned()
+        } else {
+            table_time(relationship.updated.as_ref())
+        };
+        let url = or_dash(&relationship.endpoint_url);
+        [
+            relationship.trust_domain.clone(),
+            relationship.endpoint_profile.to_owned(),
             url,
             updated,
-            fetch_status(&self.status, &self.fetch_error),
-        ]);
-    }
+            fetch_status(&relationship.status, &relationship.fetch_error),
+        ]
+    })
 }
 
 /// Runs a `federation` subcommand.
@@ -141,7 +141,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                     format!("chancery audit search --resource trust-domains/{trust_domain} --outcome fail -o json");
                 format!("the bundle of `{trust_domain}` has not been fetched yet; for the reason, run `{search}`")
             });
-            context.print(&List(relationships.into_iter().map(RelationshipView::from).collect()))?;
+            context.print_list(relationships.into_iter().map(RelationshipView::from).collect(), relationship_table)?;
             warning.iter().for_each(|warning| note(warning));
             Ok(())
         }

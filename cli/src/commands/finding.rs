@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_time, now, short_name};
 use crate::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
-use crate::output::{Row, Show, Table, counted, printable};
+use crate::output::{Table, counted, printable};
 
 /// How many values of a chart `security finding describe` shows as text.
 const CHART_VALUES_SHOWN: usize = 10;
@@ -96,12 +96,12 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
         }
         false => Failure::from(error),
     })?;
-    context.print_messages(found)
+    context.print_messages(found, finding_table)
 }
 
 async fn describe(id: u64, context: &Context) -> Result<(), Failure> {
     let request = GetFindingRequest { name: format!("findings/{id}") };
-    context.print_message(&context.client().await?.findings().get(request).await?)
+    context.print_message(&context.client().await?.findings().get(request).await?, finding_text)
 }
 
 async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
@@ -149,63 +149,57 @@ impl ListArgs {
     }
 }
 
-impl Row for Finding {
-    fn table() -> Table {
-        Table::new(["ID", "AGE", "SEVERITY", "TITLE", "SUBJECT", "RESPONSE", "STATE"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            age_text(self),
-            self.severity.clone(),
-            labeled_title(self),
-            self.subject.clone(),
-            or_dash(self.response.as_ref().map_or("", |response| response.state.as_str())),
-            if self.verdict.is_empty() { self.state.clone() } else { self.verdict.clone() },
-        ]);
-    }
+fn finding_table(findings: &[Finding]) -> Table {
+    Table::of(["ID", "AGE", "SEVERITY", "TITLE", "SUBJECT", "RESPONSE", "STATE"], findings, |finding| {
+        [
+            short_name(&finding.name).to_owned(),
+            age_text(finding),
+            finding.severity.clone(),
+            labeled_title(finding),
+            finding.subject.clone(),
+            or_dash(finding.response.as_ref().map_or("", |response| response.state.as_str())),
+            if finding.verdict.is_empty() { finding.state.clone() } else { finding.verdict.clone() },
+        ]
+    })
 }
 
-impl Show for Finding {
-    fn text(&self) -> String {
-        let state = match self.verdict.as_str() {
-            "" => self.state.clone(),
-            verdict => {
-                format!("resolved as {verdict} by {} at {}", self.resolved_by, full_time(self.resolve_time.as_ref()))
-            }
-        };
-        let (first, last) = (full_time(self.first_event_time.as_ref()), full_time(self.last_event_time.as_ref()));
-        let mut fields = vec![
-            ("name", self.name.clone()),
-            ("severity", self.severity.clone()),
-            ("subject", self.subject.clone()),
-            ("rule", short_name(&self.rule).to_owned()),
-            ("ATT&CK", or_dash(&self.technique)),
-            ("events", format!("{first} to {last}")),
-            ("detected", format!("{} ({} ago)", full_time(self.create_time.as_ref()), age_text(self))),
-            ("reported", format!("{} from {}", counted(self.alert_count, "alert"), self.sources.join(", "))),
-            ("response", self.response.as_ref().map_or_else(|| "none".to_owned(), response_text)),
-            ("state", state),
-        ];
-        fields.extend(self.chart.as_ref().map(|chart| ("activity", chart_text(chart))));
-        if !self.comment.is_empty() {
-            fields.push(("comment", self.comment.clone()));
+fn finding_text(finding: &Finding) -> String {
+    let state = match finding.verdict.as_str() {
+        "" => finding.state.clone(),
+        verdict => {
+            format!("resolved as {verdict} by {} at {}", finding.resolved_by, full_time(finding.resolve_time.as_ref()))
         }
-        let mut evidence = Table::new(["TIME", "RECORD", "EVENT"]);
-        for item in &self.evidence {
-            evidence.row([full_time(item.event_time.as_ref()), item.record.clone(), item.description.clone()]);
-        }
-        let evidence =
-            if self.evidence.is_empty() { String::new() } else { format!("\n\nEvidence:\n{}", evidence.text()) };
-        format!(
-            "{}\n{}\n\n{}{evidence}\n\nNext:\n  {}",
-            printable(&labeled_title(self)),
-            printable(&self.summary),
-            format_fields(&fields),
-            next_commands(self).join("\n  ")
-        )
+    };
+    let (first, last) = (full_time(finding.first_event_time.as_ref()), full_time(finding.last_event_time.as_ref()));
+    let mut fields = vec![
+        ("name", finding.name.clone()),
+        ("severity", finding.severity.clone()),
+        ("subject", finding.subject.clone()),
+        ("rule", short_name(&finding.rule).to_owned()),
+        ("ATT&CK", or_dash(&finding.technique)),
+        ("events", format!("{first} to {last}")),
+        ("detected", format!("{} ({} ago)", full_time(finding.create_time.as_ref()), age_text(finding))),
+        ("reported", format!("{} from {}", counted(finding.alert_count, "alert"), finding.sources.join(", "))),
+        ("response", finding.response.as_ref().map_or_else(|| "none".to_owned(), response_text)),
+        ("state", state),
+    ];
+    fields.extend(finding.chart.as_ref().map(|chart| ("activity", chart_text(chart))));
+    if !finding.comment.is_empty() {
+        fields.push(("comment", finding.comment.clone()));
     }
+    let mut evidence = Table::new(["TIME", "RECORD", "EVENT"]);
+    for item in &finding.evidence {
+        evidence.row([full_time(item.event_time.as_ref()), item.record.clone(), item.description.clone()]);
+    }
+    let evidence =
+        if finding.evidence.is_empty() { String::new() } else { format!("\n\nEvidence:\n{}", evidence.text()) };
+    format!(
+        "{}\n{}\n\n{}{evidence}\n\nNext:\n  {}",
+        printable(&labeled_title(finding)),
+        printable(&finding.summary),
+        format_fields(&fields),
+        next_commands(finding).join("\n  ")
+    )
 }
 
 fn labeled_title(finding: &Finding) -> String {
@@ -282,7 +276,7 @@ mod tests {
     #[test]
     fn traffic_is_searched_under_its_agent() {
         let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge/namespaces/a".to_owned()]);
-        let text = Finding { subject, sources, ..Finding::default() }.text();
+        let text = finding_text(&Finding { subject, sources, ..Finding::default() });
         assert!(text.contains("audit search --principal 'agents/edge'"), "{text}");
     }
 
@@ -290,14 +284,14 @@ mod tests {
     fn chart_is_one_line_with_its_latest_values() {
         let interval = Some(prost_types::Duration { seconds: 60, nanos: 0 });
         let chart = Chart { unit: "items".to_owned(), interval, values: (1..=12).collect(), usual: 4, end_time: None };
-        let text = Finding { chart: Some(chart), ..Finding::default() }.text();
+        let text = finding_text(&Finding { chart: Some(chart), ..Finding::default() });
         assert!(text.contains("activity  items per 1m: ... 3 4 5 6 7 8 9 10 11 12 (usual: 4)\n"), "{text}");
     }
 
     #[test]
     fn hostile_text_cannot_reach_the_terminal_or_the_shell() {
         let (subject, summary) = ("users/ci/a'; reboot".to_owned(), "\u{1b}[2J".to_owned());
-        let text = Finding { subject, summary, ..Finding::default() }.text();
+        let text = finding_text(&Finding { subject, summary, ..Finding::default() });
         assert!(text.contains(r"--principal 'users/ci/a'\''; reboot'") && !text.contains('\u{1b}'), "{text}");
     }
 }

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, short_name};
 use crate::output::fields::{format_fields, or_dash, table_time};
-use crate::output::{Row, Show, Table, counted, note};
+use crate::output::{Table, counted, note};
 
 /// Subcommands of `group`.
 #[derive(Subcommand, Debug)]
@@ -71,32 +71,26 @@ pub(crate) struct GroupNameArgs {
     name: String,
 }
 
-impl Row for Group {
-    fn table() -> Table {
-        Table::new(["GROUP", "MEMBERS", "UPDATED", "DESCRIPTION"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.members.len().to_string(),
-            table_time(self.update_time.as_ref()),
-            or_dash(&self.description),
-        ]);
-    }
+fn group_table(groups: &[Group]) -> Table {
+    Table::of(["GROUP", "MEMBERS", "UPDATED", "DESCRIPTION"], groups, |group| {
+        [
+            short_name(&group.name).to_owned(),
+            group.members.len().to_string(),
+            table_time(group.update_time.as_ref()),
+            or_dash(&group.description),
+        ]
+    })
 }
 
-impl Show for Group {
-    fn text(&self) -> String {
-        let mut fields = vec![
-            ("name", self.name.clone()),
-            ("description", or_dash(&self.description)),
-            ("updated", table_time(self.update_time.as_ref())),
-            ("etag", self.etag.clone()),
-        ];
-        fields.extend(self.members.iter().map(|member| ("member", member.clone())));
-        format_fields(&fields)
-    }
+fn group_text(group: &Group) -> String {
+    let mut fields = vec![
+        ("name", group.name.clone()),
+        ("description", or_dash(&group.description)),
+        ("updated", table_time(group.update_time.as_ref())),
+        ("etag", group.etag.clone()),
+    ];
+    fields.extend(group.members.iter().map(|member| ("member", member.clone())));
+    format_fields(&fields)
 }
 
 /// Runs a `group` subcommand.
@@ -157,12 +151,12 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListGroupsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         groups.list(request).await.map(|page| (page.groups, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, group_table)
 }
 
 async fn describe(name: String, context: &Context) -> Result<(), Failure> {
     let group = context.client().await?.groups().get(GetGroupRequest { name }).await?;
-    context.print_message(&group)
+    context.print_message(&group, group_text)
 }
 
 async fn delete(name: String, context: &Context) -> Result<(), Failure> {

@@ -10,8 +10,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
+use crate::output::Table;
 use crate::output::fields::full_time;
-use crate::output::{Row, Table};
 
 /// Subcommands of `hold`.
 #[derive(Subcommand, Debug)]
@@ -73,7 +73,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListHoldsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         subjects.list_holds(request).await.map(|page| (page.holds, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, hold_table)
 }
 
 async fn delete(hold: &HoldName, context: &Context) -> Result<(), Failure> {
@@ -105,17 +105,13 @@ impl CreateArgs {
     }
 }
 
-impl Row for Hold {
-    fn table() -> Table {
-        Table::new(["HOLD", "SUBJECT", "CREATED", "BY", "REASON"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let subject = if self.subject.is_empty() { "all" } else { short_name(&self.subject) };
-        let created = full_time(self.create_time.as_ref());
-        let cells = [short_name(&self.name), subject, created.as_str(), self.created_by.as_str(), self.reason.as_str()];
-        table.row(cells.map(str::to_owned));
-    }
+fn hold_table(holds: &[Hold]) -> Table {
+    Table::of(["HOLD", "SUBJECT", "CREATED", "BY", "REASON"], holds, |hold| {
+        let subject = if hold.subject.is_empty() { "all" } else { short_name(&hold.subject) };
+        let created = full_time(hold.create_time.as_ref());
+        let cells = [short_name(&hold.name), subject, created.as_str(), hold.created_by.as_str(), hold.reason.as_str()];
+        cells.map(str::to_owned)
+    })
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::output::fields::table_time;
-use crate::output::{Row, Table, note};
+use crate::output::{Table, note};
 
 /// Subcommands of `identity`.
 #[derive(Subcommand, Debug)]
@@ -70,16 +70,12 @@ fn subject(revocation: &Revocation) -> String {
     if revocation.serial.is_empty() { revocation.spiffe_id.clone() } else { format!("serial {}", revocation.serial) }
 }
 
-impl Row for Revocation {
-    fn table() -> Table {
-        Table::new(["IDENTITY", "STATE", "CREATED", "CREATED BY", "REASON"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let state = if self.quarantined { "quarantined" } else { "earlier SVIDs revoked" };
-        let (since, by) = (table_time(self.create_time.as_ref()), self.principal.clone());
-        table.row([subject(self), state.to_owned(), since, by, self.reason.clone()]);
-    }
+fn revocation_table(revocations: &[Revocation]) -> Table {
+    Table::of(["IDENTITY", "STATE", "CREATED", "CREATED BY", "REASON"], revocations, |revocation| {
+        let state = if revocation.quarantined { "quarantined" } else { "earlier SVIDs revoked" };
+        let (since, by) = (table_time(revocation.create_time.as_ref()), revocation.principal.clone());
+        [subject(revocation), state.to_owned(), since, by, revocation.reason.clone()]
+    })
 }
 
 /// Runs an `identity` subcommand.
@@ -94,7 +90,7 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
                 let request = ListRevocationsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
                 identities.list(request).await.map(|page| (page.revocations, page.next_page_token))
             };
-            return context.print_messages(fetch_all_pages(fetch).await?);
+            return context.print_messages(fetch_all_pages(fetch).await?, revocation_table);
         }
         IdentityCommand::Quarantine(IdentityArgs { spiffe_id: identity, entry, reason }) => {
             let spiffe_id = spiffe_id(identity, entry, context).await?;

@@ -23,7 +23,7 @@ use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name
 use crate::output::fields::{
     cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
 };
-use crate::output::{List, Row, Show, Table, note, printable};
+use crate::output::{Show, Table, note, printable};
 
 const LIST_HINT: &str = "chancery auth identity-provider list";
 
@@ -217,15 +217,11 @@ impl IdentityProviderView {
     }
 }
 
-impl Row for IdentityProviderView {
-    fn table() -> Table {
-        Table::new(["NAME", "URL", "USED FOR", "STATUS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let status = fetch_status(&self.status, &self.fetch_error);
-        table.row([short_name(&self.name).to_owned(), self.url.clone(), self.uses(), status]);
-    }
+fn provider_table(providers: &[IdentityProviderView]) -> Table {
+    Table::of(["NAME", "URL", "USED FOR", "STATUS"], providers, |provider| {
+        let status = fetch_status(&provider.status, &provider.fetch_error);
+        [short_name(&provider.name).to_owned(), provider.url.clone(), provider.uses(), status]
+    })
 }
 
 impl Show for DescribeView {
@@ -343,7 +339,7 @@ pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> 
             let views: Vec<_> =
                 list(&client, &args.filter).await?.into_iter().map(IdentityProviderView::from).collect();
             views.iter().for_each(IdentityProviderView::print_warnings);
-            context.print(&List(views))
+            context.print_list(views, provider_table)
         }
         IdentityProviderCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
         IdentityProviderCommand::Delete(NameArgs { name }) => {

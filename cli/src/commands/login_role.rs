@@ -15,8 +15,8 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::passphrase;
 use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use crate::output::Table;
 use crate::output::fields::{format_fields, or_dash, rfc3339, table_duration, table_time};
-use crate::output::{Row, Show, Table};
 
 /// Subcommands of `login-role`.
 #[derive(Subcommand, Debug)]
@@ -138,40 +138,34 @@ impl SettingsArgs {
     }
 }
 
-impl Row for LoginRole {
-    fn table() -> Table {
-        Table::new(["NAME", "AUTH PATH", "ROLE ID OR VAULT NAME", "SPIFFE ID"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let role = if self.identity_provider.is_empty() { &self.role_id } else { &self.vault_name };
-        table.row([short_name(&self.name).to_owned(), or_dash(&self.auth_path), or_dash(role), self.spiffe_id.clone()]);
-    }
+fn login_role_table(roles: &[LoginRole]) -> Table {
+    Table::of(["NAME", "AUTH PATH", "ROLE ID OR VAULT NAME", "SPIFFE ID"], roles, |role| {
+        let id = if role.identity_provider.is_empty() { &role.role_id } else { &role.vault_name };
+        [short_name(&role.name).to_owned(), or_dash(&role.auth_path), or_dash(id), role.spiffe_id.clone()]
+    })
 }
 
-impl Show for LoginRole {
-    fn text(&self) -> String {
-        let flag = |is_on: bool| if is_on { "yes".to_owned() } else { String::new() };
-        let mut fields = vec![
-            ("name", self.name.clone()),
-            ("spiffe id", self.spiffe_id.clone()),
-            ("auth path", self.auth_path.clone()),
-            ("role id", self.role_id.clone()),
-            ("identity provider", self.identity_provider.clone()),
-            ("vault name", self.vault_name.clone()),
-            ("default", flag(self.is_default)),
-            ("audiences", self.audiences.join(", ")),
-            ("required claims", self.required_claims.join(", ")),
-            ("service accounts", self.service_accounts.join(", ")),
-            ("long-lived tokens", flag(self.allow_long_lived_tokens)),
-            ("token ttl", table_duration(self.token_ttl.as_ref())),
-            ("token max ttl", table_duration(self.token_max_ttl.as_ref())),
-            ("allowed ips", self.allowed_ip_ranges.join(", ")),
-            ("updated", table_time(self.update_time.as_ref())),
-        ];
-        fields.retain(|(_, value)| !value.is_empty());
-        format_fields(&fields)
-    }
+fn login_role_text(role: &LoginRole) -> String {
+    let flag = |is_on: bool| if is_on { "yes".to_owned() } else { String::new() };
+    let mut fields = vec![
+        ("name", role.name.clone()),
+        ("spiffe id", role.spiffe_id.clone()),
+        ("auth path", role.auth_path.clone()),
+        ("role id", role.role_id.clone()),
+        ("identity provider", role.identity_provider.clone()),
+        ("vault name", role.vault_name.clone()),
+        ("default", flag(role.is_default)),
+        ("audiences", role.audiences.join(", ")),
+        ("required claims", role.required_claims.join(", ")),
+        ("service accounts", role.service_accounts.join(", ")),
+        ("long-lived tokens", flag(role.allow_long_lived_tokens)),
+        ("token ttl", table_duration(role.token_ttl.as_ref())),
+        ("token max ttl", table_duration(role.token_max_ttl.as_ref())),
+        ("allowed ips", role.allowed_ip_ranges.join(", ")),
+        ("updated", table_time(role.update_time.as_ref())),
+    ];
+    fields.retain(|(_, value)| !value.is_empty());
+    format_fields(&fields)
 }
 
 /// Runs a `login-role` subcommand.
@@ -211,8 +205,8 @@ pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<
             }
             set(new, "updated").await
         }
-        LoginRoleCommand::List(args) => context.print_messages(list(args.filter).await?),
-        LoginRoleCommand::Describe(NameArgs { name }) => context.print_message(&get(&name).await?),
+        LoginRoleCommand::List(args) => context.print_messages(list(args.filter).await?, login_role_table),
+        LoginRoleCommand::Describe(NameArgs { name }) => context.print_message(&get(&name).await?, login_role_text),
         LoginRoleCommand::Delete(NameArgs { name }) => {
             let role = get(&name).await?;
             let etag = role.etag.clone();

@@ -10,8 +10,8 @@ use super::pki::issuer::parse_issuer;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{parse_duration, parse_on_off, short_name, to_wire_duration};
+use crate::output::Table;
 use crate::output::fields::{enum_name, or_dash, table_duration};
-use crate::output::{Row, Table};
 
 /// Subcommands of `mount`.
 #[derive(Subcommand, Debug)]
@@ -91,26 +91,22 @@ impl SettingsArgs {
     }
 }
 
-impl Row for Mount {
-    fn table() -> Table {
-        Table::new(["PATH", "TYPE", "NAMESPACE", "SETTINGS", "DESCRIPTION"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
+fn mount_table(mounts: &[Mount]) -> Table {
+    Table::of(["PATH", "TYPE", "NAMESPACE", "SETTINGS", "DESCRIPTION"], mounts, |mount| {
         let settings = [
-            (!self.certificate_issuer.is_empty()).then(|| format!("issuer {}", short_name(&self.certificate_issuer))),
-            self.create_on_encrypt.then(|| "create on encrypt".to_owned()),
-            self.default_ttl.map(|ttl| format!("default TTL {}", table_duration(Some(&ttl)))),
-            self.max_ttl.map(|ttl| format!("max TTL {}", table_duration(Some(&ttl)))),
+            (!mount.certificate_issuer.is_empty()).then(|| format!("issuer {}", short_name(&mount.certificate_issuer))),
+            mount.create_on_encrypt.then(|| "create on encrypt".to_owned()),
+            mount.default_ttl.map(|ttl| format!("default TTL {}", table_duration(Some(&ttl)))),
+            mount.max_ttl.map(|ttl| format!("max TTL {}", table_duration(Some(&ttl)))),
         ];
-        table.row([
-            self.path.clone(),
-            type_name(self),
-            short_name(&self.namespace).to_owned(),
+        [
+            mount.path.clone(),
+            type_name(mount),
+            short_name(&mount.namespace).to_owned(),
             or_dash(&settings.into_iter().flatten().collect::<Vec<_>>().join(", ")),
-            or_dash(&self.description),
-        ]);
-    }
+            or_dash(&mount.description),
+        ]
+    })
 }
 
 /// Runs a `mount` subcommand.
@@ -140,7 +136,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(context: &Context) -> Result<(), Failure> {
-    context.print_messages(context.client().await?.mounts().list(ListMountsRequest {}).await?.mounts)
+    context.print_messages(context.client().await?.mounts().list(ListMountsRequest {}).await?.mounts, mount_table)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
 use crate::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
-use crate::output::{Row, Show, Table, printable};
+use crate::output::{Table, printable};
 
 /// Without `--all`, `security response list` shows monitored and skipped responses for this long.
 const RECENT: Millis = Millis::from_hours(24);
@@ -87,12 +87,12 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
             };
             let (rows, now) = (fetch_all_pages(fetch).await?, now());
             let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
-            context.print_messages(shown.collect())
+            context.print_messages(shown.collect(), response_table)
         }
         ResponseCommand::Undo(UndoArgs { id, reason }) => {
             let name = format!("responses/{id}");
             let request = UndoResponseRequest { name, reason, validate_only, ..Default::default() };
-            context.print_message(&client.responses().undo(request).await?)
+            context.print_message(&client.responses().undo(request).await?, response_text)
         }
         ResponseCommand::Mode(ModeArgs { mode: None, max_contained: None, duration: None }) => {
             if validate_only {
@@ -129,34 +129,28 @@ pub(crate) fn format_steps(steps: &[String], agents: &[String]) -> String {
     steps.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
-impl Row for Response {
-    fn table() -> Table {
-        Table::new(["ID", "STATE", "SUBJECT", "RULE", "STEPS", "STARTED", "ENDS", "NOTE"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let note = match self.state.as_str() {
+fn response_table(responses: &[Response]) -> Table {
+    Table::of(["ID", "STATE", "SUBJECT", "RULE", "STEPS", "STARTED", "ENDS", "NOTE"], responses, |response| {
+        let note = match response.state.as_str() {
             "monitored" => "not enforced: monitor mode",
-            "active" if self.effective_time.is_none() => "propagating",
-            _ => self.reason.as_str(),
+            "active" if response.effective_time.is_none() => "propagating",
+            _ => response.reason.as_str(),
         };
-        table.row([
-            short_name(&self.name).to_owned(),
-            if self.drill { format!("{} (drill)", self.state) } else { self.state.clone() },
-            self.subject.clone(),
-            short_name(&self.rule).to_owned(),
-            steps_text(self),
-            table_time(self.create_time.as_ref()),
-            table_time(self.end_time.as_ref().or(self.expire_time.as_ref())),
+        [
+            short_name(&response.name).to_owned(),
+            if response.drill { format!("{} (drill)", response.state) } else { response.state.clone() },
+            response.subject.clone(),
+            short_name(&response.rule).to_owned(),
+            steps_text(response),
+            table_time(response.create_time.as_ref()),
+            table_time(response.end_time.as_ref().or(response.expire_time.as_ref())),
             or_dash(note),
-        ]);
-    }
+        ]
+    })
 }
 
-impl Show for Response {
-    fn text(&self) -> String {
-        printable(&format!("undid {} for {}: {}", self.name, self.subject, steps_text(self)))
-    }
+fn response_text(response: &Response) -> String {
+    printable(&format!("undid {} for {}: {}", response.name, response.subject, steps_text(response)))
 }
 
 /// Prints the settings that concern responses.
@@ -196,7 +190,7 @@ mod tests {
             agents: vec!["agents/edge".to_owned()],
             ..Response::default()
         };
-        let text = crate::output::table_text(&[response]);
+        let text = response_table(&[response]).text();
         assert!(text.contains("throttle, isolate at agents/edge") && text.contains("not enforced"), "{text}");
     }
 }

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::output::fields::{table_time, yes_no};
-use crate::output::{Row, Show, Table, note};
+use crate::output::{Table, note};
 
 /// Subcommands of `risk`.
 #[derive(Subcommand, Debug)]
@@ -32,26 +32,20 @@ pub(crate) struct SetArgs {
     level: String,
 }
 
-impl Row for SignalRecord {
-    fn table() -> Table {
-        Table::new(["PRINCIPAL", "RISK", "DEVICE", "SESSIONS REVOKED", "DEACTIVATED"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let device = match self.device_compliant {
+fn risk_table(records: &[SignalRecord]) -> Table {
+    Table::of(["PRINCIPAL", "RISK", "DEVICE", "SESSIONS REVOKED", "DEACTIVATED"], records, |record| {
+        let device = match record.device_compliant {
             Some(true) => "compliant",
             Some(false) => "not compliant",
             None => "-",
         };
-        let revoked = table_time(self.sessions_revoke_time.as_ref());
-        table.row([self.principal.clone(), self.risk.clone(), device.to_owned(), revoked, yes_no(self.deactivated)]);
-    }
+        let revoked = table_time(record.sessions_revoke_time.as_ref());
+        [record.principal.clone(), record.risk.clone(), device.to_owned(), revoked, yes_no(record.deactivated)]
+    })
 }
 
-impl Show for SignalRecord {
-    fn text(&self) -> String {
-        format!("set the risk level of {} to {}", self.principal, self.risk)
-    }
+fn risk_text(record: &SignalRecord) -> String {
+    format!("set the risk level of {} to {}", record.principal, record.risk)
 }
 
 /// Runs a `risk` subcommand.
@@ -65,14 +59,14 @@ pub(crate) async fn run(command: RiskCommand, context: &Context) -> Result<(), F
             let request = SetRiskRequest { principal, risk: level, validate_only, ..Default::default() };
             let record = signals.set_risk(request).await?;
             warnings.iter().for_each(|warning| note(warning));
-            context.print_message(&record)
+            context.print_message(&record, risk_text)
         }
         RiskCommand::List(args) => {
             let fetch = async |page_token| {
                 let request = ListSignalsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 signals.list(request).await.map(|page| (page.signals, page.next_page_token))
             };
-            context.print_messages(fetch_all_pages(fetch).await?)
+            context.print_messages(fetch_all_pages(fetch).await?, risk_table)
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::input::encryption_context::parse_key_value;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
 use crate::output::fields::table_time;
-use crate::output::{Row, Table, note};
+use crate::output::{Table, note};
 
 /// Subcommands of `role`.
 #[derive(Subcommand, Debug)]
@@ -90,20 +90,16 @@ pub(super) fn restrictions(binding: &Binding) -> String {
     until.into_iter().chain(budget).collect()
 }
 
-impl Row for Binding {
-    fn table() -> Table {
-        Table::new(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES", "BUDGET"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            self.principal.clone(),
-            self.role.clone(),
-            self.scope.clone(),
-            table_time(self.expire_time.as_ref()),
-            self.budget.map_or_else(|| "-".to_owned(), |budget| BudgetArg::from_wire(Some(budget)).to_string()),
-        ]);
-    }
+fn binding_table(bindings: &[Binding]) -> Table {
+    Table::of(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES", "BUDGET"], bindings, |binding| {
+        [
+            binding.principal.clone(),
+            binding.role.clone(),
+            binding.scope.clone(),
+            table_time(binding.expire_time.as_ref()),
+            binding.budget.map_or_else(|| "-".to_owned(), |budget| BudgetArg::from_wire(Some(budget)).to_string()),
+        ]
+    })
 }
 
 /// Runs a `role` subcommand.
@@ -187,7 +183,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         None => Failure::from(error).or_hint_for(Reason::PermissionDenied, "chancery role list --namespace NAME"),
         Some(_) => Failure::from(error),
     })?;
-    context.print_messages(bindings)
+    context.print_messages(bindings, binding_table)
 }
 
 fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {

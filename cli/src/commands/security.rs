@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::fields::{format_fields, json_duration, rfc3339, table_duration, table_time};
-use crate::output::{List, Row, Table, counted, note, printable};
+use crate::output::{Table, counted, note, printable};
 
 /// Shown in place of a metric that cannot be computed yet.
 const NO_DATA: &str = "no data";
@@ -50,7 +50,7 @@ pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(
             if graph.total_edge_count > shown {
                 note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));
             }
-            context.print(&List(graph.edges.into_iter().map(EdgeView::from).collect()))
+            context.print_list(graph.edges.into_iter().map(EdgeView::from).collect(), edge_table)
         }
     }
 }
@@ -78,21 +78,17 @@ impl From<wire::ServiceEdge> for EdgeView {
     }
 }
 
-impl Row for EdgeView {
-    fn table() -> Table {
-        Table::new(["CALLER", "TARGET", "KIND", "ALLOWED", "DENIED", "LAST SEEN"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            format!("{}{}", self.caller, if self.caller_contained { " (contained)" } else { "" }),
-            self.target.clone(),
-            self.kind.clone(),
-            self.allowed_count.to_string(),
-            self.denied_count.to_string(),
-            table_time(self.last_seen.as_ref()),
-        ]);
-    }
+fn edge_table(edges: &[EdgeView]) -> Table {
+    Table::of(["CALLER", "TARGET", "KIND", "ALLOWED", "DENIED", "LAST SEEN"], edges, |edge| {
+        [
+            format!("{}{}", edge.caller, if edge.caller_contained { " (contained)" } else { "" }),
+            edge.target.clone(),
+            edge.kind.clone(),
+            edge.allowed_count.to_string(),
+            edge.denied_count.to_string(),
+            table_time(edge.last_seen.as_ref()),
+        ]
+    })
 }
 
 /// Returns the status with the field names of the API. A metric that has no data is null.

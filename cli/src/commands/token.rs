@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, short_name, to_wire_duration};
 use crate::output::fields::{or_dash, rfc3339, table_time, yes_no};
-use crate::output::{Format, Row, Table, counted, note};
+use crate::output::{Format, Table, counted, note};
 
 /// Subcommands of `token`.
 #[derive(Subcommand, Debug)]
@@ -50,21 +50,17 @@ struct CreatedView<'a> {
     expire_time: Option<String>,
 }
 
-impl Row for AccessToken {
-    fn table() -> Table {
-        Table::new(["ID", "KIND", "PRINCIPAL", "CREATED WITH", "MFA", "EXPIRES"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.kind.clone(),
-            self.principal.clone(),
-            or_dash(&self.credential),
-            yes_no(self.mfa),
-            table_time(self.expire_time.as_ref()),
-        ]);
-    }
+fn token_table(tokens: &[AccessToken]) -> Table {
+    Table::of(["ID", "KIND", "PRINCIPAL", "CREATED WITH", "MFA", "EXPIRES"], tokens, |token| {
+        [
+            short_name(&token.name).to_owned(),
+            token.kind.clone(),
+            token.principal.clone(),
+            or_dash(&token.credential),
+            yes_no(token.mfa),
+            table_time(token.expire_time.as_ref()),
+        ]
+    })
 }
 
 /// Runs a `token` subcommand.
@@ -82,7 +78,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
                 let request = ListAccessTokensRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 tokens.list(request).await.map(|page| (page.access_tokens, page.next_page_token))
             };
-            context.print_messages(fetch_all_pages(fetch).await?)
+            context.print_messages(fetch_all_pages(fetch).await?, token_table)
         }
         TokenCommand::Revoke { id, principal } => {
             let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));

@@ -7,8 +7,8 @@ use types::{IdentityProviderName, Reason};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use crate::output::Table;
 use crate::output::fields::or_dash;
-use crate::output::{Row, Table};
 
 /// Subcommands of `user`.
 #[derive(Subcommand, Debug)]
@@ -25,16 +25,12 @@ pub(crate) struct ListArgs {
     identity_provider: Option<IdentityProviderName>,
 }
 
-impl Row for ScimUser {
-    fn table() -> Table {
-        Table::new(["USER", "NAME", "STATUS", "GROUPS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let status = if self.active { "active" } else { "deactivated" };
-        let groups = or_dash(&self.groups.join(", "));
-        table.row([self.principal.clone(), or_dash(&self.display_name), status.to_owned(), groups]);
-    }
+fn user_table(users: &[ScimUser]) -> Table {
+    Table::of(["USER", "NAME", "STATUS", "GROUPS"], users, |user| {
+        let status = if user.active { "active" } else { "deactivated" };
+        let groups = or_dash(&user.groups.join(", "));
+        [user.principal.clone(), or_dash(&user.display_name), status.to_owned(), groups]
+    })
 }
 
 /// Runs a `user` subcommand.
@@ -57,5 +53,5 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
     let mut users = fetch_all_pages(fetch).await?;
     users.iter_mut().for_each(|user| user.groups.sort());
     users.sort_by(|a, b| a.principal.cmp(&b.principal));
-    context.print_messages(users)
+    context.print_messages(users, user_table)
 }

@@ -12,6 +12,7 @@ use chancery_client::proto::cluster::v1::GetNamespaceRequest;
 use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
+use serde::Serialize;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason, SpkiHash};
 
 use self::credentials::Credential;
@@ -21,7 +22,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
 use crate::output::api_json::ApiJson;
-use crate::output::{self, Format, Row, Show, ToValue};
+use crate::output::{self, Format, Show, Table, ToValue};
 
 /// Default for `--timeout`.
 const DEFAULT_TIMEOUT: Millis = Millis::from_secs(10);
@@ -131,9 +132,14 @@ impl Context {
         output::print(self.format(), &|| value.to_value(), &|| text.to_owned())
     }
 
-    /// Prints an API message in the selected output format.
-    pub(crate) fn print_message(&self, message: &(impl Show + ApiJson)) -> Result<(), Failure> {
-        output::print(self.format(), &|| message.to_json(), &|| message.text())
+    /// Prints views as a table or an array.
+    pub(crate) fn print_list<V: Serialize>(&self, views: Vec<V>, table: fn(&[V]) -> Table) -> Result<(), Failure> {
+        output::print(self.format(), &|| views.to_value(), &|| table(&views).text())
+    }
+
+    /// Prints an API message as `text` formats it, or as JSON or YAML.
+    pub(crate) fn print_message<M: ApiJson>(&self, message: &M, text: fn(&M) -> String) -> Result<(), Failure> {
+        output::print(self.format(), &|| message.to_json(), &|| text(message))
     }
 
     /// Prints `text` in the table format, and otherwise `message` as JSON or YAML.
@@ -142,8 +148,8 @@ impl Context {
     }
 
     /// Prints API messages as a table or an array.
-    pub(crate) fn print_messages<M: Row + ApiJson>(&self, messages: Vec<M>) -> Result<(), Failure> {
-        output::print(self.format(), &|| messages.to_json(), &|| output::table_text(&messages))
+    pub(crate) fn print_messages<M: ApiJson>(&self, messages: Vec<M>, table: fn(&[M]) -> Table) -> Result<(), Failure> {
+        output::print(self.format(), &|| messages.to_json(), &|| table(&messages).text())
     }
 
     /// Prints `text` in the table format, and otherwise an object with the name of a resource that was removed.

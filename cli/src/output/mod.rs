@@ -56,38 +56,10 @@ impl<T: Serialize> ToValue for T {
     }
 }
 
-/// A view or an API message that can be printed in the table format.
+/// A view that can be printed in the table format.
 pub(crate) trait Show {
     /// Returns human-readable text without a trailing newline. If it is empty, nothing is printed.
     fn text(&self) -> String;
-}
-
-/// A list of views, printed as a table or a JSON array.
-#[derive(Serialize, Debug)]
-#[serde(transparent)]
-pub(crate) struct List<T>(pub Vec<T>);
-
-/// A resource that can be printed as a table row.
-pub(crate) trait Row {
-    /// Returns an empty table with this resource's headings.
-    fn table() -> Table;
-    /// Adds this resource to the table.
-    fn add_to(&self, table: &mut Table);
-}
-
-impl<T: Row> Show for List<T> {
-    fn text(&self) -> String {
-        table_text(&self.0)
-    }
-}
-
-/// Renders a table with one row for each item.
-pub(crate) fn table_text<T: Row>(items: &[T]) -> String {
-    let mut table = T::table();
-    for item in items {
-        item.add_to(&mut table);
-    }
-    table.text()
 }
 
 /// Prints the result of `text` in the table format, and otherwise that of `value` as JSON or YAML.
@@ -178,6 +150,13 @@ impl Table {
     /// Creates a table with the given headings.
     pub(crate) fn new<const N: usize>(headings: [&str; N]) -> Self {
         Self { rows: vec![headings.map(str::to_owned).to_vec()] }
+    }
+
+    /// Creates a table with one row for each item.
+    pub(crate) fn of<T, const N: usize>(headings: [&str; N], items: &[T], cells: impl Fn(&T) -> [String; N]) -> Self {
+        let mut table = Self::new(headings);
+        items.iter().for_each(|item| table.row(cells(item)));
+        table
     }
 
     /// Adds a row. Control characters are replaced, so that stored text cannot inject terminal escape sequences.

@@ -4,11 +4,11 @@ use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, Revo
 use clap::Subcommand;
 use types::Reason;
 
+use super::views::agent_table;
 use crate::commands::agent::views::AgentView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::List;
 
 /// Subcommands of `agent` that manage the enrolled agents through the API.
 #[derive(Subcommand, Debug)]
@@ -39,7 +39,7 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
                 let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 agents.list(request).await.map(|page| (page.agents, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AgentView::from).collect()))
+            context.print_list(fetch_all_pages(fetch).await?.into_iter().map(AgentView::from).collect(), agent_table)
         }
         ManageCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;

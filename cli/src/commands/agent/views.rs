@@ -6,8 +6,8 @@ use types::Millis;
 use types::limits::POSTURE_AGE_MAX;
 
 use crate::input::values::{from_wire_time, now, short_name};
+use crate::output::Table;
 use crate::output::fields::{or_dash, rfc3339, table_date};
-use crate::output::{Row, Table};
 
 /// Output view of an enrolled agent.
 #[derive(Serialize, Debug)]
@@ -84,20 +84,16 @@ impl From<Agent> for AgentView {
     }
 }
 
-impl Row for AgentView {
-    fn table() -> Table {
-        Table::new(["NAME", "STATE", "EXPIRES", "KEY SHA-256", "POSTURE (SELF-REPORTED)"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let state = match (self.banned, self.revoked) {
+pub(super) fn agent_table(agents: &[AgentView]) -> Table {
+    Table::of(["NAME", "STATE", "EXPIRES", "KEY SHA-256", "POSTURE (SELF-REPORTED)"], agents, |agent| {
+        let state = match (agent.banned, agent.revoked) {
             (true, _) => "banned",
             (false, true) => "evicted",
             (false, false) => "enrolled",
         };
-        let name = short_name(&self.name).to_owned();
-        let posture = self.posture.as_ref().zip(self.posture_age).map(|(posture, age)| posture.summary(age));
+        let name = short_name(&agent.name).to_owned();
+        let posture = agent.posture.as_ref().zip(agent.posture_age).map(|(posture, age)| posture.summary(age));
         let posture = or_dash(&posture.unwrap_or_default());
-        table.row([name, state.to_owned(), self.expiry_date.clone(), self.spki_sha256.clone(), posture]);
-    }
+        [name, state.to_owned(), agent.expiry_date.clone(), agent.spki_sha256.clone(), posture]
+    })
 }

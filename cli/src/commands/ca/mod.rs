@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::input::values::{parse_duration, parse_node_id};
 use crate::output::fields::{or_dash, rfc3339, table_time};
 use crate::output::progress::Spinner;
-use crate::output::{Format, List, Row, Table, print_line};
+use crate::output::{Format, Table, print_line};
 
 /// Number of characters of an authority ID that tables show. `ID_PREFIX_MIN` is the shortest prefix accepted as an
 /// argument.
@@ -110,21 +110,17 @@ fn node_name(authority: &Authority) -> String {
     parse_node_id(&authority.node).map_or_else(|_| authority.node.clone(), |node| node.to_string())
 }
 
-impl Row for AuthorityView {
-    fn table() -> Table {
-        Table::new(["NODE", "STATE", "SINCE", "EXPIRES", "ID", "WAITING FOR"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            self.node.clone(),
-            self.state.to_ascii_lowercase(),
-            table_time(self.wire.state_change_time.as_ref()),
-            table_time(self.wire.expire_time.as_ref()),
-            self.id.get(..ID_DISPLAY_LEN).unwrap_or(&self.id).to_owned(),
-            or_dash(&self.blocked_reason),
-        ]);
-    }
+fn authority_table(authorities: &[AuthorityView]) -> Table {
+    Table::of(["NODE", "STATE", "SINCE", "EXPIRES", "ID", "WAITING FOR"], authorities, |authority| {
+        [
+            authority.node.clone(),
+            authority.state.to_ascii_lowercase(),
+            table_time(authority.wire.state_change_time.as_ref()),
+            table_time(authority.wire.expire_time.as_ref()),
+            authority.id.get(..ID_DISPLAY_LEN).unwrap_or(&authority.id).to_owned(),
+            or_dash(&authority.blocked_reason),
+        ]
+    })
 }
 
 /// Describes what an authority is waiting for.
@@ -141,9 +137,10 @@ fn blocked_reason(authority: &Authority) -> String {
 pub(crate) async fn run(command: CaCommand, context: &Context) -> Result<(), Failure> {
     let authorities = context.client().await?.authorities();
     match command {
-        CaCommand::Status => {
-            context.print(&List(list_authorities(&authorities).await?.into_iter().map(AuthorityView::from).collect()))
-        }
+        CaCommand::Status => context.print_list(
+            list_authorities(&authorities).await?.into_iter().map(AuthorityView::from).collect(),
+            authority_table,
+        ),
         CaCommand::Issue(args) => issue::run(args, context).await,
         CaCommand::Root { command } => root::run(command, &authorities, context).await,
         CaCommand::Rotate(wait) => rotate(&authorities, wait, context).await,
@@ -267,7 +264,7 @@ async fn wait_for_completion(
         };
     }
     let tracked = latest.into_iter().filter(|candidate| affected.iter().any(|target| target.name == candidate.name));
-    context.print(&List(tracked.map(AuthorityView::from).collect()))
+    context.print_list(tracked.map(AuthorityView::from).collect(), authority_table)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
 use crate::output::fields::{NodeName, or_dash, rfc3339, table_time};
-use crate::output::{Row, Show, Table};
+use crate::output::{Show, Table};
 
 /// The subcommands of `cluster token`.
 #[derive(Subcommand, Debug)]
@@ -113,7 +113,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
                 let page = client.cluster().list_join_tokens(request).await?;
                 Ok((page.join_tokens, page.next_page_token))
             });
-            context.print_messages(tokens.await?)
+            context.print_messages(tokens.await?, token_table)
         }
         TokenCommand::Revoke { id } => {
             let name = format!("tokens/{}", id.strip_prefix("tokens/").unwrap_or(&id));
@@ -178,20 +178,16 @@ async fn create_token(request: CreateJoinTokenRequest, out: Option<PathBuf>, con
     })
 }
 
-impl Row for JoinToken {
-    fn table() -> Table {
-        Table::new(["ID", "KIND", "AGENT", "REPLACES", "CREATOR", "EXPIRES"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let id = self.name.strip_prefix("tokens/").unwrap_or(&self.name).to_owned();
-        table.row([
+fn token_table(tokens: &[JoinToken]) -> Table {
+    Table::of(["ID", "KIND", "AGENT", "REPLACES", "CREATOR", "EXPIRES"], tokens, |token| {
+        let id = token.name.strip_prefix("tokens/").unwrap_or(&token.name).to_owned();
+        [
             id,
-            self.kind.clone(),
-            or_dash(&self.agent),
-            NodeName(self.replaces).to_string(),
-            self.creator.clone(),
-            table_time(self.expire_time.as_ref()),
-        ]);
-    }
+            token.kind.clone(),
+            or_dash(&token.agent),
+            NodeName(token.replaces).to_string(),
+            token.creator.clone(),
+            table_time(token.expire_time.as_ref()),
+        ]
+    })
 }

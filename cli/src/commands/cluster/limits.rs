@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::usage_limits::parse_mib;
-use crate::output::{Show, Table};
+use crate::output::Table;
 
 /// Subcommands of `cluster limits`.
 #[derive(Subcommand, Debug)]
@@ -61,24 +61,22 @@ pub(crate) async fn run(command: LimitsCommand, context: &Context) -> Result<(),
             cluster.set_limits(request).await?
         }
     };
-    context.print_message(&limits)
+    context.print_message(&limits, limits_text)
 }
 
-impl Show for ClusterLimits {
-    fn text(&self) -> String {
-        let mut table = Table::new(["NAME", "USED", "LIMIT"]);
-        for (name, usage) in [
-            ("agents", self.agents),
-            ("entries", self.entries),
-            ("bindings", self.bindings),
-            ("namespace-bindings", self.namespace_bindings),
-        ] {
-            let LimitUsage { limit, used } = usage.unwrap_or_default();
-            table.row([name.to_owned(), used.to_string(), limit.to_string()]);
-        }
-        if let Some(LimitUsage { limit, used }) = self.memory_mib {
-            table.row(["memory".to_owned(), format!("{used} MiB"), format!("{limit} MiB")]);
-        }
-        table.text()
+fn limits_text(limits: &ClusterLimits) -> String {
+    let mut table = Table::new(["NAME", "USED", "LIMIT"]);
+    for (name, usage) in [
+        ("agents", limits.agents),
+        ("entries", limits.entries),
+        ("bindings", limits.bindings),
+        ("namespace-bindings", limits.namespace_bindings),
+    ] {
+        let LimitUsage { limit, used } = usage.unwrap_or_default();
+        table.row([name.to_owned(), used.to_string(), limit.to_string()]);
     }
+    if let Some(LimitUsage { limit, used }) = limits.memory_mib {
+        table.row(["memory".to_owned(), format!("{used} MiB"), format!("{limit} MiB")]);
+    }
+    table.text()
 }

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
 use crate::output::fields::NodeName;
-use crate::output::{List, Row, Show, Table};
+use crate::output::{Show, Table};
 use crate::process::private_memory;
 
 /// Arguments of `cluster set-addresses`.
@@ -92,7 +92,7 @@ pub(crate) fn set_addresses(args: SetAddressesArgs, context: &Context) -> Result
     let addresses = server::set_peer_addresses(&config.data_dir, &args.peer)
         .map_err(|refusal| Failure::new(Exit::from_reason(refusal.reason), refusal.message))?;
     let rows = addresses.into_iter().map(|(node, peer_address)| AddressView { node: NodeName(node.0), peer_address });
-    context.print(&List(rows.collect()))
+    context.print_list(rows.collect(), address_table)
 }
 
 /// Runs `cluster recover`.
@@ -131,14 +131,8 @@ impl StoppedNodeArgs {
     }
 }
 
-impl Row for AddressView {
-    fn table() -> Table {
-        Table::new(["NODE", "PEER ADDRESS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([self.node.to_string(), self.peer_address.clone()]);
-    }
+fn address_table(addresses: &[AddressView]) -> Table {
+    Table::of(["NODE", "PEER ADDRESS"], addresses, |address| [address.node.to_string(), address.peer_address.clone()])
 }
 
 impl Show for RecoveredView {

@@ -10,8 +10,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use crate::output::Table;
 use crate::output::fields::full_time;
-use crate::output::{Row, Table};
 
 /// Subcommands of `security compliance exception`.
 #[derive(Subcommand, Debug)]
@@ -71,7 +71,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
         let request = ListExceptionsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
         service.list_exceptions(request).await.map(|page| (page.exceptions, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, exception_table)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -100,20 +100,16 @@ fn parse_exception_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "exceptions", ExceptionName::parse)
 }
 
-impl Row for Exception {
-    fn table() -> Table {
-        Table::new(["EXCEPTION", "CHECK", "RESOURCE", "OWNER", "STATE", "EXPIRES", "REASON"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.check.clone(),
-            if self.resource.is_empty() { "all".to_owned() } else { self.resource.clone() },
-            self.owner.clone(),
-            if self.expired { "expired" } else { "active" }.to_owned(),
-            full_time(self.expire_time.as_ref()),
-            self.reason.clone(),
-        ]);
-    }
+fn exception_table(exceptions: &[Exception]) -> Table {
+    Table::of(["EXCEPTION", "CHECK", "RESOURCE", "OWNER", "STATE", "EXPIRES", "REASON"], exceptions, |exception| {
+        [
+            short_name(&exception.name).to_owned(),
+            exception.check.clone(),
+            if exception.resource.is_empty() { "all".to_owned() } else { exception.resource.clone() },
+            exception.owner.clone(),
+            if exception.expired { "expired" } else { "active" }.to_owned(),
+            full_time(exception.expire_time.as_ref()),
+            exception.reason.clone(),
+        ]
+    })
 }

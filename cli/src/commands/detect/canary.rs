@@ -10,8 +10,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
+use crate::output::Table;
 use crate::output::fields::full_time;
-use crate::output::{Row, Table};
 
 /// Subcommands of `security canary`.
 #[derive(Subcommand, Debug)]
@@ -52,7 +52,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     };
     let prefix = context.explicit_namespace().map(|name| format!("namespaces/{name}/")).unwrap_or_default();
     let canaries = fetch_all_pages(fetch).await?.into_iter().filter(|canary| canary.key.starts_with(&prefix));
-    context.print_messages(canaries.collect())
+    context.print_messages(canaries.collect(), canary_table)
 }
 
 async fn create(key: String, context: &Context) -> Result<(), Failure> {
@@ -81,12 +81,8 @@ async fn delete(key: String, context: &Context) -> Result<(), Failure> {
     context.print_as(&json!({"key": key}), &format!("{key} is no longer a canary"))
 }
 
-impl Row for Canary {
-    fn table() -> Table {
-        Table::new(["KEY", "SINCE", "BY"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([self.key.clone(), full_time(self.update_time.as_ref()), self.updated_by.clone()]);
-    }
+fn canary_table(canaries: &[Canary]) -> Table {
+    Table::of(["KEY", "SINCE", "BY"], canaries, |canary| {
+        [canary.key.clone(), full_time(canary.update_time.as_ref()), canary.updated_by.clone()]
+    })
 }

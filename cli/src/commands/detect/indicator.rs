@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, short_name};
 use crate::output::fields::full_time;
-use crate::output::{Row, Table, counted};
+use crate::output::{Table, counted};
 
 const LIST_HINT: &str = "chancery security indicator list";
 
@@ -53,7 +53,9 @@ pub(crate) struct ApplyArgs {
 /// Runs a `security indicator` subcommand.
 pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
-        IndicatorCommand::List(args) => list(&args.filter, context).await.and_then(|all| context.print_messages(all)),
+        IndicatorCommand::List(args) => {
+            list(&args.filter, context).await.and_then(|all| context.print_messages(all, indicator_table))
+        }
         IndicatorCommand::Describe(args) => describe(&args.name, context).await,
         IndicatorCommand::Apply(args) => apply(args, context).await,
         IndicatorCommand::Delete(args) => delete(args.name, context).await,
@@ -100,17 +102,13 @@ fn parse_list_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "indicatorLists", IndicatorListName::parse)
 }
 
-impl Row for IndicatorList {
-    fn table() -> Table {
-        Table::new(["LIST", "INDICATORS", "UPDATED", "BY"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.indicators.len().to_string(),
-            full_time(self.update_time.as_ref()),
-            self.updated_by.clone(),
-        ]);
-    }
+fn indicator_table(lists: &[IndicatorList]) -> Table {
+    Table::of(["LIST", "INDICATORS", "UPDATED", "BY"], lists, |list| {
+        [
+            short_name(&list.name).to_owned(),
+            list.indicators.len().to_string(),
+            full_time(list.update_time.as_ref()),
+            list.updated_by.clone(),
+        ]
+    })
 }

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{format_fields, or_dash};
-use crate::output::{Row, Show, Table, counted, note, printable};
+use crate::output::{Table, counted, note, printable};
 
 const LIST_HINT: &str = "chancery security rule list";
 
@@ -58,7 +58,9 @@ pub(crate) struct ApplyArgs {
 /// Runs a `security rule` subcommand.
 pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
-        RuleCommand::List(args) => list(&args.filter, context).await.and_then(|rules| context.print_messages(rules)),
+        RuleCommand::List(args) => {
+            list(&args.filter, context).await.and_then(|rules| context.print_messages(rules, rule_table))
+        }
         RuleCommand::Describe(args) => describe(&args.name, context).await,
         RuleCommand::Apply(args) => apply(&args.files, context).await,
         RuleCommand::Delete(args) => delete(args.name, context).await,
@@ -80,7 +82,7 @@ async fn list(filter: &str, context: &Context) -> Result<Vec<Rule>, Failure> {
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     let missing = || Failure::new(Exit::NotFound, format!("rule `{}` not found", short_name(name))).hint(LIST_HINT);
-    context.print_message(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?)
+    context.print_message(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?, rule_text)
 }
 
 async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
@@ -154,36 +156,30 @@ fn origin(rule: &Rule) -> String {
     if rule.shipped { "shipped".to_owned() } else { rule.updated_by.clone() }
 }
 
-impl Row for Rule {
-    fn table() -> Table {
-        Table::new(["RULE", "SEVERITY", "ATT&CK", "TITLE", "FROM", "STATUS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            or_dash(&self.severity),
-            or_dash(&self.technique),
-            or_dash(&self.title),
-            origin(self),
-            status(self),
-        ]);
-    }
+fn rule_table(rules: &[Rule]) -> Table {
+    Table::of(["RULE", "SEVERITY", "ATT&CK", "TITLE", "FROM", "STATUS"], rules, |rule| {
+        [
+            short_name(&rule.name).to_owned(),
+            or_dash(&rule.severity),
+            or_dash(&rule.technique),
+            or_dash(&rule.title),
+            origin(rule),
+            status(rule),
+        ]
+    })
 }
 
-impl Show for Rule {
-    fn text(&self) -> String {
-        let mut fields = vec![
-            ("name", self.name.clone()),
-            ("title", or_dash(&self.title)),
-            ("description", or_dash(&self.description.split_whitespace().collect::<Vec<_>>().join(" "))),
-            ("severity", or_dash(&self.severity)),
-            ("ATT&CK", or_dash(&self.technique)),
-            ("response", or_dash(&self.steps.join(", "))),
-            ("from", origin(self)),
-            ("status", status(self)),
-        ];
-        fields.extend(self.warnings.iter().map(|warning| ("warning", warning.clone())));
-        format!("{}\n\n{}", format_fields(&fields), self.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
-    }
+fn rule_text(rule: &Rule) -> String {
+    let mut fields = vec![
+        ("name", rule.name.clone()),
+        ("title", or_dash(&rule.title)),
+        ("description", or_dash(&rule.description.split_whitespace().collect::<Vec<_>>().join(" "))),
+        ("severity", or_dash(&rule.severity)),
+        ("ATT&CK", or_dash(&rule.technique)),
+        ("response", or_dash(&rule.steps.join(", "))),
+        ("from", origin(rule)),
+        ("status", status(rule)),
+    ];
+    fields.extend(rule.warnings.iter().map(|warning| ("warning", warning.clone())));
+    format!("{}\n\n{}", format_fields(&fields), rule.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
 }

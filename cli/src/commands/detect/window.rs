@@ -12,8 +12,8 @@ use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{
     parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
 };
+use crate::output::Table;
 use crate::output::fields::{full_time, or_dash};
-use crate::output::{Row, Table};
 
 /// Subcommands of `security window`.
 #[derive(Subcommand, Debug)]
@@ -82,7 +82,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
         let request = ListWindowsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
         detection.list_windows(request).await.map(|page| (page.windows, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, window_table)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -113,20 +113,16 @@ fn parse_window_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "windows", WindowName::parse)
 }
 
-impl Row for Window {
-    fn table() -> Table {
-        Table::new(["WINDOW", "KIND", "SUBJECT", "RULES", "START", "END", "REASON"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.kind.clone(),
-            self.subject.clone(),
-            if self.rules.is_empty() { "all".to_owned() } else { short_names(&self.rules) },
-            full_time(self.start_time.as_ref()),
-            full_time(self.end_time.as_ref()),
-            or_dash(&self.reason),
-        ]);
-    }
+fn window_table(windows: &[Window]) -> Table {
+    Table::of(["WINDOW", "KIND", "SUBJECT", "RULES", "START", "END", "REASON"], windows, |window| {
+        [
+            short_name(&window.name).to_owned(),
+            window.kind.clone(),
+            window.subject.clone(),
+            if window.rules.is_empty() { "all".to_owned() } else { short_names(&window.rules) },
+            full_time(window.start_time.as_ref()),
+            full_time(window.end_time.as_ref()),
+            or_dash(&window.reason),
+        ]
+    })
 }

@@ -235,7 +235,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print_messages(fetch_entries(&args, context).await?)
+    context.print_messages(fetch_entries(&args, context).await?, views::entry_table)
 }
 
 pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Result<Vec<Entry>, Failure> {
@@ -333,7 +333,7 @@ impl Show for ChangeView {
 
 async fn describe(entry: &str, context: &Context) -> Result<(), Failure> {
     let request = GetEntryRequest { name: context.entry_name(entry)? };
-    context.print_message(&context.client().await?.entries().get(request).await?)
+    context.print_message(&context.client().await?.entries().get(request).await?, views::entry_text)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ use types::{Millis, Time};
 
 use super::apply::validate_and_apply;
 use super::fetch_entries;
+use super::views::entry_table;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::manifest::entries::Step;
@@ -29,7 +30,7 @@ pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failur
     let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
     validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
-    context.print_messages(orphans)?;
+    context.print_messages(orphans, entry_table)?;
     let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
     note(&format!("{label}: {}", steps.len()));
     Ok(())

@@ -4,46 +4,40 @@ use chancery_client::proto::ca::v1 as ca;
 
 use crate::input::mesh_setting::MeshSetting;
 use crate::input::values::short_name;
+use crate::output::Table;
 use crate::output::fields::{format_fields, or_dash, table_duration, table_time};
-use crate::output::{Row, Show, Table};
 
-impl Row for ca::Entry {
-    fn table() -> Table {
-        Table::new(["ENTRY", "SPIFFE ID", "AGENT", "STATE", "TTL", "SELECTORS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.spiffe_id.clone(),
-            short_name(&self.parent_agent).to_owned(),
-            state(self),
-            table_duration(self.svid_ttl.as_ref()),
-            self.selectors.join(" "),
-        ]);
-    }
+pub(super) fn entry_table(entries: &[ca::Entry]) -> Table {
+    Table::of(["ENTRY", "SPIFFE ID", "AGENT", "STATE", "TTL", "SELECTORS"], entries, |entry| {
+        [
+            short_name(&entry.name).to_owned(),
+            entry.spiffe_id.clone(),
+            short_name(&entry.parent_agent).to_owned(),
+            state(entry),
+            table_duration(entry.svid_ttl.as_ref()),
+            entry.selectors.join(" "),
+        ]
+    })
 }
 
-impl Show for ca::Entry {
-    fn text(&self) -> String {
-        let labels: Vec<_> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        format_fields(&[
-            ("name", self.name.clone()),
-            ("spiffe id", self.spiffe_id.clone()),
-            ("agent", self.parent_agent.clone()),
-            ("selectors", self.selectors.join(" ")),
-            ("ttl", table_duration(self.svid_ttl.as_ref())),
-            ("dns names", or_dash(&self.dns_names.join(", "))),
-            ("hint", or_dash(&self.hint)),
-            ("state", state(self)),
-            ("labels", or_dash(&labels.join(", "))),
-            ("federates with", or_dash(&self.federates_with.join(" "))),
-            ("mesh", MeshSetting::from_wire(self.mesh()).as_str().to_owned()),
-            ("created", table_time(self.create_time.as_ref())),
-            ("expires", table_time(self.expire_time.as_ref())),
-            ("etag", self.etag.clone()),
-        ])
-    }
+pub(super) fn entry_text(entry: &ca::Entry) -> String {
+    let labels: Vec<_> = entry.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    format_fields(&[
+        ("name", entry.name.clone()),
+        ("spiffe id", entry.spiffe_id.clone()),
+        ("agent", entry.parent_agent.clone()),
+        ("selectors", entry.selectors.join(" ")),
+        ("ttl", table_duration(entry.svid_ttl.as_ref())),
+        ("dns names", or_dash(&entry.dns_names.join(", "))),
+        ("hint", or_dash(&entry.hint)),
+        ("state", state(entry)),
+        ("labels", or_dash(&labels.join(", "))),
+        ("federates with", or_dash(&entry.federates_with.join(" "))),
+        ("mesh", MeshSetting::from_wire(entry.mesh()).as_str().to_owned()),
+        ("created", table_time(entry.create_time.as_ref())),
+        ("expires", table_time(entry.expire_time.as_ref())),
+        ("etag", entry.etag.clone()),
+    ])
 }
 
 fn state(entry: &ca::Entry) -> String {

@@ -5,14 +5,13 @@ use clap::Args;
 use types::{Millis, Time};
 
 use super::fetch_keys;
+use super::views::forecast_table;
 use crate::commands::key::views::ForecastView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::KeyFilterArgs;
-
 use crate::input::values::{now, parse_duration};
-use crate::output::List;
 
 /// Arguments of `key forecast`.
 #[derive(Args, Debug)]
@@ -47,5 +46,5 @@ pub(super) async fn run(args: ForecastArgs, context: &Context) -> Result<(), Fai
     rotating.retain(|forecast| forecast.due_time() <= cutoff || forecast.due_time() == Time::NEVER);
     // The sort is stable, so keys with the same time stay in name order.
     rotating.sort_by_key(ForecastView::due_time);
-    context.print(&List(rotating))
+    context.print_list(rotating, forecast_table)
 }

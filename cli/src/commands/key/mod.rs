@@ -38,7 +38,7 @@ use crate::input::usage_limits::UsageArgs;
 use crate::input::values::{
     format_minute, from_wire_time, parse_duration, parse_on_off, parse_version, short_name, to_wire_duration,
 };
-use crate::output::{List, note};
+use crate::output::note;
 
 /// Subcommands of `key`.
 #[derive(Subcommand, Debug)]
@@ -356,7 +356,7 @@ impl CreateArgs {
 }
 
 async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print_messages(fetch_keys(args, context).await?)
+    context.print_messages(fetch_keys(args, context).await?, views::key_table)
 }
 
 pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {
@@ -375,7 +375,7 @@ pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<V
 
 async fn describe(key: &str, context: &Context) -> Result<(), Failure> {
     let request = GetKeyRequest { name: context.key_or_alias_name(key)? };
-    context.print_message(&context.client().await?.keys().get(request).await?)
+    context.print_message(&context.client().await?.keys().get(request).await?, views::key_text)
 }
 
 async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
@@ -391,7 +391,7 @@ async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
     };
     let key = keys.get(GetKeyRequest { name: parent.clone() }).await?;
     let versions = fetch_all_pages(fetch).await?.into_iter().map(|version| VersionView::new(version, &key));
-    context.print(&List(versions.collect()))
+    context.print_list(versions.collect(), views::version_table)
 }
 
 async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {

@@ -15,8 +15,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{KeyFilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{format_minute, from_wire_time, parse_duration, short_name};
+use crate::output::Table;
 use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table};
 
 /// Minimum idle time to display. Shorter ones are unreliable, because the usage counts lag by several seconds.
 const IDLE_DISPLAY_MIN: Millis = Millis::from_secs(60);
@@ -75,7 +75,7 @@ pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(),
     let rows: Vec<_> = rows.try_concat().await?;
     let min_idle = args.idle_for.unwrap_or(Millis::ZERO);
     let rows = rows.into_iter().filter(|row| !(old_only && row.primary) && row.times.idle >= min_idle);
-    context.print(&List(rows.collect()))
+    context.print_list(rows.collect(), usage_table)
 }
 
 async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageView>, Error> {
@@ -160,42 +160,39 @@ fn next(
     }
 }
 
-impl Row for VersionUsageView {
-    fn table() -> Table {
-        Table::new([
-            "KEY",
-            "VERSION",
-            "STATE",
-            "ENCRYPT/SIGN",
-            "DECRYPT/VERIFY",
-            "REWRAP",
-            "REFUSED",
-            "LAST USED",
-            "IDLE",
-            "NEXT STEP",
-        ])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let state = self.state.to_ascii_lowercase().replace('_', "-");
-        table.row([
-            short_name(&self.key).to_owned(),
-            format!("v{}", self.version),
+fn usage_table(usages: &[VersionUsageView]) -> Table {
+    let headings = [
+        "KEY",
+        "VERSION",
+        "STATE",
+        "ENCRYPT/SIGN",
+        "DECRYPT/VERIFY",
+        "REWRAP",
+        "REFUSED",
+        "LAST USED",
+        "IDLE",
+        "NEXT STEP",
+    ];
+    Table::of(headings, usages, |usage| {
+        let state = usage.state.to_ascii_lowercase().replace('_', "-");
+        [
+            short_name(&usage.key).to_owned(),
+            format!("v{}", usage.version),
             [
                 state.as_str(),
-                if self.primary { ", primary" } else { "" },
-                if self.key_enabled { "" } else { ", key disabled" },
+                if usage.primary { ", primary" } else { "" },
+                if usage.key_enabled { "" } else { ", key disabled" },
             ]
             .concat(),
-            self.protect_count.to_string(),
-            self.process_count.to_string(),
-            self.rewrap_count.to_string(),
-            self.refused_count.to_string(),
-            self.times.last_use.map_or_else(|| "-".to_owned(), format_minute),
-            if self.times.idle < IDLE_DISPLAY_MIN { "-".to_owned() } else { self.times.idle.to_string() },
-            or_dash(self.next_step),
-        ]);
-    }
+            usage.protect_count.to_string(),
+            usage.process_count.to_string(),
+            usage.rewrap_count.to_string(),
+            usage.refused_count.to_string(),
+            usage.times.last_use.map_or_else(|| "-".to_owned(), format_minute),
+            if usage.times.idle < IDLE_DISPLAY_MIN { "-".to_owned() } else { usage.times.idle.to_string() },
+            or_dash(usage.next_step),
+        ]
+    })
 }
 
 #[cfg(test)]

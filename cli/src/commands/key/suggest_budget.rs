@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::budget::BudgetArg;
 use crate::input::values::from_wire_duration;
-use crate::output::{Show, Table, note};
+use crate::output::{Table, note};
 
 /// A shorter history can lack a weekly job.
 const HISTORY_MIN: Millis = Millis::from_days(7);
@@ -21,18 +21,16 @@ pub(super) async fn run(key: &str, context: &Context) -> Result<(), Failure> {
     } else if observed < HISTORY_MIN {
         note(&format!("warning: the key was observed for only {observed}, so a job that runs less often may not fit"));
     }
-    context.print_message(&suggestion)
+    context.print_message(&suggestion, suggestion_text)
 }
 
-impl Show for BudgetSuggestion {
-    fn text(&self) -> String {
-        if self.budgets.is_empty() {
-            return String::new();
-        }
-        let mut table = Table::new(["SUGGESTED BUDGET", "PEAK OF ALL CALLERS"]);
-        for suggested in &self.budgets {
-            table.row([BudgetArg::from_wire(suggested.budget).to_string(), suggested.peak_items.to_string()]);
-        }
-        table.text()
+fn suggestion_text(suggestion: &BudgetSuggestion) -> String {
+    if suggestion.budgets.is_empty() {
+        return String::new();
     }
+    let mut table = Table::new(["SUGGESTED BUDGET", "PEAK OF ALL CALLERS"]);
+    for suggested in &suggestion.budgets {
+        table.row([BudgetArg::from_wire(suggested.budget).to_string(), suggested.peak_items.to_string()]);
+    }
+    table.text()
 }

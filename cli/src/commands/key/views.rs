@@ -10,67 +10,58 @@ use crate::input::budget::BudgetArg;
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
 use crate::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
-use crate::output::{Row, Show, Table, api_json};
+use crate::output::{Table, api_json};
 
-impl Row for kms::Key {
-    fn table() -> Table {
-        Table::new(["KEY", "ALGORITHM", "VERSION", "STATE", "ROTATION POLICY", "NEXT ROTATION", "CREATED"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            match self.vault_name.as_str() {
-                "" => short_name(&self.name).to_owned(),
-                vault_name => format!("{} ({vault_name})", short_name(&self.name)),
+pub(super) fn key_table(keys: &[kms::Key]) -> Table {
+    Table::of(["KEY", "ALGORITHM", "VERSION", "STATE", "ROTATION POLICY", "NEXT ROTATION", "CREATED"], keys, |key| {
+        [
+            match key.vault_name.as_str() {
+                "" => short_name(&key.name).to_owned(),
+                vault_name => format!("{} ({vault_name})", short_name(&key.name)),
             },
-            algorithm_name(self.algorithm()).replace('_', "-"),
-            format!("v{}", self.primary_version),
-            state(self),
-            rotation_policy(self),
-            match ForecastView::from_key(self) {
-                _ if self.rotation_paused => "paused".to_owned(),
+            algorithm_name(key.algorithm()).replace('_', "-"),
+            format!("v{}", key.primary_version),
+            state(key),
+            rotation_policy(key),
+            match ForecastView::from_key(key) {
+                _ if key.rotation_paused => "paused".to_owned(),
                 forecast => forecast.map_or_else(|| "-".to_owned(), |forecast| forecast.time()),
             },
-            table_time(self.create_time.as_ref()),
-        ]);
-    }
+            table_time(key.create_time.as_ref()),
+        ]
+    })
 }
 
-impl Show for kms::Key {
-    fn text(&self) -> String {
-        let mut fields = vec![
-            ("name", self.name.clone()),
-            ("state", state(self)),
-            ("algorithm", algorithm_name(self.algorithm()).replace('_', "-")),
-            ("purpose", purpose_description(self.purpose()).to_owned()),
-        ];
-        fields.extend(self.masking.iter().flat_map(|masking| MaskingSettingsArgs::from(masking).fields()));
-        let optional = [("description", self.description.clone()), ("aws arn", self.aws_arn.clone())];
-        fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
-        fields.extend(vault_fields(self));
-        fields.extend(self.budget.map(|budget| ("budget per caller", BudgetArg::from_wire(Some(budget)).to_string())));
-        fields.extend([
-            ("primary", format!("v{}", self.primary_version)),
-            ("rotation policy", rotation_policy(self)),
-            ("next rotation", next_rotation(self)),
-            ("usage limit per version", or_dash(&limits_summary(self.usage_limit))),
-            ("primary usage (at most)", usage_summary(self)),
-            ("created", table_time(self.create_time.as_ref())),
-            ("labels", labels(self)),
-            ("deletion protection", yes_no(self.deletion_protection)),
-            ("waiting period", table_duration(self.waiting_period.as_ref())),
-            ("minimum version", format!("v{}", self.min_version)),
-            ("versions to be destroyed", scheduled_destructions(self)),
-            ("exportable", yes_no(self.exportable)),
-            ("check value", or_dash(&self.check_value)),
-            ("key id", self.key_id.clone()),
-            ("etag", self.etag.clone()),
-        ]);
-        std::iter::once(format_fields(&fields))
-            .chain(self.receipts.iter().map(receipt_text))
-            .collect::<Vec<_>>()
-            .join("\n")
-    }
+pub(super) fn key_text(key: &kms::Key) -> String {
+    let mut fields = vec![
+        ("name", key.name.clone()),
+        ("state", state(key)),
+        ("algorithm", algorithm_name(key.algorithm()).replace('_', "-")),
+        ("purpose", purpose_description(key.purpose()).to_owned()),
+    ];
+    fields.extend(key.masking.iter().flat_map(|masking| MaskingSettingsArgs::from(masking).fields()));
+    let optional = [("description", key.description.clone()), ("aws arn", key.aws_arn.clone())];
+    fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
+    fields.extend(vault_fields(key));
+    fields.extend(key.budget.map(|budget| ("budget per caller", BudgetArg::from_wire(Some(budget)).to_string())));
+    fields.extend([
+        ("primary", format!("v{}", key.primary_version)),
+        ("rotation policy", rotation_policy(key)),
+        ("next rotation", next_rotation(key)),
+        ("usage limit per version", or_dash(&limits_summary(key.usage_limit))),
+        ("primary usage (at most)", usage_summary(key)),
+        ("created", table_time(key.create_time.as_ref())),
+        ("labels", labels(key)),
+        ("deletion protection", yes_no(key.deletion_protection)),
+        ("waiting period", table_duration(key.waiting_period.as_ref())),
+        ("minimum version", format!("v{}", key.min_version)),
+        ("versions to be destroyed", scheduled_destructions(key)),
+        ("exportable", yes_no(key.exportable)),
+        ("check value", or_dash(&key.check_value)),
+        ("key id", key.key_id.clone()),
+        ("etag", key.etag.clone()),
+    ]);
+    std::iter::once(format_fields(&fields)).chain(key.receipts.iter().map(receipt_text)).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns those of the settings for the Vault-compatible API that the key has.
@@ -192,15 +183,11 @@ impl ForecastView {
     }
 }
 
-impl Row for ForecastView {
-    fn table() -> Table {
-        Table::new(["KEY", "NEXT ROTATION", "CAUSE", "BLOCKED BY"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let (cause, blocker) = (cause_name(self.wire.cause()), or_dash(&self.wire.blocked_reason));
-        table.row([short_name(&self.key).to_owned(), self.time(), cause, blocker]);
-    }
+pub(super) fn forecast_table(forecasts: &[ForecastView]) -> Table {
+    Table::of(["KEY", "NEXT ROTATION", "CAUSE", "BLOCKED BY"], forecasts, |forecast| {
+        let (cause, blocker) = (cause_name(forecast.wire.cause()), or_dash(&forecast.wire.blocked_reason));
+        [short_name(&forecast.key).to_owned(), forecast.time(), cause, blocker]
+    })
 }
 
 fn cause_name(cause: kms::RotationCause) -> String {
@@ -222,20 +209,16 @@ impl VersionView {
     }
 }
 
-impl Row for VersionView {
-    fn table() -> Table {
-        Table::new(["VERSION", "STATE", "CREATED", "CAUSE", "CHECK VALUE"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let wire = &self.wire;
+pub(super) fn version_table(versions: &[VersionView]) -> Table {
+    Table::of(["VERSION", "STATE", "CREATED", "CAUSE", "CHECK VALUE"], versions, |version| {
+        let wire = &version.wire;
         let state = wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_ascii_lowercase();
-        table.row([
+        [
             format!("v{}", wire.version),
             match &wire.scheduled_destroy_time {
                 Some(due) => format!("to be destroyed {}", format_minute(from_wire_time(due))),
-                None if self.primary => format!("{state}, primary"),
-                None if self.below_minimum => format!("{state}, below minimum"),
+                None if version.primary => format!("{state}, primary"),
+                None if version.below_minimum => format!("{state}, below minimum"),
                 None => state.replace('_', "-"),
             },
             table_time(wire.create_time.as_ref()),
@@ -244,8 +227,8 @@ impl Row for VersionView {
                 _ => format!("{}, imported", cause_name(wire.cause())),
             },
             or_dash(&wire.check_value),
-        ]);
-    }
+        ]
+    })
 }
 
 #[cfg(test)]
@@ -279,7 +262,7 @@ mod tests {
 
     #[test]
     fn description_cannot_control_the_terminal() {
-        let text = kms::Key { description: "a\x1b[2J\nb".into(), ..key(1, None) }.text();
+        let text = key_text(&kms::Key { description: "a\x1b[2J\nb".into(), ..key(1, None) });
         assert!(text.contains("  a\u{fffd}[2J\u{fffd}b\n"), "{text}");
     }
 

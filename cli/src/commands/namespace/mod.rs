@@ -352,12 +352,12 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, views::namespace_table)
 }
 
 async fn describe(name: &NamespaceName, context: &Context) -> Result<(), Failure> {
     let request = GetNamespaceRequest { name: format!("namespaces/{name}") };
-    context.print_message(&context.client().await?.namespaces().get(request).await?)
+    context.print_message(&context.client().await?.namespaces().get(request).await?, views::namespace_text)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {

@@ -317,7 +317,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListOperatorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         operators.list(request).await.map(|page| (page.operators, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, views::operator_table)
 }
 
 async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Result<(), Failure> {

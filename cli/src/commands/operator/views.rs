@@ -6,46 +6,38 @@ use chancery_client::proto::cluster::v1 as cluster;
 
 use crate::input::values::short_name;
 use crate::output::fields::{NodeName, full_time, rfc3339, table_date};
-use crate::output::{Row, Table, counted, table_text};
+use crate::output::{Table, counted};
 
-impl Row for cluster::Operator {
-    fn table() -> Table {
-        Table::new(["NAME", "STATE", "EXPIRES", "KEY SHA-256"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let state = match (&self.recovery, self.revoked) {
+pub(super) fn operator_table(operators: &[cluster::Operator]) -> Table {
+    Table::of(["NAME", "STATE", "EXPIRES", "KEY SHA-256"], operators, |operator| {
+        let state = match (&operator.recovery, operator.revoked) {
             (_, true) => "revoked".to_owned(),
             (Some(recovery), false) => format!("enrolled by {}", recovery_summary(recovery)),
             (None, false) => "enrolled".to_owned(),
         };
-        let state = match rfc3339(self.suspension_end_time.as_ref()) {
+        let state = match rfc3339(operator.suspension_end_time.as_ref()) {
             Some(end) => format!("{state}, suspended until {end}"),
             None => state,
         };
-        table.row([
-            short_name(&self.name).to_owned(),
+        [
+            short_name(&operator.name).to_owned(),
             state,
-            table_date(self.expire_time.as_ref()),
-            self.spki_sha256.clone(),
-        ]);
-    }
+            table_date(operator.expire_time.as_ref()),
+            operator.spki_sha256.clone(),
+        ]
+    })
 }
 
-impl Row for cluster::RemainingItem {
-    fn table() -> Table {
-        Table::new(["KIND", "NAME", "CREATOR", "INVOLVEMENT"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let involvement = match (self.known_secret, self.direct) {
+fn remaining_table(items: &[cluster::RemainingItem]) -> Table {
+    Table::of(["KIND", "NAME", "CREATOR", "INVOLVEMENT"], items, |item| {
+        let involvement = match (item.known_secret, item.direct) {
             (true, _) => "knows the secret",
             (false, true) => "direct",
             (false, false) => "indirect",
         };
-        let creator = if self.creator.is_empty() { "unknown" } else { &self.creator };
-        table.row([self.kind.as_str(), &self.name, creator, involvement].map(str::to_owned));
-    }
+        let creator = if item.creator.is_empty() { "unknown" } else { &item.creator };
+        [item.kind.as_str(), &item.name, creator, involvement].map(str::to_owned)
+    })
 }
 
 /// Returns the result of `auth operator revoke`.
@@ -59,7 +51,10 @@ pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
     if remaining.items.is_empty() {
         return format!("{revoked}; nothing that it created or changed still gives access");
     }
-    format!("{revoked}; it created or changed these, which still give access:\n{}", table_text(&remaining.items))
+    format!(
+        "{revoked}; it created or changed these, which still give access:\n{}",
+        remaining_table(&remaining.items).text()
+    )
 }
 
 /// Returns what the admin should do after `auth operator revoke`, and what its list does not cover.

@@ -9,8 +9,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
+use crate::output::Table;
 use crate::output::fields::{full_time, or_dash};
-use crate::output::{Row, Table};
 
 /// Subcommands of `pki acme-account`.
 #[derive(Subcommand, Debug)]
@@ -39,7 +39,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListAcmeAccountsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         acme.list_accounts(request).await.map(|page| (page.accounts, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, account_table)
 }
 
 async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
@@ -53,19 +53,15 @@ async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
     context.print_message_as(&account, &text)
 }
 
-impl Row for AcmeAccount {
-    fn table() -> Table {
-        Table::new(["ID", "PROFILE", "STATUS", "DNS SUFFIXES", "CONTACTS", "LAST USED"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            short_name(&self.profile).to_owned(),
-            self.status.clone(),
-            or_dash(&self.dns_suffixes.join(",")),
-            or_dash(&self.contacts.join(",")),
-            full_time(self.last_use_time.as_ref()),
-        ]);
-    }
+fn account_table(accounts: &[AcmeAccount]) -> Table {
+    Table::of(["ID", "PROFILE", "STATUS", "DNS SUFFIXES", "CONTACTS", "LAST USED"], accounts, |account| {
+        [
+            short_name(&account.name).to_owned(),
+            short_name(&account.profile).to_owned(),
+            account.status.clone(),
+            or_dash(&account.dns_suffixes.join(",")),
+            or_dash(&account.contacts.join(",")),
+            full_time(account.last_use_time.as_ref()),
+        ]
+    })
 }

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_dns_name, parse_duration, short_name, to_wire_duration};
 use crate::output::fields::{format_fields, full_time, or_dash, rfc3339};
-use crate::output::{Row, Table, api_json};
+use crate::output::{Table, api_json};
 
 /// Subcommands of `pki acme-key`.
 #[derive(Subcommand, Debug)]
@@ -100,7 +100,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListAcmeKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         acme.list_keys(request).await.map(|page| (page.keys, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, key_table)
 }
 
 async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
@@ -133,19 +133,15 @@ impl CreatedView {
     }
 }
 
-impl Row for AcmeKey {
-    fn table() -> Table {
-        Table::new(["ID", "PROFILE", "DNS SUFFIXES", "ACCOUNTS", "EXPIRES", "CREATED BY"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            short_name(&self.name).to_owned(),
-            short_name(&self.profile).to_owned(),
-            or_dash(&self.dns_suffixes.join(",")),
-            format!("{} of {}", self.account_count, self.max_accounts),
-            full_time(self.expire_time.as_ref()),
-            self.created_by.clone(),
-        ]);
-    }
+fn key_table(keys: &[AcmeKey]) -> Table {
+    Table::of(["ID", "PROFILE", "DNS SUFFIXES", "ACCOUNTS", "EXPIRES", "CREATED BY"], keys, |key| {
+        [
+            short_name(&key.name).to_owned(),
+            short_name(&key.profile).to_owned(),
+            or_dash(&key.dns_suffixes.join(",")),
+            format!("{} of {}", key.account_count, key.max_accounts),
+            full_time(key.expire_time.as_ref()),
+            key.created_by.clone(),
+        ]
+    })
 }

@@ -12,12 +12,12 @@ use types::{Millis, Reason};
 
 use super::files::{print_or_write, to_pem};
 use super::issue;
-use super::views::CertificateView;
+use super::views::{CertificateView, certificate_table};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::{List, note, printable};
+use crate::output::{note, printable};
 
 /// Subcommands of `pki certificate`.
 #[derive(Subcommand, Debug)]
@@ -91,7 +91,10 @@ pub(super) async fn run(command: CertificateCommand, context: &Context) -> Resul
                 };
                 pki.list_certificates(request).await.map(|page| (page.certificates, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(CertificateView::from).collect()))
+            context.print_list(
+                fetch_all_pages(fetch).await?.into_iter().map(CertificateView::from).collect(),
+                certificate_table,
+            )
         }
         CertificateCommand::Describe { serial } => {
             context.print(&CertificateView::from(get(&serial, &pki, context).await?))

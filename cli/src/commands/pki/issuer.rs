@@ -15,14 +15,14 @@ use types::{CertificateIssuerName, Millis, Reason};
 
 use super::files::{check_output, print_or_write, to_pem, write_public};
 use super::issuer_import::ImportArgs;
-use super::views::CertificateIssuerView;
+use super::views::{CertificateIssuerView, issuer_table};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use crate::output::fields::table_date;
-use crate::output::{List, note, printable};
+use crate::output::{note, printable};
 
 /// Subcommands of `pki issuer`.
 #[derive(Subcommand, Debug)]
@@ -329,7 +329,7 @@ async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Fai
     };
     let issuers = fetch_all_pages(fetch).await?;
     let warnings: Vec<String> = issuers.iter().filter_map(warning).collect();
-    context.print(&List(issuers.into_iter().map(CertificateIssuerView::from).collect()))?;
+    context.print_list(issuers.into_iter().map(CertificateIssuerView::from).collect(), issuer_table)?;
     warnings.iter().for_each(|warning| note(warning));
     Ok(())
 }

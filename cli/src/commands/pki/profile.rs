@@ -9,6 +9,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use types::{CertificateProfileName, Millis, Reason};
 
 use super::issuer::parse_issuer;
+use super::views::{profile_table, profile_text};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -188,9 +189,9 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
                 let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
                 pki.list_profiles(request).await.map(|page| (page.profiles, page.next_page_token))
             };
-            context.print_messages(fetch_all_pages(fetch).await?)
+            context.print_messages(fetch_all_pages(fetch).await?, profile_table)
         }
-        ProfileCommand::Describe { name } => context.print_message(&get(&name, &pki, context).await?),
+        ProfileCommand::Describe { name } => context.print_message(&get(&name, &pki, context).await?, profile_text),
         ProfileCommand::Delete { name } => {
             let name = profile_name(&name, context)?;
             let request = DeleteCertificateProfileRequest {

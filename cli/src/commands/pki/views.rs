@@ -11,7 +11,7 @@ use crate::input::values::short_name;
 use crate::output::fields::{
     enum_name, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time, yes_no,
 };
-use crate::output::{Row, Show, Table};
+use crate::output::{Show, Table};
 
 /// Output form of a `CertificateIssuer`.
 #[derive(Serialize)]
@@ -101,21 +101,17 @@ impl From<CertificateIssuerVersion> for VersionView {
     }
 }
 
-impl Row for CertificateIssuerView {
-    fn table() -> Table {
-        Table::new(["NAME", "STATUS", "VERSION", "EXPIRES", "SUBJECT"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let active = self.versions.iter().find(|version| version.version == self.active_version);
-        table.row([
-            short_name(&self.name).to_owned(),
-            self.status.clone(),
+pub(super) fn issuer_table(issuers: &[CertificateIssuerView]) -> Table {
+    Table::of(["NAME", "STATUS", "VERSION", "EXPIRES", "SUBJECT"], issuers, |issuer| {
+        let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
+        [
+            short_name(&issuer.name).to_owned(),
+            issuer.status.clone(),
             active.map_or_else(|| "-".to_owned(), |active| active.version.to_string()),
-            self.expire_time.text(),
-            active.map_or(&self.subject, |active| &active.subject).clone(),
-        ]);
-    }
+            issuer.expire_time.text(),
+            active.map_or(&issuer.subject, |active| &active.subject).clone(),
+        ]
+    })
 }
 
 impl Show for CertificateIssuerView {
@@ -145,45 +141,39 @@ impl Show for CertificateIssuerView {
     }
 }
 
-impl Row for PkiProfile {
-    fn table() -> Table {
-        Table::new(["NAME", "ISSUER", "TTL", "ACME", "ALLOWED NAMES"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let dns_names = if self.dns_patterns.is_empty() { &self.dns_suffixes } else { &self.dns_patterns };
-        table.row([
-            short_name(&self.name).to_owned(),
-            short_name(&self.issuer).to_owned(),
-            table_duration(self.default_ttl.as_ref()),
-            yes_no(self.acme),
-            [dns_names.as_slice(), self.ip_ranges.as_slice()].concat().join(", "),
-        ]);
-    }
+pub(super) fn profile_table(profiles: &[PkiProfile]) -> Table {
+    Table::of(["NAME", "ISSUER", "TTL", "ACME", "ALLOWED NAMES"], profiles, |profile| {
+        let dns_names = if profile.dns_patterns.is_empty() { &profile.dns_suffixes } else { &profile.dns_patterns };
+        [
+            short_name(&profile.name).to_owned(),
+            short_name(&profile.issuer).to_owned(),
+            table_duration(profile.default_ttl.as_ref()),
+            yes_no(profile.acme),
+            [dns_names.as_slice(), profile.ip_ranges.as_slice()].concat().join(", "),
+        ]
+    })
 }
 
-impl Show for PkiProfile {
-    fn text(&self) -> String {
-        let usages = self.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
-        let key_types = self.key_types().map(|key_type| enum_name(key_type.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
-        format_fields(&[
-            ("name", self.name.clone()),
-            ("issuer", short_name(&self.issuer).to_owned()),
-            ("DNS suffixes", or_dash(&self.dns_suffixes.join(", "))),
-            ("DNS patterns", or_dash(&self.dns_patterns.join(", "))),
-            ("wildcards", yes_no(self.allow_wildcards)),
-            ("IP ranges", or_dash(&self.ip_ranges.join(", "))),
-            ("subject", or_dash(&self.subject)),
-            ("usages", usages.collect::<Vec<_>>().join(", ")),
-            ("key types", key_types.collect::<Vec<_>>().join(", ")),
-            ("minimum key bits", if self.min_key_bits == 0 { "-".to_owned() } else { self.min_key_bits.to_string() }),
-            ("default TTL", table_duration(self.default_ttl.as_ref())),
-            ("maximum TTL", table_duration(self.max_ttl.as_ref())),
-            ("ACME", yes_no(self.acme)),
-            ("skips inventory", yes_no(self.skip_inventory)),
-            ("Vault role", or_dash(&self.vault_name)),
-        ])
-    }
+pub(super) fn profile_text(profile: &PkiProfile) -> String {
+    let usages = profile.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
+    let key_types = profile.key_types().map(|key_type| enum_name(key_type.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
+    format_fields(&[
+        ("name", profile.name.clone()),
+        ("issuer", short_name(&profile.issuer).to_owned()),
+        ("DNS suffixes", or_dash(&profile.dns_suffixes.join(", "))),
+        ("DNS patterns", or_dash(&profile.dns_patterns.join(", "))),
+        ("wildcards", yes_no(profile.allow_wildcards)),
+        ("IP ranges", or_dash(&profile.ip_ranges.join(", "))),
+        ("subject", or_dash(&profile.subject)),
+        ("usages", usages.collect::<Vec<_>>().join(", ")),
+        ("key types", key_types.collect::<Vec<_>>().join(", ")),
+        ("minimum key bits", if profile.min_key_bits == 0 { "-".to_owned() } else { profile.min_key_bits.to_string() }),
+        ("default TTL", table_duration(profile.default_ttl.as_ref())),
+        ("maximum TTL", table_duration(profile.max_ttl.as_ref())),
+        ("ACME", yes_no(profile.acme)),
+        ("skips inventory", yes_no(profile.skip_inventory)),
+        ("Vault role", or_dash(&profile.vault_name)),
+    ])
 }
 
 impl From<Certificate> for CertificateView {
@@ -213,20 +203,16 @@ impl CertificateView {
     }
 }
 
-impl Row for CertificateView {
-    fn table() -> Table {
-        Table::new(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([
-            self.serial.clone(),
-            self.state_text(),
-            self.expire_time.text(),
-            or_dash(short_name(&self.profile)),
-            or_dash(&self.names.join(", ")),
-        ]);
-    }
+pub(super) fn certificate_table(certificates: &[CertificateView]) -> Table {
+    Table::of(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"], certificates, |certificate| {
+        [
+            certificate.serial.clone(),
+            certificate.state_text(),
+            certificate.expire_time.text(),
+            or_dash(short_name(&certificate.profile)),
+            or_dash(&certificate.names.join(", ")),
+        ]
+    })
 }
 
 impl Show for CertificateView {

@@ -12,7 +12,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{namespace_of, short_name};
 use crate::output::fields::table_time;
-use crate::output::{Format, List, Row, Table, api_json, note, printable};
+use crate::output::{Format, Table, api_json, note, printable};
 
 /// Selects whose policies a command works on.
 #[derive(Args, Debug)]
@@ -52,17 +52,13 @@ impl From<Policy> for PolicyView {
     }
 }
 
-impl Row for PolicyView {
-    fn table() -> Table {
-        Table::new(["NAME", "STATEMENTS", "APPLIED", "BY", "STATE"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let Policy { name, update_time, updated_by, outdated, .. } = &self.policy;
+fn policy_table(views: &[PolicyView]) -> Table {
+    Table::of(["NAME", "STATEMENTS", "APPLIED", "BY", "STATE"], views, |view| {
+        let Policy { name, update_time, updated_by, outdated, .. } = &view.policy;
         let state = if *outdated { "outdated: only forbids" } else { "active" };
         let (name, updated) = (short_name(name).to_owned(), table_time(update_time.as_ref()));
-        table.row([name, self.statements.to_string(), updated, updated_by.clone(), state.to_owned()]);
-    }
+        [name, view.statements.to_string(), updated, updated_by.clone(), state.to_owned()]
+    })
 }
 
 pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Failure> {
@@ -74,7 +70,7 @@ pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Fail
         ));
     }
     warn_if_invalid(&stored.policies, &args.scope(context));
-    context.print(&List(stored.policies.into_iter().map(PolicyView::from).collect()))
+    context.print_list(stored.policies.into_iter().map(PolicyView::from).collect(), policy_table)
 }
 
 pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<(), Failure> {

@@ -26,7 +26,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, node_error_message};
 use crate::input::passphrase;
 use crate::output::fields::NodeName;
-use crate::output::{Format, List, Row, Show as _, Table, note};
+use crate::output::{Format, Show as _, Table, note};
 
 /// The error for a sealed node that is missing from the cached trust document, and so cannot be unsealed remotely.
 const UNVERIFIED_NODE_ERROR: &str = "sealed, and its key is not in the locally cached trust document: unseal another node first, or run \
@@ -135,29 +135,25 @@ impl SlotView {
     }
 }
 
-impl Row for NodeSealView {
-    fn table() -> Table {
-        Table::new(["ADDRESS", "NODE", "STATE", "SEALS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let state = match (&self.error, self.sealed, self.initialized) {
+fn seal_table(views: &[NodeSealView]) -> Table {
+    Table::of(["ADDRESS", "NODE", "STATE", "SEALS"], views, |view| {
+        let state = match (&view.error, view.sealed, view.initialized) {
             (Some(error), _, _) => error.clone(),
             (None, _, Some(false)) => "not initialized".to_owned(),
-            (None, Some(true), _) => match self.progress.zip(self.threshold) {
+            (None, Some(true), _) => match view.progress.zip(view.threshold) {
                 Some((submitted, needed)) => format!("sealed, {submitted} of {needed} shares"),
                 None => "sealed".to_owned(),
             },
             (None, _, _) => "unsealed".to_owned(),
         };
         let state =
-            if self.auto_unseal_error.is_empty() { state } else { format!("{state}; {}", self.auto_unseal_error) };
-        let node = self.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let seals: Vec<String> = self.slots.iter().map(SlotView::text).collect();
+            if view.auto_unseal_error.is_empty() { state } else { format!("{state}; {}", view.auto_unseal_error) };
+        let node = view.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
+        let seals: Vec<String> = view.slots.iter().map(SlotView::text).collect();
         // A node that has no seal yet reports its configured seal type instead.
-        let seals = if seals.is_empty() { self.seal_type.clone() } else { seals.join(", ") };
-        table.row([self.address.clone(), node, state, seals]);
-    }
+        let seals = if seals.is_empty() { view.seal_type.clone() } else { seals.join(", ") };
+        [view.address.clone(), node, state, seals]
+    })
 }
 
 /// A connection to one node, through its API or its admin socket.
@@ -284,7 +280,7 @@ async fn connect_nodes(target: &TargetArgs, context: &Context) -> Result<Vec<Nod
 pub(crate) fn print_results(context: &Context, rows: Vec<NodeSealView>) -> Result<(), Failure> {
     let total = rows.len();
     let exits: Vec<Exit> = rows.iter().filter_map(|row| row.exit).collect();
-    context.print(&List(rows))?;
+    context.print_list(rows, seal_table)?;
     let Some(exit) = combined_exit(&exits) else { return Ok(()) };
 
     Err(Failure::new(exit, format!("the command failed on {} of {total} nodes", exits.len())))

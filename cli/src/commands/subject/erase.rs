@@ -13,6 +13,7 @@ use types::Millis;
 use types::limits::BATCH_ITEMS_MAX;
 
 use super::ids::{IdArgs, lookup};
+use super::subject_table;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -87,13 +88,13 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
     };
     let erased = subjects.erase(request).await?.subjects;
     if context.dry_run() {
-        return context.print_messages(erased);
+        return context.print_messages(erased, subject_table);
     }
     let count = counted(ids.len() as u64, "subject");
     let later = LATER_HINT.replace(" ID`", &format!(" ID{}`", context.namespace_flag()));
     if args.defer {
         note(&format!("erased {count}; the nodes erase their disks within a day, and {later}"));
-        return context.print_messages(erased);
+        return context.print_messages(erased, subject_table);
     }
     note(&format!("erased {count}; waiting for the nodes to erase their disks (if you stop now, {later})"));
     let delivered = args.receipts.deliver(&subjects, ids.into_iter().zip(found), context).await;

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{format_fields, full_time, or_dash};
-use crate::output::{Row, Show, Table, counted};
+use crate::output::{Table, counted};
 
 /// Subcommands of `subject`.
 #[derive(Subcommand, Debug)]
@@ -92,13 +92,13 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         })?;
         created.extend(response.subjects);
     }
-    context.print_messages(created)
+    context.print_messages(created, subject_table)
 }
 
 async fn describe(args: &IdArgs, context: &Context) -> Result<(), Failure> {
     let ids = [args.read_one()?];
     let found = lookup(&context.client().await?.subjects(), context.parent(), &ids).await?;
-    found.into_iter().try_for_each(|subject| context.print_message(&subject))
+    found.into_iter().try_for_each(|subject| context.print_message(&subject, subject_text))
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
@@ -108,7 +108,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListSubjectsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         subjects.list(request).await.map(|page| (page.subjects, page.next_page_token))
     };
-    context.print_messages(fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?, subject_table)
 }
 
 async fn purge(context: &Context) -> Result<(), Failure> {
@@ -138,20 +138,14 @@ fn cells(subject: &Subject) -> [String; 4] {
     ]
 }
 
-impl Row for Subject {
-    fn table() -> Table {
-        Table::new(["SUBJECT", "STATE", "CREATED", "ERASED", "HOLDS"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        let [state, created, erased, holds] = cells(self);
-        table.row([short_name(&self.name).to_owned(), state, created, erased, holds]);
-    }
+fn subject_table(subjects: &[Subject]) -> Table {
+    Table::of(["SUBJECT", "STATE", "CREATED", "ERASED", "HOLDS"], subjects, |subject| {
+        let [state, created, erased, holds] = cells(subject);
+        [short_name(&subject.name).to_owned(), state, created, erased, holds]
+    })
 }
 
-impl Show for Subject {
-    fn text(&self) -> String {
-        let ([state, created, erased, holds], name) = (cells(self), self.name.clone());
-        format_fields(&[("name", name), ("state", state), ("created", created), ("erased", erased), ("holds", holds)])
-    }
+fn subject_text(subject: &Subject) -> String {
+    let ([state, created, erased, holds], name) = (cells(subject), subject.name.clone());
+    format_fields(&[("name", name), ("state", state), ("created", created), ("erased", erased), ("holds", holds)])
 }

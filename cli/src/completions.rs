@@ -3,10 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output;
+use cli_common::{Exit, Failure, output};
 
 /// Arguments of `completions`.
 #[derive(Args, Debug)]

@@ -1,50 +1,42 @@
-//! The `chancery` command line: argument parsing and output. `server` and `agent` start the crates of the same name.
-//! All other commands are ordinary API clients, subject to the same policy and audit as any other client.
+//! The `chancery` command line. `server` and `agent` start the crates of the same name. All other commands are
+//! ordinary API clients, subject to the same policy and audit as any other client.
 //!
-//! Without the default feature `server`, only the client commands are built. They also compile for macOS.
-//!
-//! Results go to stdout and everything else to stderr. Secrets are read from files, prompts or stdin, never from
-//! arguments.
+//! This crate has the command tree, and the commands with a part that runs a node or an agent or reads a node's files.
+//! Without the default feature `server`, those parts and `dev` are left out, and the rest also compiles for macOS. The
+//! other commands are in `cli_commands`, `cli_migrate` and `cli_dev`.
 //!
 //! Each module uses only those above it:
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `exit`, `failure` | Exit codes; error messages and hints |
-//! | `input`, `process` | Parses values, passphrases and manifests; disables core dumps, reloads the log level |
-//! | `output` | Tables, JSON and YAML |
-//! | `context` | Turns global options and named contexts into credentials and a client |
-//! | `commands`, `dev` | Each command's flags, calls and output, by noun; the development cluster and its tour |
+//! | `shared` | Code that several commands use: a node's configuration, logging, join tokens, backups |
+//! | `agent`, `backup`, `cluster`, ... | One top-level command each: its flags, calls and output |
 //! | `args` | The command tree, help examples, and which global flags each command accepts |
 //! | `dispatch` | Maps a parsed command to its function |
-//!
-//! To print an API message, list it in `output::api_json` and write a function for its text or table. Write a
-//! view struct only if the output adds to a message or hides a part of it.
 
+mod agent;
 mod args;
-mod commands;
-mod context;
-#[cfg(feature = "server")]
-mod dev;
+mod backup;
+mod cluster;
+mod completions;
 mod dispatch;
-mod exit;
-mod failure;
-mod input;
-mod output;
 #[cfg(feature = "server")]
-mod process;
+mod doctor;
+mod init;
+mod kubernetes;
+#[cfg(feature = "server")]
+mod server;
+mod shared;
+mod version;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use cli_common::output::{self, Format};
+use cli_common::{Exit, Failure};
+
 use crate::args::Cli;
 use crate::dispatch::dispatch;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::Format;
-
-#[doc(hidden)]
-pub use crate::commands::fuzzing;
 
 /// Exit code that shells report for a command interrupted by Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;

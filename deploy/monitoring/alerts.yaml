@@ -116,7 +116,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} lacks audit records."
           runbook_url: docs/runbooks/README.md#chanceryauditrecordsmissing
-  # `chancery doctor` has its own thresholds (`warning_period` in cli/src/commands/doctor/node.rs): review both.
+  # `chancery doctor` has its own thresholds (`warning_period` in cli/src/doctor/node.rs): review both.
   - name: chancery-expiry
     rules:
       - alert: ChanceryExpiresSoon

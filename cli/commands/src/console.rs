@@ -3,17 +3,15 @@
 use chancery_client::Address;
 use chancery_client::proto::access::v1::{CreateLoginLinkRequest, CreateLoginLinkResponse};
 use clap::Args;
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::fields::{rfc3339, table_time};
+use cli_common::output::{Format, note};
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use types::Millis;
 use url::Url;
 
-use super::browser;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::fields::{rfc3339, table_time};
-use crate::output::{Format, note};
+use crate::shared::browser;
 
 /// Arguments of `console`.
 #[derive(Args, Debug)]

@@ -1,27 +1,22 @@
 //! `chancery decrypt`: decrypts a file or stdin.
 
 use chancery_client::envelope::{
-    AssociatedData, CiphertextKind, DecryptSummary, HEADER_BYTES, Header, KmsKeyProvider, decrypt_to_file,
-    verify_then_decrypt,
+    AssociatedData, CiphertextKind, DecryptSummary, Header, KmsKeyProvider, decrypt_to_file, verify_then_decrypt,
 };
-use zeroize::Zeroizing;
-
 use chancery_client::proto::kms::v1::{AsymmetricDecryptRequest, DecryptRequest};
 use clap::Args;
+use cli_common::input::values::{format_size, key_display_name, namespace_of, short_name};
+use cli_common::output::progress::Progress;
+use cli_common::{Context, Exit, Failure};
 use types::Reason;
-use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
+use zeroize::Zeroizing;
 
-use super::ciphertext::{Ciphertext, damaged, explain, is_bad_text, read_bytes_or_base64};
-use super::encrypt::{CipherResultView, InlineData, IoArgs, open_file, stdout_or_buffer};
-use super::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
-use super::sign::add_key_hints;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
-use crate::input::values::{format_size, key_display_name, namespace_of, short_name};
-use crate::input::vault_text;
-use crate::output::progress::Progress;
+use crate::shared::ciphertext::{Ciphertext, UNARY_BYTES_MAX, damaged, explain, is_bad_text, read_bytes_or_base64};
+use crate::shared::data_io::{CipherResultView, InlineData, IoArgs, open_file, stdout_or_buffer};
+use crate::shared::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
+use crate::shared::keys::add_key_hints;
+use crate::shared::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
+use crate::shared::vault_text;
 
 /// Arguments of `decrypt`.
 #[derive(Args, Debug)]
@@ -92,8 +87,6 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
 pub(crate) const KEY_REQUIRED: &str = "a vault:vN: ciphertext does not identify its key: pass `--key KEY`";
 /// Maximum length of an RSA ciphertext, for a 4,096-bit modulus.
 const RSA_BYTES_MAX: usize = 512;
-/// Maximum length of a ciphertext that a node decrypts: header, plaintext and tag.
-pub(crate) const UNARY_BYTES_MAX: usize = HEADER_BYTES + UNARY_PLAINTEXT_BYTES_MAX + 16;
 
 /// Decrypts an RSA ciphertext that was encrypted to the public key of `version`.
 async fn decrypt_asymmetric(

@@ -1,25 +1,24 @@
-//! Entry points for `tests/fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into the
-//! parsers of `mask` and `migrate vault`.
+//! Entry points for `tests/fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into
+//! the parsers of `mask`.
 
 use std::path::Path;
 
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
+use cli_common::Failure;
+use cli_common::input::manifest;
+use cli_common::input::text_file::read_manifest;
+use cli_common::input::values::short_name;
 use types::{NamespaceName, Time, TrustDomain};
 
-use super::apply::read_manifest;
-use super::masking::reader::{Reader, Syntax};
-use super::masking::rules::Rules;
-use super::migrate::vault::{acl, backup};
-use crate::failure::Failure;
-use crate::input::manifest;
-use crate::input::values::short_name;
+use crate::privacy::masking::reader::{Reader, Syntax};
+use crate::privacy::masking::rules::Rules;
 
 /// Plans `key apply --prune` and returns one item per step, which is `Some` for a create. Returns `None` if the file is
 /// invalid.
 #[must_use]
 pub fn keys(file: &Path, parent: &str, existing: Vec<Key>) -> Option<Vec<Option<CreateKeyRequest>>> {
-    use manifest::keys::{Manifest, Step, plan};
+    use crate::key::manifest::{Manifest, Step, plan};
     let steps = plan(&read_manifest::<Manifest>(file).ok()?, parent, existing, true).ok()?;
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
 }
@@ -65,18 +64,6 @@ pub fn spire_entries(
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
 }
 
-/// Parses the backup of a Vault key. Returns its versions, or `None` if it is refused.
-#[must_use]
-pub fn vault_backup(json: &[u8], algorithm: kms::Algorithm) -> Option<Vec<kms::vault::ImportedVersion>> {
-    Some(backup::Backup::parse(json, algorithm).ok()?.versions)
-}
-
-/// Returns whether a Vault policy allows writing to `path`, or `None` if the policy is refused.
-#[must_use]
-pub fn vault_policy_allows(policy: &str, path: &str) -> Option<bool> {
-    Some(acl::allowing(&acl::parse(policy)?, path, "update").is_some())
-}
-
 /// Replaces the values in the columns `a` and `b.c` of a CSV or JSON lines file. Returns `None` if the file is invalid.
 #[must_use]
 pub fn data_set(input: &[u8], is_csv: bool, replace: impl FnMut(&str) -> String) -> Option<Vec<u8>> {
@@ -86,7 +73,7 @@ pub fn data_set(input: &[u8], is_csv: bool, replace: impl FnMut(&str) -> String)
 }
 
 /// Reads and writes a data set as `mask` does, with `replace` in place of the cluster.
-pub(super) fn rewrite(
+pub(crate) fn rewrite(
     input: &[u8],
     syntax: Syntax,
     rules: &Rules,

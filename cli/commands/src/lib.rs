@@ -1,63 +1,120 @@
-//! The CLI commands. Each module defines one command's arguments, API calls and output.
+//! The commands of `chancery` that only call the API. They do not depend on the server, so they compile beside it.
+//!
+//! Each top-level command is a module, and its files follow its subcommands. A command does not import another one:
+//! what several need is in `shared`, or in `cli_common` if another crate needs it too.
 
-pub(crate) mod agent;
-pub(crate) mod alias;
-mod apply;
-pub(crate) mod approval;
-pub(crate) mod attestor;
-pub(crate) mod audit;
-pub(crate) mod aws;
-#[cfg(feature = "server")]
-pub(crate) mod backup;
-pub(crate) mod browser;
-pub(crate) mod ca;
-mod child;
-pub(crate) mod cluster;
-pub(crate) mod completions;
-pub(crate) mod compliance;
-pub(crate) mod console;
-pub(crate) mod context;
-pub(crate) mod crypto;
-pub(crate) mod detect;
-#[cfg(feature = "server")]
-pub(crate) mod doctor;
-pub(crate) mod entry;
-pub(crate) mod federation;
-pub(crate) mod finding;
+mod audit;
+mod auth;
+mod ca;
+mod console;
+mod context;
+mod crypto;
+mod decrypt;
+mod encrypt;
+mod entry;
+#[doc(hidden)]
 pub mod fuzzing;
-pub(crate) mod group;
-pub(crate) mod hold;
-pub(crate) mod identity;
-pub(crate) mod identity_provider;
-pub(crate) mod init;
-pub(crate) mod journal;
-pub(crate) mod key;
-pub(crate) mod kubernetes;
-pub(crate) mod login;
-pub(crate) mod login_role;
-pub(crate) mod masking;
-pub(crate) mod migrate;
-pub(crate) mod mount;
-pub(crate) mod namespace;
-pub(crate) mod operator;
-mod pending_approval;
-pub(crate) mod pin;
-pub(crate) mod pki;
-pub(crate) mod policy;
-pub(crate) mod response;
-pub(crate) mod risk;
-pub(crate) mod role;
-pub(crate) mod seal;
-pub(crate) mod security;
-#[cfg(feature = "server")]
-pub(crate) mod server;
-mod signer;
-pub(crate) mod subject;
-pub(crate) mod svid;
-pub(crate) mod token;
-pub(crate) mod user;
-pub(crate) mod version;
-pub(crate) mod whoami;
+mod key;
+mod namespace;
+mod pki;
+mod policy;
+mod privacy;
+mod role;
+mod seal;
+mod security;
+mod shared;
+
+use clap::Subcommand;
+use cli_common::{CommandFuture, Context};
+
+use crate::auth::aws::AwsCommand;
+
+/// The top-level commands of this crate.
+#[derive(Subcommand, Debug)]
+#[expect(private_interfaces, reason = "other crates only parse a command and start it")]
+pub enum ClientCommand {
+    /// Open the web console, logged in as the caller
+    Console(console::ConsoleArgs),
+    /// Create, rotate, describe and destroy keys
+    #[command(subcommand)]
+    Key(key::KeyCommand),
+    /// Encrypt a file or stdin
+    Encrypt(encrypt::EncryptArgs),
+    /// Decrypt a file or stdin
+    ///
+    /// The ciphertext can be binary, base64, or the JSON that `encrypt -o json` or the API returns.
+    Decrypt(decrypt::DecryptArgs),
+    /// Sign, verify, rewrap, and generate data keys and random bytes
+    #[command(subcommand)]
+    Crypto(crypto::CryptoCommand),
+    /// Mask personal data, and erase one person's data with a receipt
+    #[command(subcommand)]
+    Privacy(privacy::PrivacyCommand),
+    /// Register workloads, so that they get an identity
+    #[command(subcommand)]
+    Entry(entry::EntryCommand),
+    /// Manage the SPIFFE authorities, trust bundle and federation
+    #[command(subcommand)]
+    Ca(ca::CaCommand),
+    /// Issue certificates under your company's root, also with ACME
+    #[command(subcommand)]
+    Pki(pki::PkiCommand),
+    /// Log in, and manage operators, groups, tokens and approvals
+    #[command(subcommand)]
+    Auth(auth::AuthCommand),
+    /// Grant, revoke and list roles
+    #[command(subcommand)]
+    Role(role::RoleCommand),
+    /// Test, apply and explain Cedar policies
+    #[command(subcommand)]
+    Policy(policy::PolicyCommand),
+    /// Manage namespaces (tenants)
+    #[command(subcommand)]
+    Namespace(namespace::NamespaceCommand),
+    /// Read and verify the audit logs
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
+    /// Detect and contain attacks, and check compliance
+    #[command(subcommand)]
+    Security(security::SecurityCommand),
+    /// Seal and unseal nodes
+    #[command(subcommand)]
+    Seal(seal::SealCommand),
+    /// Switch between clusters and namespaces
+    #[command(subcommand)]
+    Context(context::ContextCommand),
+}
+
+impl ClientCommand {
+    /// Returns true if the command handles Ctrl-C itself.
+    #[must_use]
+    pub fn handles_signals(&self) -> bool {
+        matches!(self, Self::Auth(auth::AuthCommand::Aws(AwsCommand::Exec { .. } | AwsCommand::Serve { .. })))
+    }
+
+    /// Returns the future that runs the command.
+    pub fn start(self, context: &Context) -> CommandFuture<'_> {
+        match self {
+            Self::Console(args) => Box::pin(console::run(args, context)),
+            Self::Key(command) => Box::pin(key::run(command, context)),
+            Self::Encrypt(args) => Box::pin(encrypt::run(args, context)),
+            Self::Decrypt(args) => Box::pin(decrypt::run(args, context)),
+            Self::Crypto(command) => Box::pin(crypto::run(command, context)),
+            Self::Privacy(command) => Box::pin(privacy::run(command, context)),
+            Self::Entry(command) => Box::pin(entry::run(command, context)),
+            Self::Ca(command) => Box::pin(ca::run(command, context)),
+            Self::Pki(command) => Box::pin(pki::run(command, context)),
+            Self::Auth(command) => Box::pin(auth::run(command, context)),
+            Self::Role(command) => Box::pin(role::run(command, context)),
+            Self::Policy(command) => Box::pin(policy::run(command, context)),
+            Self::Namespace(command) => Box::pin(namespace::run(command, context)),
+            Self::Audit(command) => Box::pin(audit::run(command, context)),
+            Self::Security(command) => Box::pin(security::run(command, context)),
+            Self::Seal(command) => Box::pin(seal::run(command, context)),
+            Self::Context(command) => Box::pin(context::run(command, context)),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests;

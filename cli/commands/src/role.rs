@@ -2,18 +2,17 @@
 
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest, RevokeRoleRequest};
 use clap::{Args, Subcommand};
-use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::fields::table_time;
+use cli_common::output::{Table, note};
+use cli_common::{Context, Exit, Failure};
+use types::{Labels, Millis, Principal, Reason, Role, Scope};
 
-use super::entry::unregistered;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::budget::{self, BudgetArg};
-use crate::input::encryption_context::parse_key_value;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::fields::table_time;
-use crate::output::{Table, note};
+use crate::shared::budget::BudgetArg;
+use crate::shared::encryption_context::parse_key_value;
+use crate::shared::roles::{parse_role, restrictions, role_scope};
+use crate::shared::unregistered;
 
 /// Subcommands of `role`.
 #[derive(Subcommand, Debug)]
@@ -83,13 +82,6 @@ impl RoleArgs {
     }
 }
 
-/// Returns ` until TIME` for a binding that expires, and ` with budget BUDGET` for one that has a budget.
-pub(super) fn restrictions(binding: &Binding) -> String {
-    let until = binding.expire_time.as_ref().map(|time| format!(" until {}", table_time(Some(time))));
-    let budget = binding.budget.map(|budget| format!(" with budget {}", BudgetArg::from_wire(Some(budget))));
-    until.into_iter().chain(budget).collect()
-}
-
 fn binding_table(bindings: &[Binding]) -> Table {
     Table::of(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES", "BUDGET"], bindings, |binding| {
         [
@@ -116,18 +108,6 @@ pub(crate) async fn run(command: RoleCommand, context: &Context) -> Result<(), F
             .hint_if_mentions(Reason::NotFound, "group `", "chancery auth group list")
             .hint_if_mentions(Reason::NotFound, "identity provider `", "chancery auth identity-provider list")
     })
-}
-
-/// Returns the namespace in which a role applies, or `None` for the whole cluster, which is never the default.
-pub(super) fn role_scope(role: Role, cluster_wide: bool, context: &Context) -> Result<Option<NamespaceName>, Failure> {
-    if cluster_wide {
-        return Ok(None);
-    }
-    if role == Role::Admin {
-        let message = "the role `admin` applies to the whole cluster, not to a namespace";
-        return Err(Failure::new(Exit::Usage, message).hint("--cluster-wide"));
-    }
-    Ok(Some(context.namespace().clone()))
 }
 
 async fn grant(GrantArgs { binding: args, ttl, budget }: GrantArgs, context: &Context) -> Result<(), Failure> {
@@ -197,11 +177,6 @@ fn print_binding(context: &Context, action: &str, preposition: &str, binding: Bi
     context.print_message_as(&binding, &text)
 }
 
-pub(super) fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
-    let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
-    Binding { principal, role: role.to_string(), scope, expire_time: None, budget: None }
-}
-
 fn parse_principal(text: &str) -> Result<Principal, String> {
     let can_hold_role = |parsed: &Principal| {
         matches!(
@@ -219,9 +194,4 @@ fn parse_principal(text: &str) -> Result<Principal, String> {
              SPIFFE ID from `chancery entry list`"
         )
     })
-}
-
-pub(super) fn parse_role(text: &str) -> Result<Role, String> {
-    let names: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
-    Role::parse(text).ok_or_else(|| format!("unknown role `{text}`: use one of {}", names.join(", ")))
 }

@@ -1,12 +1,11 @@
 //! Checks that the JSON field names of list views are the names that `--filter` accepts.
 
-use chancery_client::proto::{access::v1 as access, ca::v1 as ca};
+use chancery_client::proto::access::v1 as access;
+use chancery_client::proto::ca::v1 as ca;
 use serde::Serialize;
 
-use crate::commands::agent::views::AgentView;
-use crate::commands::attestor::AttestorView;
-use crate::commands::federation::RelationshipView;
-use crate::commands::identity_provider::IdentityProviderView;
+use crate::auth::identity_provider::IdentityProviderView;
+use crate::ca::federation::RelationshipView;
 
 /// Asserts that every field of `view` exists in the protobuf `message`, and so can be used in a filter.
 pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {
@@ -20,8 +19,6 @@ pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {
 
 #[test]
 fn output_fields_are_filterable() {
-    assert_fields_filterable("chancery.ca.v1.Agent", &AgentView::from(ca::Agent::default()));
-    assert_fields_filterable("chancery.ca.v1.Attestor", &AttestorView::from(ca::Attestor::default()));
     assert_fields_filterable("chancery.ca.v1.Relationship", &RelationshipView::from(ca::Relationship::default()));
     assert_fields_filterable(
         "chancery.access.v1.IdentityProvider",

@@ -6,7 +6,7 @@ use types::Reason;
 /// The program's exit code.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
-pub(crate) enum Exit {
+pub enum Exit {
     /// The command succeeded.
     Success = 0,
     /// Any failure not listed below, such as a file error or an internal server error.
@@ -38,7 +38,7 @@ pub(crate) enum Exit {
 impl Exit {
     /// Returns the exit code for a refusal reason.
     #[must_use]
-    pub(crate) const fn from_reason(reason: Reason) -> Self {
+    pub const fn from_reason(reason: Reason) -> Self {
         match reason {
             Reason::NotFound => Self::NotFound,
             Reason::PermissionDenied | Reason::TokenRejected | Reason::CredentialRejected | Reason::UnsealFailed => {
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn exit_codes_match_documentation() {
-        let (mut table, page) = (String::new(), include_str!("../../docs/spec/errors.md"));
+        let (mut table, page) = (String::new(), include_str!("../../../docs/spec/errors.md"));
         for reason in Reason::ALL {
             let exit = Exit::from_reason(*reason) as u8;
             writeln!(table, "{exit} {}", reason.as_str()).expect("writes");

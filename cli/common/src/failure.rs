@@ -20,7 +20,7 @@ const NO_QUORUM_HINT: &str = "`chancery cluster status`, then start and unseal t
 
 /// A command failure, with its exit code and an optional hint about what to try next.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub struct Failure {
     message: String,
     hint: Option<String>,
     reason: Option<Reason>,
@@ -31,12 +31,12 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// Creates a failure with the given exit code and message.
-    pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { message: message.into(), hint: None, reason: None, exit, child_exit: None }
     }
 
     /// Converts a node's refusal of one item of a batch.
-    pub(crate) fn from_item_refusal(types::Refusal { reason, message }: types::Refusal) -> Self {
+    pub fn from_item_refusal(types::Refusal { reason, message }: types::Refusal) -> Self {
         Self { reason: Some(reason), ..Self::new(Exit::from_reason(reason), message) }
     }
 
@@ -46,17 +46,17 @@ impl Failure {
     }
 
     /// Returns the child program's exit code, if this failure passes one on.
-    pub(crate) fn child_exit_code(&self) -> Option<u8> {
+    pub fn child_exit_code(&self) -> Option<u8> {
         self.child_exit
     }
 
     /// Converts an error from accessing a file. The message is "cannot VERB `PATH`: ERROR".
-    pub(crate) fn from_file_error(verb: &str, path: &Path, error: &std::io::Error) -> Self {
+    pub fn from_file_error(verb: &str, path: &Path, error: &std::io::Error) -> Self {
         Self::new(Exit::Failed, format!("cannot {verb} `{}`: {error}", path.display()))
     }
 
     /// Converts an error from writing the output. A broken pipe, as with `| head -1`, exits silently.
-    pub(crate) fn from_output_error(error: &std::io::Error) -> Self {
+    pub fn from_output_error(error: &std::io::Error) -> Self {
         let exit = if error.kind() == std::io::ErrorKind::BrokenPipe { Exit::BrokenPipe } else { Exit::Failed };
         Self::new(exit, format!("cannot write the output: {error}"))
     }
@@ -65,7 +65,7 @@ impl Failure {
     ///
     /// # Errors
     /// Returns a usage error if `paths` is empty, which means that no option was given.
-    pub(crate) fn require_update_mask(paths: Vec<String>, command: &str) -> Result<FieldMask, Self> {
+    pub fn require_update_mask(paths: Vec<String>, command: &str) -> Result<FieldMask, Self> {
         if paths.is_empty() {
             let text = "nothing to update: pass at least one option";
             return Err(Self::new(Exit::Usage, text).hint(format!("chancery {command} --help")));
@@ -75,38 +75,38 @@ impl Failure {
 
     /// Sets the hint, replacing any existing one.
     #[must_use]
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
     /// Sets the hint if this failure is a refusal with the given reason.
     #[must_use]
-    pub(crate) fn hint_for(self, reason: Reason, hint: impl Into<String>) -> Self {
+    pub fn hint_for(self, reason: Reason, hint: impl Into<String>) -> Self {
         if self.reason == Some(reason) { self.hint(hint) } else { self }
     }
 
     /// Like [`Failure::hint_for`], but keeps an existing hint.
     #[must_use]
-    pub(crate) fn or_hint_for(self, reason: Reason, hint: impl Into<String>) -> Self {
+    pub fn or_hint_for(self, reason: Reason, hint: impl Into<String>) -> Self {
         if self.hint.is_some() { self } else { self.hint_for(reason, hint) }
     }
 
     /// Like [`Failure::hint_for`], but only if the message contains `subject`. One reason can have several causes.
     #[must_use]
-    pub(crate) fn hint_if_mentions(self, reason: Reason, subject: &str, hint: impl Into<String>) -> Self {
+    pub fn hint_if_mentions(self, reason: Reason, subject: &str, hint: impl Into<String>) -> Self {
         if self.message.contains(subject) { self.hint_for(reason, hint) } else { self }
     }
 
     /// Appends text to the message if this failure is a refusal with the given reason.
     #[must_use]
-    pub(crate) fn append_for(self, reason: Reason, text: &str) -> Self {
+    pub fn append_for(self, reason: Reason, text: &str) -> Self {
         if self.reason == Some(reason) { self.append(text) } else { self }
     }
 
     /// Appends text to the message.
     #[must_use]
-    pub(crate) fn append(mut self, text: &str) -> Self {
+    pub fn append(mut self, text: &str) -> Self {
         self.message.push_str("; ");
         self.message.push_str(text);
         self
@@ -114,30 +114,30 @@ impl Failure {
 
     /// Prefixes the message with the name of the item that failed.
     #[must_use]
-    pub(crate) fn with_prefix(mut self, name: &str) -> Self {
+    pub fn with_prefix(mut self, name: &str) -> Self {
         self.message = format!("{name}: {}", self.message);
         self
     }
 
     /// Rewrites the message and the hint.
     #[must_use]
-    pub(crate) fn map_text(self, rewrite: impl Fn(&str) -> String) -> Self {
+    pub fn map_text(self, rewrite: impl Fn(&str) -> String) -> Self {
         Self { message: rewrite(&self.message), hint: self.hint.as_deref().map(&rewrite), ..self }
     }
 
     /// Returns the message without the `error:` prefix and the hint.
-    pub(crate) fn message(&self) -> &str {
+    pub fn message(&self) -> &str {
         &self.message
     }
 
     /// Returns the reason, if this failure is a refusal.
-    pub(crate) fn reason(&self) -> Option<Reason> {
+    pub fn reason(&self) -> Option<Reason> {
         self.reason
     }
 
     /// Returns the exit code.
     #[must_use]
-    pub(crate) fn exit(&self) -> Exit {
+    pub fn exit(&self) -> Exit {
         self.exit
     }
 }
@@ -165,12 +165,12 @@ impl std::fmt::Display for Failure {
 }
 
 /// Returns true if every node would give this error, because the request is invalid or the caller is not allowed.
-pub(crate) fn is_request_error(error: &chancery_client::Error) -> bool {
+pub fn is_request_error(error: &chancery_client::Error) -> bool {
     matches!(error.reason().map(Exit::from_reason), Some(Exit::Denied | Exit::Invalid))
 }
 
 /// Formats the error of a single node without its address, for a table row that already names the node.
-pub(crate) fn node_error_message(error: &chancery_client::Error) -> String {
+pub fn node_error_message(error: &chancery_client::Error) -> String {
     match error {
         chancery_client::Error::Unreachable { failures: tried } => match tried.as_slice() {
             [attempt] => attempt.message.clone(),

@@ -4,11 +4,11 @@
 //! of a file in the data directory.
 
 use chancery_client::proto::access::v1::CreateLoginLinkRequest;
+use cli_common::input::values::to_wire_duration;
 use types::limits::{ACCESS_TOKEN_TTL_MAX, LOGIN_LINK_TTL};
 
-use super::dev_cluster::DevCluster;
-use super::step_error::StepError;
-use crate::input::values::to_wire_duration;
+use crate::dev_cluster::DevCluster;
+use crate::step_error::StepError;
 
 /// Returns a new link with its explanation, or the reason why there is none.
 pub(super) async fn invitation(cluster: &DevCluster) -> String {

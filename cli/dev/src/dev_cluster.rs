@@ -8,17 +8,19 @@ use std::time::Duration;
 
 use chancery_client::proto::ca::v1::GetApiTlsRequest;
 use chancery_client::{Address, Client, Config, SpkiHash};
+use cli_common::input::values;
 use transport::credentials::{CredentialsDir, Profile};
 use transport::private_file;
 use transport::tls::Identity;
 
-use super::layout::{Layout, NODE_CONFIG_FILE, SavedState};
-use super::ports::{Ports, unsaved_addresses};
-use super::process::Process;
-use super::sample::Sample;
-use super::step_error::StepError;
-use crate::input::values;
+use crate::layout::{Layout, NODE_CONFIG_FILE, SavedState};
+use crate::ports::{Ports, unsaved_addresses};
+use crate::process::Process;
+use crate::sample::Sample;
+use crate::step_error::StepError;
 
+/// The namespace that the tour and its workloads use.
+pub(crate) const PARENT: &str = "namespaces/default";
 /// Time limit for each request of the tour, including failover.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 

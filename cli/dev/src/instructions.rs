@@ -1,6 +1,8 @@
 //! The instructions for using a running development cluster from another terminal.
 
 use chancery_client::proto::access::v1::{CreateAccessTokenRequest, CreateAwsCredentialsRequest};
+use cli_common::input::values;
+use cli_common::output::fields::certificate_pem;
 use transport::credentials::CredentialsDir;
 use transport::private_file;
 use transport::tls::Identity;
@@ -8,12 +10,10 @@ use types::limits::ACCESS_TOKEN_TTL_MAX;
 use types::shell::shell_quote;
 use zeroize::Zeroizing;
 
-use super::dev_cluster::{DevCluster, DevPrincipal};
-use super::report::Environment;
-use super::step_error::StepError;
-use super::steps::KEY;
-use crate::input::values;
-use crate::output::fields::certificate_pem;
+use crate::dev_cluster::{DevCluster, DevPrincipal};
+use crate::report::Environment;
+use crate::step_error::StepError;
+use crate::steps::KEY;
 
 const AWS_REGION: &str = "us-east-1";
 const CA_FILE: &str = "ca.pem";

@@ -12,13 +12,12 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use cli_common::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use transport::private_file::{self, FileLock};
 
-use super::ports::Ports;
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::ports::Ports;
 
 /// The settings that all nodes share and that have no flag.
 pub(super) const NODE_CONFIG_FILE: &str = "chancery.toml";

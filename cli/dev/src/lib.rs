@@ -17,9 +17,8 @@ mod step_error;
 mod steps;
 mod tour;
 mod traffic;
-mod traffic_workload;
 mod wait;
-pub(crate) mod workload;
+mod workload;
 mod workload_process;
 
 use std::io;
@@ -27,16 +26,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use cli_common::output::{Format, note};
+use cli_common::{CommandFuture, Exit, Failure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::dev_cluster::DevCluster;
 use self::layout::{Layout, SavedState};
 use self::ports::Ports;
 use self::report::{ReportFormat, Reporter, TourReport, print_line};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::Format;
-use crate::output::note;
+pub use self::workload::WorkloadArgs;
 
 /// Default number of nodes.
 const DEFAULT_NODES: u8 = 3;
@@ -45,7 +43,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `dev`.
 #[derive(Args, Debug)]
-pub(crate) struct DevArgs {
+pub struct DevArgs {
     /// Store the cluster in this directory and reuse it on later runs [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -71,7 +69,16 @@ pub(crate) struct DevArgs {
 }
 
 /// Runs the tour, then waits for a signal unless `--once` is given. All child processes have exited when this returns.
-pub(crate) async fn run(args: DevArgs, format: Format) -> Result<(), Failure> {
+pub fn start(args: DevArgs, format: Format) -> CommandFuture<'static> {
+    Box::pin(run(args, format))
+}
+
+/// Returns the future that runs one of the tour's workloads.
+pub fn start_workload(args: WorkloadArgs) -> CommandFuture<'static> {
+    Box::pin(workload::run(args))
+}
+
+async fn run(args: DevArgs, format: Format) -> Result<(), Failure> {
     let shutdown = shutdown_signal()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))?;
     tokio::pin!(shutdown);
@@ -246,7 +253,7 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::*;
 
     #[test]
     fn node_count_is_one_three_or_five() {

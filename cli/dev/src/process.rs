@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-use super::step_error::StepError;
+use crate::step_error::StepError;
 
 /// Time that a child has to shut down gracefully.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

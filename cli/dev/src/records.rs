@@ -5,8 +5,8 @@ use std::time::Duration;
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::{GetHeadsRequest, ListRecordsRequest, Record};
 
-use super::step_error::StepError;
-use super::wait::{PollResult, poll_until};
+use crate::step_error::StepError;
+use crate::wait::{PollResult, poll_until};
 
 /// Records requested per page: the maximum that a node returns.
 const PAGE_SIZE: i32 = 1_000;

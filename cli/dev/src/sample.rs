@@ -6,7 +6,7 @@ use chancery_client::envelope::AssociatedData;
 use types::NamespaceName;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::step_error::StepError;
+use crate::step_error::StepError;
 
 /// Fallback content, used if no file was given and the working directory has no README.md.
 const BUILT_IN_README: &str = include_str!("../../../README.md");

@@ -3,9 +3,9 @@
 use chancery_client::Client;
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 
-use super::dev_cluster::{DevCluster, Node};
-use super::step_error::StepError;
-use super::wait::PollResult;
+use crate::dev_cluster::{DevCluster, Node};
+use crate::step_error::StepError;
+use crate::wait::PollResult;
 
 /// Fetches the cluster status. An error counts as pending, because a cluster may not respond while it forms or elects a
 /// leader.

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use super::dev_cluster::DevCluster;
-use super::report::{Reporter, StepOutcome};
-use super::step_error::StepError;
-use super::steps::{
+use crate::dev_cluster::DevCluster;
+use crate::report::{Reporter, StepOutcome};
+use crate::step_error::StepError;
+use crate::steps::{
     audit, cluster, comply, create, decrypt, drill, encrypt, ensure_key, erase, failover, grant, mask, mesh, mtls, pki,
     refuse, register, rewrap, rotate, schedule, unseal, vault,
 };

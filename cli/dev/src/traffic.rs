@@ -1,15 +1,15 @@
-//! Starts the light traffic that keeps the console's pages filled after the tour. `traffic_workload` makes the calls.
+//! Starts the light traffic that keeps the console's pages filled after the tour. `workload::traffic` makes the calls.
 
 use std::ffi::OsString;
 
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest};
 
-use super::dev_cluster::DevCluster;
-use super::ports::free_addresses;
-use super::process::Process;
-use super::step_error::{StepError, allow_existing};
-use super::steps::ensure_key;
-use super::steps::register::{WORKLOADS, program, spiffe_id};
+use crate::dev_cluster::DevCluster;
+use crate::ports::free_addresses;
+use crate::process::Process;
+use crate::step_error::{StepError, allow_existing};
+use crate::steps::ensure_key;
+use crate::steps::register::{WORKLOADS, program, spiffe_id};
 
 /// What one of the two workloads does.
 struct Behavior {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::step_error::StepError;
+use crate::step_error::StepError;
 
 /// Interval between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

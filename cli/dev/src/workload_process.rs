@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout};
 use tokio::time::timeout;
 
-use super::process::command;
-use super::step_error::StepError;
-use super::workload::WorkloadEvent;
+use crate::process::command;
+use crate::step_error::StepError;
+use crate::workload::WorkloadEvent;
 
 /// Maximum wait for a workload's next event, or for it to exit.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(20);

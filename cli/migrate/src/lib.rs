@@ -1,17 +1,18 @@
 //! `chancery migrate`: moves keys, identities, roles and settings here from another product.
 
+#[doc(hidden)]
+pub mod fuzzing;
 mod report;
 mod spire;
-pub(super) mod vault;
+mod vault;
 
 use clap::Subcommand;
-
-use crate::context::Context;
-use crate::failure::Failure;
+use cli_common::{CommandFuture, Context};
 
 /// Subcommands of `migrate`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum MigrateCommand {
+#[expect(private_interfaces, reason = "other crates only parse a command and start it")]
+pub enum MigrateCommand {
     /// Move from the Vault or OpenBao server that VAULT_ADDR, VAULT_TOKEN, VAULT_CACERT and VAULT_NAMESPACE select
     #[command(subcommand)]
     Vault(vault::VaultCommand),
@@ -20,10 +21,10 @@ pub(crate) enum MigrateCommand {
     Spire(spire::SpireCommand),
 }
 
-/// Runs a `migrate` subcommand.
-pub(crate) async fn run(command: MigrateCommand, context: &Context) -> Result<(), Failure> {
+/// Returns the future that runs a `migrate` subcommand.
+pub fn start(command: MigrateCommand, context: &Context) -> CommandFuture<'_> {
     match command {
-        MigrateCommand::Vault(command) => vault::run(command, context).await,
-        MigrateCommand::Spire(command) => Box::pin(spire::run(command, context)).await,
+        MigrateCommand::Vault(command) => Box::pin(vault::run(command, context)),
+        MigrateCommand::Spire(command) => Box::pin(spire::run(command, context)),
     }
 }

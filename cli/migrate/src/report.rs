@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use cli_common::output::{Show, counted, printable};
+use cli_common::{Exit, Failure};
 use serde::Serialize;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, counted, printable};
 
 /// What happens to a resource.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]

@@ -8,17 +8,14 @@ use chancery_client::proto::ca::v1::{
     TokenIssuer, X509PopRoots,
 };
 use clap::{ArgGroup, Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status, rfc3339};
+use cli_common::output::{Table, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::pki_file::PkiFile;
 use types::{AttestorName, NamespaceName, Reason};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::fields::{cluster_key_hash, enum_name, fetch_status, rfc3339};
-use crate::output::{Table, note};
 
 /// Subcommands of `attestor`.
 #[derive(Subcommand, Debug)]
@@ -236,7 +233,7 @@ fn load_trust_source(args: &SetArgs) -> Result<TrustSource, Failure> {
     match (args.issuer.clone(), args.audience.clone(), args.roots.as_deref(), args.aws_certificates.as_deref()) {
         (Some(issuer), Some(audience), ..) => {
             let use_discovery = args.jwks.is_none();
-            let jwks = args.jwks.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default();
+            let jwks = args.jwks.as_deref().map(cli_common::input::jwks_file::read).transpose()?.unwrap_or_default();
             Ok(TrustSource::Issuer(TokenIssuer { issuer, audience, jwks, use_discovery }))
         }
         (_, Some(audience), ..) if args.kubernetes => Ok(TrustSource::Kubernetes(KubernetesTokens { audience })),

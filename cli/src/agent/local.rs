@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use transport::credentials::CredentialsDir;
 
 use super::settings::Settings;
-use crate::commands::server;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::process::log_reload;
+use crate::shared::join_token::read_join_token;
+use crate::shared::logging;
+use crate::shared::stop_signal::stop_signal;
 
 /// Subcommands of `agent` that act on this host.
 #[derive(Subcommand, Debug)]
@@ -57,7 +56,7 @@ pub(crate) async fn run(command: LocalCommand, context: &Context) -> Result<(), 
 
 /// Runs the agent until it is stopped.
 async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
-    crate::process::private_memory::protect()?;
+    cli_common::process::private_memory::protect()?;
     let RunArgs { config: file, settings: mut flags, log_level, until_stdin_closes } = args;
     flags.addr = context.addresses().to_vec();
     // CHANCERY_CLUSTER_KEY may be set for other commands, and must not change the key that an agent pins.
@@ -66,8 +65,8 @@ async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
     let load = move || flags.clone().with_file(file.as_deref());
     let settings = load()?;
     let format = settings.log.format.unwrap_or_default();
-    let filter = server::start_logging(settings.log_level(), format)?;
-    let reloading = log_reload::log_level_on_sighup(filter, move || {
+    let filter = logging::start_logging(settings.log_level(), format)?;
+    let reloading = logging::log_level_on_sighup(filter, move || {
         let reloaded = load()?;
         if reloaded.log.format.unwrap_or_default() != format {
             tracing::warn!("`log.format` has changed; restart the agent to apply it");
@@ -79,8 +78,8 @@ async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
     // A join token is single-use, so its file may be missing once the agent has enrolled.
     let is_enrolled = CredentialsDir::open(&config.data_dir).is_ok_and(|dir| matches!(dir.profile(), Ok(Some(_))));
     let token_file = token_file.filter(|path| path.exists() || !is_enrolled);
-    config.join_token = token_file.as_deref().map(server::read_join_token).transpose()?;
-    let stop = server::stop_signal(until_stdin_closes)?;
+    config.join_token = token_file.as_deref().map(read_join_token).transpose()?;
+    let stop = stop_signal(until_stdin_closes)?;
     tokio::select! {
         result = agent::run(config, stop) => result.map_err(|error| Failure::new(Exit::Failed, error.to_string())),
         never = reloading => match never {},

@@ -2,13 +2,11 @@
 
 use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
 use clap::Subcommand;
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::{Context, Failure};
 use types::Reason;
 
-use super::views::agent_table;
-use crate::commands::agent::views::AgentView;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use super::views::{AgentView, agent_table};
 
 /// Subcommands of `agent` that manage the enrolled agents through the API.
 #[derive(Subcommand, Debug)]

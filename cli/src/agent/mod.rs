@@ -1,16 +1,16 @@
-//! `chancery agent`: runs and checks this host's agent, and manages the enrolled agents.
+//! `chancery agent`: runs and calls this host's agent, and manages the enrolled agents and their attestors.
 
+mod attestor;
 #[cfg(feature = "server")]
 pub(crate) mod local;
 pub(crate) mod manage;
 #[cfg(feature = "server")]
 mod settings;
+pub(crate) mod svid;
 pub(crate) mod views;
 
 use clap::Subcommand;
-
-use crate::context::Context;
-use crate::failure::Failure;
+use cli_common::{Context, Failure};
 
 /// Subcommands of `agent`.
 #[derive(Subcommand, Debug)]
@@ -20,6 +20,12 @@ pub(crate) enum AgentCommand {
     Local(local::LocalCommand),
     #[command(flatten)]
     Manage(manage::ManageCommand),
+    /// Get SVIDs for this process from the local agent
+    #[command(subcommand)]
+    Svid(svid::SvidCommand),
+    /// Manage attestors, which let agents join without a join token
+    #[command(subcommand)]
+    Attestor(attestor::AttestorCommand),
 }
 
 /// Runs an `agent` subcommand.
@@ -28,5 +34,7 @@ pub(crate) async fn run(command: AgentCommand, context: &Context) -> Result<(), 
         #[cfg(feature = "server")]
         AgentCommand::Local(command) => local::run(command, context).await,
         AgentCommand::Manage(command) => manage::run(command, context).await,
+        AgentCommand::Attestor(command) => attestor::run(command, context).await,
+        AgentCommand::Svid(command) => svid::run(command, context).await,
     }
 }

@@ -6,13 +6,11 @@ use std::path::{Path, PathBuf};
 
 use chancery_client::Address;
 use clap::Args;
+use cli_common::input::values::{parse_cluster_id, parse_key_hash};
+use cli_common::{Exit, Failure};
 use serde::Deserialize;
 use server::config::LogSettings;
 use types::AttestorName;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{parse_cluster_id, parse_key_hash};
 
 const DATA_DIR_DEFAULT: &str = "/var/lib/chancery-agent";
 const KUBELET_TOKEN_DEFAULT: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";

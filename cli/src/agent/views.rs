@@ -1,13 +1,12 @@
 //! Output view of an enrolled agent.
 
 use chancery_client::proto::ca::v1::{Agent, Posture};
+use cli_common::input::values::{from_wire_time, now, short_name};
+use cli_common::output::Table;
+use cli_common::output::fields::{or_dash, rfc3339, table_date};
 use serde::Serialize;
 use types::Millis;
 use types::limits::POSTURE_AGE_MAX;
-
-use crate::input::values::{from_wire_time, now, short_name};
-use crate::output::Table;
-use crate::output::fields::{or_dash, rfc3339, table_date};
 
 /// Output view of an enrolled agent.
 #[derive(Serialize, Debug)]

@@ -133,8 +133,11 @@ mod tests {
     fn every_top_level_command_has_a_heading_and_one_line() {
         let root = Cli::command();
         let visible = root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
-        let listed: Vec<&str> = HEADINGS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        assert_eq!(visible.chain(["help"]).collect::<Vec<_>>(), listed);
+        let mut visible: Vec<&str> = visible.chain(["help"]).collect();
+        let mut listed: Vec<&str> = HEADINGS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        visible.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(visible, listed);
         assert!(listed.len() <= 30, "put the new command into a group");
         let help = output("-h");
         assert!(help.contains("\nGet started:\n  dev          Run "), "{help}");

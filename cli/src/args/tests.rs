@@ -1,10 +1,10 @@
 //! Tests of the user-visible command line, so that changes to it show up in review.
 
 use clap::{CommandFactory as _, Parser as _};
+use cli_common::Context;
+use cli_common::input::algorithms::{is_rsa, parse_algorithm};
 
 use super::{Cli, global_flags};
-use crate::context::Context;
-use crate::input::algorithms::{is_rsa, parse_algorithm};
 
 #[test]
 fn clap_definition_is_consistent() {

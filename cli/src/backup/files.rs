@@ -1,37 +1,32 @@
-//! `chancery backup`: downloads backups from a node, and verifies and restores them locally (docs/operate/backup.md).
-
-pub(crate) mod restore;
-pub(crate) mod views;
+//! The subcommands of `backup` that download backups from a node, and that verify them locally.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use ::audit::JournalError;
 use chancery_client::proto::cluster::v1::{CreateBackupRequest, ListBackupsRequest};
 use clap::{Args, Subcommand};
+use cli_common::context::all_nodes::{Nodes, ReachedNode};
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::now;
+use cli_common::output::Show;
+use cli_common::output::progress::Progress;
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use crypto::recipients::Identity;
 use serde::Serialize;
-use server::backup::{self, BackupError};
+use server::backup;
 use tokio::io::AsyncReadExt as _;
 use transport::private_file;
 use types::Time;
 
-use super::backup::restore::RestoreArgs;
-use super::backup::views::{BackupView, ListView, VerifiedView};
+use super::restore::RestoreArgs;
 use super::signer::SignerArgs;
-use crate::context::Context;
-use crate::context::all_nodes::{Nodes, ReachedNode};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::now;
-use crate::output::Show;
-use crate::output::progress::Progress;
+use super::views::{BackupView, ListView, VerifiedView};
+use crate::shared::backups::{backup_failure, run_blocking, write_key};
 
-/// Subcommands of `backup`.
+/// Subcommands of `backup` that act on backups and their key.
 #[derive(Subcommand, Debug)]
-pub(crate) enum BackupCommand {
+pub(crate) enum FileCommand {
     /// Generate the key that decrypts backups, and print its public half (an age recipient)
     ///
     /// Keep two copies of the key outside the cluster: backups cannot be decrypted without it. Add the recipient
@@ -100,33 +95,20 @@ impl Show for KeygenView {
     }
 }
 
-/// Runs a `backup` subcommand.
-pub(crate) async fn run(command: BackupCommand, context: &Context) -> Result<(), Failure> {
+/// Runs one of these subcommands.
+pub(crate) async fn run(command: FileCommand, context: &Context) -> Result<(), Failure> {
     match command {
-        BackupCommand::Keygen { out } => keygen(&out, context),
-        BackupCommand::Create { out } => create(&out, context).await,
-        BackupCommand::List { dir: Some(dir) } => list_local(&dir, context),
-        BackupCommand::List { dir: None } => list(context).await,
-        BackupCommand::Restore(args) => restore::run(*args, context).await,
-        BackupCommand::Verify { backup, opening, origin } => verify(backup, opening, origin, context).await,
+        FileCommand::Keygen { out } => keygen(&out, context),
+        FileCommand::Create { out } => create(&out, context).await,
+        FileCommand::List { dir: Some(dir) } => list_local(&dir, context),
+        FileCommand::List { dir: None } => list(context).await,
+        FileCommand::Restore(args) => super::restore::run(*args, context).await,
+        FileCommand::Verify { backup, opening, origin } => verify(backup, opening, origin, context).await,
     }
 }
 
 fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
     context.print(&KeygenView { recipient: write_key(out)?, key_file: out.to_owned() })
-}
-
-/// Generates a backup key in the new file `out`, and returns its recipient.
-pub(super) fn write_key(out: &Path) -> Result<String, Failure> {
-    let identity = Identity::generate();
-    let recipient = identity.recipient().to_string();
-    let line = identity.to_line();
-    let mut file = SecretBytes::with_capacity(256);
-    file.extend_from_slice(format!("# decrypts Chancery backups; age recipient: {recipient}\n").as_bytes());
-    file.extend_from_slice(line.expose());
-    file.extend_from_slice(b"\n");
-    private_file::write_new(out, file.expose()).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    Ok(recipient)
 }
 
 /// Downloads a backup to a temporary file next to `out`, checks it, and then renames it to `out`.
@@ -148,8 +130,8 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let name = format!("`{}`", out.display());
     let (file, inspected) = run_blocking(move || {
         file.as_file().sync_all().map_err(|error| Failure::new(Exit::Failed, error.to_string()).with_prefix(&name))?;
-        let inspected = backup::inspect(file.path(), &mut |_| {})?;
-        inspected.check_pinned(&pinned)?;
+        let inspected = backup::inspect(file.path(), &mut |_| {}).map_err(backup_failure)?;
+        inspected.check_pinned(&pinned).map_err(backup_failure)?;
         Ok((file, inspected))
     })
     .await?;
@@ -176,8 +158,8 @@ async fn list(context: &Context) -> Result<(), Failure> {
         };
         match fetch_all_pages(fetch).await {
             Ok(pages) => view.add_node(pages),
-            Err(error) if crate::failure::is_request_error(&error) => return Err(error.into()),
-            Err(error) => view.add_node_error(&address.to_string(), crate::failure::node_error_message(&error)),
+            Err(error) if cli_common::failure::is_request_error(&error) => return Err(error.into()),
+            Err(error) => view.add_node_error(&address.to_string(), cli_common::failure::node_error_message(&error)),
         }
     }
     context.print(&view)?;
@@ -186,7 +168,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
 
 fn list_local(dir: &Path, context: &Context) -> Result<(), Failure> {
     let mut view = ListView::default();
-    backup::list(dir)?.into_iter().for_each(|stored| view.add_file(dir, stored));
+    backup::list(dir).map_err(backup_failure)?.into_iter().for_each(|stored| view.add_file(dir, stored));
     context.print(&view)
 }
 
@@ -196,7 +178,7 @@ async fn verify(
     signer: SignerArgs,
     context: &Context,
 ) -> Result<(), Failure> {
-    crate::process::private_memory::protect()?;
+    cli_common::process::private_memory::protect()?;
     let pinned = signer.pinned_keys(context)?;
     let (path, _download) = local_copy(path).await?;
     let bytes = std::fs::metadata(&path).map(|metadata| metadata.len());
@@ -205,11 +187,11 @@ async fn verify(
     let view = run_blocking(move || {
         let mut on_progress = |bytes| progress.set(bytes);
         let Some(identities) = identities else {
-            let inspected = backup::inspect(&path, &mut on_progress)?;
-            inspected.check_pinned(&pinned)?;
+            let inspected = backup::inspect(&path, &mut on_progress).map_err(backup_failure)?;
+            inspected.check_pinned(&pinned).map_err(backup_failure)?;
             return Ok(VerifiedView::from_inspected(&inspected, !pinned.is_empty()));
         };
-        let verified = backup::verify(&path, &identities, &pinned, &mut on_progress)?;
+        let verified = backup::verify(&path, &identities, &pinned, &mut on_progress).map_err(backup_failure)?;
         Ok(VerifiedView::from_verified(&verified, !pinned.is_empty()))
     })
     .await?;
@@ -253,45 +235,10 @@ pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failur
 /// Returns the path at which to read a backup. One in S3 is downloaded, and deleted when the second value is dropped.
 pub(crate) async fn local_copy(source: PathBuf) -> Result<(PathBuf, Option<tempfile::TempPath>), Failure> {
     run_blocking(move || {
-        let download = backup::download(&source)?;
+        let download = backup::download(&source).map_err(backup_failure)?;
         Ok((download.as_ref().map_or(source, |file| file.to_path_buf()), download))
     })
     .await
-}
-
-/// Runs slow file I/O on tokio's blocking thread pool.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?
-}
-
-impl From<BackupError> for Failure {
-    fn from(error: BackupError) -> Self {
-        let exit = match &error {
-            _ if error.is_damage() => Exit::Unverified,
-            BackupError::OtherCluster { .. }
-            | BackupError::Journal { source: JournalError::WrongClusterKey { .. }, .. } => Exit::Untrusted,
-            BackupError::Journal { .. } => Exit::Unverified,
-            BackupError::Clock { .. } => Exit::Conflict,
-            BackupError::NoIdentity { .. } => Exit::Denied,
-            BackupError::NotEmpty { .. } => Exit::Conflict,
-            BackupError::Settings(_) => Exit::Usage,
-            BackupError::Refused(refusal) => Exit::from_reason(refusal.reason),
-            _ => Exit::Failed,
-        };
-        let failure = Self::new(exit, error.to_string());
-        match &error {
-            BackupError::OtherCluster { .. } => failure
-                .hint("pass the key that signed it with `--cluster-key`, or that cluster's `--credentials`"),
-            BackupError::Journal { .. } => failure
-                .hint("pass this cluster's revocation journal; or omit it, which quarantines every namespace until it is released"),
-            BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
-            BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
-            BackupError::NoIdentity { .. } => failure.hint("use the backup key for a recipient listed above"),
-            _ => failure,
-        }
-    }
 }
 
 /// Formats the time since `created` for display.

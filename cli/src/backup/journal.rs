@@ -3,18 +3,18 @@
 
 use std::path::{Path, PathBuf};
 
-use ::audit::{AccessEvent, JournalError, JournalEvent, VerifiedJournal, verify_journal};
+use audit::{AccessEvent, JournalError, JournalEvent, VerifiedJournal, verify_journal};
 use clap::Subcommand;
+use cli_common::output::{Show, counted, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 #[cfg(feature = "server")]
 use server::backup::read_journal;
 use types::SpkiHash;
 
 use super::signer::SignerArgs;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, counted, note};
+#[cfg(feature = "server")]
+use crate::shared::backups::backup_failure;
 
 /// Subcommands of `journal`.
 #[derive(Subcommand, Debug)]
@@ -150,8 +150,9 @@ pub(crate) fn run(command: JournalCommand, context: &Context) -> Result<(), Fail
 
 #[cfg(feature = "server")]
 fn compact(file: &Path, backup: &Path, context: &Context) -> Result<(), Failure> {
-    let download = server::backup::download(backup)?;
-    let manifest = server::backup::inspect(download.as_deref().unwrap_or(backup), &mut |_| {})?.manifest;
+    let download = server::backup::download(backup).map_err(backup_failure)?;
+    let manifest =
+        server::backup::inspect(download.as_deref().unwrap_or(backup), &mut |_| {}).map_err(backup_failure)?.manifest;
     let origin =
         types::ClusterId::from_hex(&manifest.cluster_id).zip(types::Generation::try_from(manifest.generation).ok());
     let Some((cluster, generation)) = origin else {
@@ -161,7 +162,7 @@ fn compact(file: &Path, backup: &Path, context: &Context) -> Result<(), Failure>
     let removed = server::backup::compact_journal(file, oldest, context.dry_run())
         .map_err(|error| Failure::from_file_error("compact", file, &error))?;
     let verb = if context.dry_run() { "would remove" } else { "removed" };
-    let text = format!("{verb} {} from {}", crate::input::values::format_size(removed), file.display());
+    let text = format!("{verb} {} from {}", cli_common::input::values::format_size(removed), file.display());
     context.print_as(&serde_json::json!({ "removed_bytes": removed }), &text)
 }
 

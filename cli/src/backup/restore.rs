@@ -3,22 +3,22 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use cli_common::input::values::format_minute;
+use cli_common::output::fields::NodeName;
+use cli_common::output::progress::Progress;
+use cli_common::output::{Show, counted, note};
+use cli_common::{Context, Failure};
 use serde::Serialize;
-use server::backup::{PendingReview, Reconciliation};
 use server::config::{Config, Settings};
 use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
 use transport::credentials::CredentialsDir;
 use types::Generation;
 
-use super::{DecryptionArgs, SignerArgs, run_blocking};
-use crate::commands::init::{ShareArgs, save_shares};
-use crate::commands::server::{NodeArgs, ask_for_passphrase};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::format_minute;
-use crate::output::fields::NodeName;
-use crate::output::progress::Progress;
-use crate::output::{Show, counted, note};
+use super::files::DecryptionArgs;
+use super::signer::SignerArgs;
+use crate::shared::backups::{ReviewView, backup_failure, run_blocking, warn_about_journals};
+use crate::shared::node_args::{NodeArgs, ask_for_passphrase};
+use crate::shared::shares::{ShareArgs, save_shares};
 
 /// Arguments of `backup restore`.
 #[derive(Args, Debug)]
@@ -78,78 +78,6 @@ struct RestoredView {
     shares_dir: Option<PathBuf>,
 }
 
-/// What an admin has to do after a restore or a quorum recovery.
-#[derive(Serialize)]
-pub(crate) struct ReviewView {
-    namespaces_quarantined: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    quarantine_reason: Option<&'static str>,
-    outdated_policies: Vec<String>,
-    quarantined_identity_providers: Vec<String>,
-    scim_tokens_revoked: bool,
-    /// Whether the secret IDs and fixed tokens of login roles were revoked, if there were any.
-    login_secrets_revoked: bool,
-}
-
-impl ReviewView {
-    /// `is_covered` says that no revocation is missing from the restored state.
-    pub(crate) fn new(namespaces_quarantined: u64, review: &PendingReview, is_covered: bool) -> Self {
-        let policies = review.outdated_policies.iter().map(|(scope, name)| match scope.namespace() {
-            None => format!("policies/{name}"),
-            Some(namespace) => format!("namespaces/{namespace}/policies/{name}"),
-        });
-        Self {
-            namespaces_quarantined,
-            quarantine_reason: review.quarantine_reason.map(|reason| reason.as_str()),
-            outdated_policies: policies.collect(),
-            quarantined_identity_providers: review
-                .quarantined_identity_providers
-                .iter()
-                .map(|name| format!("identityProviders/{name}"))
-                .collect(),
-            scim_tokens_revoked: !is_covered && !review.quarantined_identity_providers.is_empty(),
-            login_secrets_revoked: !is_covered,
-        }
-    }
-
-    /// Returns the steps in the order in which to take them.
-    pub(crate) fn lines(&self) -> Vec<String> {
-        let mut lines = vec!["all logins and access tokens have ended".to_owned()];
-        if self.login_secrets_revoked {
-            lines.push(
-                "any secret IDs and fixed tokens have ended: create new ones with `chancery auth login-role`"
-                    .to_owned(),
-            );
-        }
-        if self.scim_tokens_revoked {
-            lines.push(
-                "all SCIM tokens have ended: run `chancery auth identity-provider create-scim-token NAME`".to_owned(),
-            );
-        }
-        if !self.outdated_policies.is_empty() {
-            lines.push(format!(
-                "outdated policies, of which only the forbid statements apply: {}; run `chancery policy apply` with \
-                 the current files",
-                self.outdated_policies.join(", ")
-            ));
-        }
-        if !self.quarantined_identity_providers.is_empty() {
-            lines.push(format!(
-                "quarantined identity providers, whose users are rejected: {}; review each, then run `chancery auth \
-                 identity-provider update NAME --url URL`",
-                self.quarantined_identity_providers.join(", ")
-            ));
-        }
-        if let Some(reason) = self.quarantine_reason {
-            lines.push(format!(
-                "{} in restore quarantine: {reason}; review each, then run `chancery namespace release NAME`",
-                counted(self.namespaces_quarantined, "namespace")
-            ));
-        }
-        lines
-    }
-}
-
 impl Show for RestoredView {
     fn text(&self) -> String {
         let Self { cluster_id, generation, node, data_dir, key_count, backup_time, .. } = self;
@@ -204,7 +132,7 @@ fn last_seen_generation(context: &Context, pinned: &[types::SpkiHash]) -> u64 {
 
 /// Runs the restore. Interrupting it leaves the data directory unchanged.
 pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Failure> {
-    crate::process::private_memory::protect()?;
+    cli_common::process::private_memory::protect()?;
     let RestoreArgs {
         backup,
         journal: journals,
@@ -221,8 +149,8 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     let passphrase = ask_for_passphrase(&config, true)?;
     let identities = decryption.require_identities().await?;
     let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, &pinned)))
-        .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
-    let (backup, _download) = super::local_copy(backup).await?;
+        .map_err(|error| Failure::new(cli_common::Exit::Invalid, error.to_string()))?;
+    let (backup, _download) = super::files::local_copy(backup).await?;
     shares.create_dir()?;
     let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));
     let progress = Progress::new(std::fs::metadata(&backup).map(|metadata| metadata.len()).ok());
@@ -245,7 +173,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
             }
             Ok(())
         });
-        restored.map(|restored| (options, restored)).map_err(Failure::from)
+        restored.map(|restored| (options, restored)).map_err(backup_failure)
     })
     .await?;
     let RestoreOutcome {
@@ -284,56 +212,4 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         secrets_exposed: reconciliation.is_exposed,
         shares_dir: shares.seal_shares_dir,
     })
-}
-
-/// Prints a warning if the restored secrets are exposed, and for each revocation journal that is corrupt or ends in a
-/// partial write.
-pub(crate) fn warn_about_journals(reconciliation: &Reconciliation) {
-    if reconciliation.is_exposed {
-        note(
-            "warning: a node was compromised later, so the restored secrets are exposed and a compromise recovery has \
-             started: start the node, then see `chancery cluster recovery status`",
-        );
-    }
-    if reconciliation.has_later_key {
-        note(
-            "warning: the later cluster key is lost: pin all clients again, and configure a new journal file or prefix \
-             before you start the node; keep the old journal",
-        );
-    }
-    for journal in &reconciliation.journals {
-        let path = journal.path.display();
-        if let Some(damage) = &journal.damage {
-            note(&format!("warning: `{path}`: {damage}; only the lines before that point were replayed"));
-        }
-        if journal.torn_bytes > 0 {
-            note(&format!(
-                "note: `{path}` ends with {} bytes of an interrupted write that was never acknowledged",
-                journal.torn_bytes
-            ));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use types::{IdentityProviderName, PolicyName, Scope};
-
-    use super::*;
-
-    #[test]
-    fn review_names_outdated_policies_and_quarantined_providers() {
-        let review = PendingReview {
-            quarantine_reason: None,
-            outdated_policies: vec![(Scope::Cluster, PolicyName::parse("baseline").expect("valid name"))],
-            quarantined_identity_providers: vec![IdentityProviderName::parse("corp").expect("valid name")],
-        };
-        let text = |is_covered| ReviewView::new(0, &review, is_covered).lines().join("\n");
-        assert!(
-            text(true).contains("policies/baseline;") && text(true).contains("identityProviders/corp;"),
-            "{}",
-            text(true)
-        );
-        assert!(text(false).contains("SCIM tokens") && !text(true).contains("SCIM tokens"));
-    }
 }

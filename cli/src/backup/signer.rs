@@ -1,11 +1,8 @@
 //! The option that `backup` and `journal` share to choose whose signature a file must have.
 
 use clap::Args;
+use cli_common::{Context, Exit, Failure};
 use types::SpkiHash;
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// Options that select which cluster key must have signed a backup or revocation journal.
 #[derive(Args, Debug, Default)]

@@ -3,16 +3,15 @@
 use std::path::Path;
 
 use chancery_client::proto::cluster::v1::{Backup, ListBackupsResponse};
+use cli_common::input::values::{format_minute, format_size, from_wire_time, to_wire_time};
+use cli_common::output::fields::{NodeName, format_fields, or_dash, table_duration};
+use cli_common::output::{Show, Table, counted};
+use cli_common::{Exit, Failure};
 use serde::Serialize;
 use server::backup::{InspectedBackup, Manifest, StoredBackup, VerifiedBackup};
 use types::Time;
 
-use super::format_age;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{format_minute, format_size, from_wire_time, to_wire_time};
-use crate::output::fields::{NodeName, format_fields, or_dash, table_duration};
-use crate::output::{Show, Table, counted};
+use super::files::format_age;
 
 /// Output of `backup create`.
 #[derive(Serialize)]

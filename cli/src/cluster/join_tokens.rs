@@ -6,18 +6,15 @@ use chancery_client::proto::cluster::v1::{
     CreateJoinTokenRequest, JoinToken, JoinTokenKind, ListJoinTokensRequest, RevokeJoinTokenRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
+use cli_common::output::fields::{NodeName, or_dash, rfc3339, table_time};
+use cli_common::output::{Show, Table};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::private_file;
 use types::{AgentName, Millis, NamespaceName, NodeId, Reason};
 use zeroize::Zeroizing;
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
-use crate::output::fields::{NodeName, or_dash, rfc3339, table_time};
-use crate::output::{Show, Table};
 
 /// The subcommands of `cluster token`.
 #[derive(Subcommand, Debug)]

@@ -2,12 +2,9 @@
 
 use chancery_client::proto::cluster::v1::{ClusterLimits, GetStatusRequest, LimitUsage, SetLimitsRequest};
 use clap::{Args, Subcommand};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::usage_limits::parse_mib;
-use crate::output::Table;
+use cli_common::input::usage_limits::parse_mib;
+use cli_common::output::Table;
+use cli_common::{Context, Exit, Failure};
 
 /// Subcommands of `cluster limits`.
 #[derive(Subcommand, Debug)]

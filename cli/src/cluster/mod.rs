@@ -2,6 +2,7 @@
 
 pub(crate) mod join_tokens;
 pub(crate) mod limits;
+mod mount;
 pub(crate) mod nodes;
 #[cfg(feature = "server")]
 pub(crate) mod offline;
@@ -10,15 +11,12 @@ pub(crate) mod settings;
 
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 use clap::Subcommand;
+use cli_common::input::values::{from_wire_time, now, parse_node_id};
+use cli_common::output::fields::{NodeName, or_dash, rfc3339};
+use cli_common::output::{Show, Table, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use types::NodeId;
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{from_wire_time, now, parse_node_id};
-use crate::output::fields::{NodeName, or_dash, rfc3339};
-use crate::output::{Show, Table, printable};
 
 /// Subcommands of `cluster`.
 #[derive(Subcommand, Debug)]
@@ -107,6 +105,9 @@ pub(crate) enum ClusterCommand {
     /// are paused until an admin runs this command (the jump was correct) or `reset-time` (the clocks were wrong).
     /// `cluster status` shows whether a confirmation is needed.
     ConfirmTime,
+    /// Manage the paths of the Vault-compatible API
+    #[command(subcommand)]
+    Mount(mount::MountCommand),
 }
 
 #[derive(Serialize)]
@@ -183,6 +184,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
         ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
+        ClusterCommand::Mount(command) => mount::run(command, context).await,
     }
 }
 

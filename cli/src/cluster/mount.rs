@@ -4,14 +4,11 @@ use chancery_client::proto::compat::v1::{
     CreateMountRequest, DeleteMountRequest, ListMountsRequest, Mount, MountType, UpdateMountRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::values::{parse_duration, parse_issuer, parse_on_off, short_name, to_wire_duration};
+use cli_common::output::Table;
+use cli_common::output::fields::{enum_name, or_dash, table_duration};
+use cli_common::{Context, Failure};
 use types::{Millis, Reason};
-
-use super::pki::issuer::parse_issuer;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::{parse_duration, parse_on_off, short_name, to_wire_duration};
-use crate::output::Table;
-use crate::output::fields::{enum_name, or_dash, table_duration};
 
 /// Subcommands of `mount`.
 #[derive(Subcommand, Debug)]

@@ -7,16 +7,13 @@ use chancery_client::proto::cluster::v1::{
     ClusterStatus, DrainNodeRequest, GetStatusRequest, NodeRole, PromoteNodeRequest, RemoveNodeRequest,
     TransferLeaderRequest, UpgradeRequest,
 };
+use cli_common::output::fields::NodeName;
+use cli_common::output::{Show, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 use types::{NodeId, Reason};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::fields::NodeName;
-use crate::output::{Show, note};
 
 /// Maximum time to wait for the Raft membership to reflect a committed promotion or removal.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(60);

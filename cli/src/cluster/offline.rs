@@ -3,20 +3,17 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use cli_common::input::{passphrase, values};
+use cli_common::output::fields::NodeName;
+use cli_common::output::{Show, Table};
+use cli_common::process::private_memory;
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use server::config::{Config, SealKind, SealSettings, Settings};
 use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
 use types::{Generation, NodeId};
 
-use crate::commands::backup::restore::{ReviewView, warn_about_journals};
-use crate::commands::backup::run_blocking;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::{passphrase, values};
-use crate::output::fields::NodeName;
-use crate::output::{Show, Table};
-use crate::process::private_memory;
+use crate::shared::backups::{ReviewView, backup_failure, run_blocking, warn_about_journals};
 
 /// Arguments of `cluster set-addresses`.
 #[derive(Args, Debug)]
@@ -111,7 +108,7 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
     };
     let RecoverOutcome { node, generation, as_of, quarantined, review, reconciliation } =
-        run_blocking(move || server::quorum_recovery::recover(options).map_err(Failure::from)).await?;
+        run_blocking(move || server::quorum_recovery::recover(options).map_err(backup_failure)).await?;
     warn_about_journals(&reconciliation);
     context.print(&RecoveredView {
         generation: generation.get(),

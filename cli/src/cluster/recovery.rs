@@ -7,15 +7,13 @@ use chancery_client::proto::cluster::v1::{
     CompromiseRecovery, FinishRecoveryRequest, GetPinsRequest, GetRecoveryRequest, Pins, StartRecoveryRequest,
 };
 use clap::Subcommand;
+use cli_common::admin_socket::admin_channel;
+use cli_common::output::fields::{NodeName, format_fields, rfc3339};
+use cli_common::output::{Show, Table, counted, note, printable};
+use cli_common::{Context, Failure};
 use pem::{EncodeConfig, LineEnding, Pem};
 use proto::rpc::RpcChannel as _;
 use serde::Serialize;
-
-use crate::commands::init::admin_channel;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::fields::{NodeName, format_fields, rfc3339};
-use crate::output::{Show, Table, counted, note, printable};
 
 /// What to tell an admin who has started a recovery.
 pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has revoked all logins, access \

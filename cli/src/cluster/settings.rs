@@ -6,16 +6,13 @@ use chancery_client::proto::cluster::v1::{
     SetLeaseRequest,
 };
 use clap::Subcommand;
+use cli_common::input::values::{from_wire_duration, parse_duration, to_wire_duration};
+use cli_common::output::fields::{json_duration, recovery_summary, rfc3339, table_duration, table_time};
+use cli_common::output::{Show, api_json, printable};
+use cli_common::{Context, Failure};
 use serde::Serialize;
 use serde_json::json;
 use types::{Millis, Reason};
-
-use crate::commands::operator::views::recovery_summary;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::{from_wire_duration, parse_duration, to_wire_duration};
-use crate::output::fields::{json_duration, rfc3339, table_duration, table_time};
-use crate::output::{Show, api_json, printable};
 
 /// Subcommands of `cluster lease`.
 #[derive(Subcommand, Debug)]

@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use cli_common::input::values::format_size;
+use cli_common::{Exit, Failure};
 use futures::future::join_all;
 use server::Config;
 use server::config::SealKind;
@@ -14,9 +16,6 @@ use tokio::net::{TcpStream, UnixStream};
 use transport::private_file::{self, FileError};
 
 use super::Report;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::format_size;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// With less free space, a node is unhealthy (docs/operate/cluster.md).

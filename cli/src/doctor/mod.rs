@@ -10,16 +10,14 @@ mod node;
 use std::path::Path;
 
 use clap::Args;
+use cli_common::input::values::now;
+use cli_common::output::{Show, counted, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use server::config::Settings;
 
 use self::metrics::Metrics;
-use crate::commands::server::NodeArgs;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::now;
-use crate::output::{Show, counted, printable};
+use crate::shared::node_args::NodeArgs;
 
 /// The configuration file of the Debian package and the Helm chart.
 const CONFIG_FILE_DEFAULT: &str = "/etc/chancery/chancery.toml";

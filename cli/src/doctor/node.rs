@@ -121,7 +121,7 @@ mod tests {
     use server::config::Settings;
 
     use super::*;
-    use crate::output::Show as _;
+    use cli_common::output::Show as _;
 
     fn check(metrics: &str, expected: &expect_test::Expect) {
         let settings = "data_dir = '/data'\njournal.file = '/journal'\n[backup]\ndir = '/backups'\nevery = '1h'\n\

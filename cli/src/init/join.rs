@@ -4,17 +4,15 @@ use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
+use cli_common::admin_socket::{POLL_INTERVAL, seal_status};
+use cli_common::output::fields::NodeName;
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
-use super::{POLL_INTERVAL, seal_status, wait_for_admin_socket};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::fields::NodeName;
+use super::wait_for_admin_socket;
+use crate::shared::join_token::send_token;
 
 /// More than the size of any join token.
 const TOKEN_BYTES_MAX: usize = 16 * 1_024;
@@ -45,25 +43,6 @@ pub(super) async fn run(token_file: &Path, admin_socket: &Path, context: &Contex
     let next = format!("; unless it has a passphrase file, run `chancery seal unseal --socket {socket}`");
     let text = format!("joined the cluster as {node}{}", if status.sealed { next.as_str() } else { "" });
     context.print_as(&json!({ "node": node, "sealed": status.sealed }), &text)
-}
-
-/// Writes a join token to a node's join socket, and returns when the cluster has admitted the node.
-pub(crate) async fn send_token(socket: &Path, token: &[u8]) -> Result<(), Failure> {
-    let exchange = async {
-        let mut stream = UnixStream::connect(socket).await?;
-        stream.write_all(token).await?;
-        stream.shutdown().await?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply).await.map(|_| reply)
-    };
-    match exchange.await {
-        Ok(reply) if reply == server::JOIN_ACCEPTED => Ok(()),
-        Ok(reply) => Err(Failure::new(Exit::Failed, format!("the node was not admitted: {reply}"))),
-        Err(error) => {
-            let message = format!("the node is not waiting for a join token at `{}`: {error}", socket.display());
-            Err(Failure::new(Exit::Unavailable, message).hint("start it with `chancery server --wait-for-token`"))
-        }
-    }
 }
 
 fn read_token(file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {

@@ -12,34 +12,26 @@ mod questions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::proto::cluster::v1::{
-    GetTrustDocumentRequest, InitRequest, InitResponse, SealServiceGetStatusRequest, SealStatus,
-};
-use chancery_client::trust::TrustDocument;
-use chancery_client::{Address, Error};
+use chancery_client::Error;
+use chancery_client::proto::cluster::v1::{InitRequest, InitResponse};
 use clap::{ArgGroup, Args};
+use cli_common::admin_socket::{POLL_INTERVAL, admin_channel, seal_status};
+use cli_common::enrollment::{Enrollment, KeyProtectionArgs, save_profile, trust_document};
+use cli_common::input::values::{format_date, from_wire_time};
+use cli_common::output::Show;
+use cli_common::output::fields::rfc3339;
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
-use crypto::password::Params;
-use crypto::sign::P256Signer;
 use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
-use transport::credentials::{CredentialsDir, Profile, Protection};
-use transport::{API_PORT, private_file, tls};
-use types::{ClusterId, OperatorName, Reason, SpkiHash, TrustDomain};
+use transport::credentials::CredentialsDir;
+use types::{OperatorName, Reason, SpkiHash, TrustDomain};
 
 use self::created::Created;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::passphrase;
-use crate::input::values::{format_date, from_wire_time};
-use crate::output::fields::rfc3339;
-use crate::output::{Show, note};
+use crate::shared::shares::{ShareArgs, save_shares};
 
-/// Interval between checks of a node that is starting.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that a node has to open its admin socket.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const RUNNING_NODE: &str = "Options for a node that is already running";
@@ -82,29 +74,6 @@ pub(crate) struct InitArgs {
     join: Option<PathBuf>,
     #[command(flatten, next_help_heading = RUNNING_NODE)]
     shares: ShareArgs,
-}
-
-/// Options for generating the shares of a Shamir seal.
-#[derive(Args, Debug)]
-pub(crate) struct ShareArgs {
-    /// New directory for the Shamir shares, one per file; give each file to a different person, then delete the
-    /// directory
-    #[arg(long, value_name = "DIR")]
-    pub(crate) seal_shares_dir: Option<PathBuf>,
-    /// Number of shares to generate
-    #[arg(long, value_name = "N", default_value_t = 5, requires = "seal_shares_dir", value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
-    pub(crate) seal_shares: u8,
-    /// Number of shares needed to unseal a node
-    #[arg(long, value_name = "N", default_value_t = 3, requires = "seal_shares_dir", value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
-    pub(crate) seal_threshold: u8,
-}
-
-/// Options for protecting a new private key on disk.
-#[derive(Args, Debug)]
-pub(crate) struct KeyProtectionArgs {
-    /// Store the operator's key unencrypted, protected only by file permissions
-    #[arg(long)]
-    dangerous_unencrypted_key: bool,
 }
 
 #[derive(Serialize)]
@@ -165,7 +134,8 @@ pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
 async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Result<(), Failure> {
     questions::require(&[("--trust-domain", args.trust_domain.is_some())])?;
     let channel = wait_for_admin_socket(socket).await?;
-    let public_key = args.public_key_file.as_ref().map(|file| super::operator::public_key(Some(file))).transpose()?;
+    let public_key =
+        args.public_key_file.as_ref().map(|file| cli_common::enrollment::public_key(Some(file))).transpose()?;
     if public_key.is_none() {
         check_no_cluster(context)?;
     }
@@ -272,46 +242,6 @@ async fn wait_for_admin_socket(socket: &Path) -> Result<Channel, Failure> {
     }
 }
 
-/// Asks a node for its seal status on its admin socket.
-pub(crate) async fn seal_status(node: &Channel) -> Result<SealStatus, Failure> {
-    let response = node.unary(SealServiceGetStatusRequest {}).await;
-    Ok(response.map_err(|status| Error::from_status(&status))?.into_inner())
-}
-
-async fn trust_document(node: &Channel, cluster_key_hash: SpkiHash) -> Result<TrustDocument, String> {
-    let wire = node.unary(GetTrustDocumentRequest::default()).await;
-    let wire = wire.map_err(|status| Error::from_status(&status).to_string())?;
-    TrustDocument::verify(wire.into_inner(), cluster_key_hash).map_err(|error| error.to_string())
-}
-
-impl ShareArgs {
-    /// Creates the share directory and checks that it is empty. Call this first, because the shares are returned only
-    /// once.
-    pub(crate) fn create_dir(&self) -> Result<(), Failure> {
-        let Some(dir) = &self.seal_shares_dir else { return Ok(()) };
-        let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
-        private_file::create_dir(dir).map_err(|error| denied(&error))?;
-        if dir.read_dir().map_err(|error| denied(&error))?.next().is_none() {
-            return Ok(());
-        }
-        Err(Failure::new(Exit::Conflict, format!("`{}` is not empty", dir.display()))
-            .hint("pass a new directory with --seal-shares-dir"))
-    }
-}
-
-/// Writes each share to its own file. A share that cannot be written is printed instead, because there is no other
-/// copy.
-pub(crate) fn save_shares(dir: Option<&Path>, shares: impl IntoIterator<Item = SecretBytes>) {
-    for (number, share) in (1..).zip(shares) {
-        let path = dir.unwrap_or_else(|| Path::new(".")).join(format!("share-{number}.txt"));
-        let line = SecretBytes::from_vec([share.expose(), b"\n"].concat());
-        if let Err(error) = private_file::write_new(&path, line.expose()) {
-            note(&format!("{error}; this is the only copy of share {number}:"));
-            note(&String::from_utf8_lossy(share.expose()));
-        }
-    }
-}
-
 /// Converts an init error to a failure, with a hint if a passphrase was given for a node that does not use one.
 fn init_failure(status: &tonic::Status, has_passphrase: bool) -> Failure {
     let failure = Failure::from(Error::from_status(status));
@@ -320,81 +250,4 @@ fn init_failure(status: &tonic::Status, has_passphrase: bool) -> Failure {
     } else {
         failure
     }
-}
-
-/// Connects to a node's admin socket, which only the node's user can open.
-pub(crate) async fn admin_channel(socket: &Path) -> Result<Channel, Failure> {
-    tls::unix_channel(socket).await.map_err(|error| {
-        Failure::new(Exit::Unavailable, format!("cannot connect to the admin socket `{}`: {error}", socket.display()))
-            .hint("check `--data-dir`, that `chancery server` is running, and that you are the user it runs as")
-    })
-}
-
-impl KeyProtectionArgs {
-    /// Reads the key in the credentials directory, or generates one if there is none.
-    pub(crate) fn load_or_generate_key(
-        &self,
-        credentials_dir: &CredentialsDir,
-        context: &Context,
-    ) -> Result<P256Signer, Failure> {
-        if credentials_dir.has_key() {
-            return Ok(credentials_dir.read_key(&|| context.key_passphrase())?);
-        }
-        if credentials_dir.has_login() {
-            let message = format!("`{}` holds a login, which a key would replace", credentials_dir.path().display());
-            return Err(
-                Failure::new(Exit::Conflict, message).hint("--credentials DIR, with a new directory for the key")
-            );
-        }
-        if self.dangerous_unencrypted_key {
-            return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);
-        }
-        let passphrase = passphrase::read_new(
-            context.passphrase_file(),
-            "new passphrase for the operator's key: ",
-            "CHANCERY_PASSPHRASE_FILE",
-        )
-        .map_err(|reason| Failure::new(Exit::Denied, reason))?;
-        Ok(credentials_dir.create_key(&Protection::Encrypted(&passphrase, Params::RECOMMENDED))?)
-    }
-}
-
-/// The cluster and operator that a node reports after initialization or operator recovery.
-pub(crate) struct Enrollment {
-    pub(crate) cluster_id: String,
-    pub(crate) cluster_key_hash: String,
-    pub(crate) operator: String,
-}
-
-/// Saves the operator's profile and the cluster's trust document in the credentials directory.
-pub(crate) async fn save_profile(
-    credentials_dir: &CredentialsDir,
-    enrollment: &Enrollment,
-    context: &Context,
-    node: &Channel,
-) -> Result<Profile, Failure> {
-    let malformed = || Failure::new(Exit::Failed, "the node's response is malformed");
-    let cluster_id = ClusterId::from_hex(&enrollment.cluster_id).ok_or_else(malformed)?;
-    let cluster_key_hash = SpkiHash::from_hex(&enrollment.cluster_key_hash).ok_or_else(malformed)?;
-    // The trust document is optional here: it provides the node addresses and saves the next command a fetch.
-    let document = trust_document(node, cluster_key_hash).await;
-    if let Err(reason) = &document {
-        note(&format!(
-            "note: cannot get the node's address ({reason}); pass `--addr` if later commands cannot reach it"
-        ));
-    }
-    let mut endpoints = Vec::new();
-    if let Ok(document) = &document {
-        credentials_dir.trust_cache().store(document, cluster_key_hash).map_err(Error::from)?;
-        endpoints.extend(document.statement().nodes.iter().map(|node| node.api_address.clone()));
-    }
-    // Put the configured addresses last, because the environment may still point to another cluster.
-    endpoints
-        .extend(context.addresses().iter().filter(|address| !endpoints.contains(address)).cloned().collect::<Vec<_>>());
-    if endpoints.is_empty() {
-        endpoints.extend(Address::parse(&format!("127.0.0.1:{API_PORT}")));
-    }
-    let profile = Profile { name: enrollment.operator.clone(), cluster_id, cluster_key_hash, endpoints };
-    credentials_dir.write_profile(&profile)?;
-    Ok(profile)
 }

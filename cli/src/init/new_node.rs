@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use chancery_client::Address;
 use chancery_client::proto::cluster::v1::InitRequest;
+use cli_common::admin_socket::POLL_INTERVAL;
+use cli_common::output::{Show, note};
+use cli_common::process::private_memory;
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use crypto::password::Params;
 use etcetera::BaseStrategy as _;
@@ -24,17 +28,11 @@ use transport::private_file;
 use types::TrustDomain;
 
 use super::created::{Created, is_missing_or_empty};
-use super::{InitArgs, InitView, POLL_INTERVAL, check_no_cluster, questions, wait_for_admin_socket};
-use crate::commands::backup;
-use crate::commands::server::{stop_signal, user_config_file};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, note};
-use crate::process::private_memory;
+use super::{InitArgs, InitView, check_no_cluster, questions, wait_for_admin_socket};
+use crate::shared::backups::{BACKUP_KEY_FILE, backup_failure, write_key};
+use crate::shared::node_args::user_config_file;
+use crate::shared::stop_signal::stop_signal;
 
-/// The backup key's name in the home directory, where the user is unlikely to overlook it.
-pub(crate) const BACKUP_KEY_FILE: &str = "chancery-backup.key";
 const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where the node's files go.
@@ -218,7 +216,7 @@ async fn initialize(
     // Act on a signal only now. The node finishes `Init` even if it is stopped, and would recreate removed files.
     tokio::pin!(interrupted);
     let deadline = Instant::now() + FIRST_BACKUP_TIMEOUT;
-    while server::backup::list(&paths.backup_dir)?.is_empty() {
+    while server::backup::list(&paths.backup_dir).map_err(backup_failure)?.is_empty() {
         if Instant::now() > deadline {
             let message = format!("the node wrote no backup to `{}`", paths.backup_dir.display());
             return Err(Failure::new(Exit::Failed, message).hint("check its free space, or pass another --backup-dir"));
@@ -259,7 +257,7 @@ impl Paths {
     /// Writes the backup key and the settings, and loads the settings as `chancery server` will.
     fn create(&self, hostname: Option<&str>, created: &mut Created) -> Result<Config, Failure> {
         // This file is never replaced, so a second `init` at the same time stops here with nothing to remove.
-        let recipient = backup::write_key(&self.backup_key_file)?;
+        let recipient = write_key(&self.backup_key_file)?;
         created.file(&self.backup_key_file);
         created.dir(&self.data_dir);
         let config_dir = self.config_file.parent().unwrap_or(Path::new("."));

@@ -4,14 +4,13 @@ use std::fmt::Display;
 use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
+use cli_common::input::passphrase;
+use cli_common::output::note;
+use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use types::TrustDomain;
 
 use super::InitArgs;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::passphrase;
-use crate::output::note;
 
 /// The shortest passphrase that a node accepts for its seal.
 const PASSPHRASE_CHARS_MIN: usize = 12;

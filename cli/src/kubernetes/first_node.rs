@@ -1,9 +1,14 @@
 //! The first step of `kubernetes init`: initializes the cluster in a pod, and saves the first operator's credentials.
 
-use chancery_client::proto::cluster::v1::{self as wire, InitRequest, InitResponse};
+use chancery_client::proto::cluster::v1 as wire;
+use chancery_client::proto::cluster::v1::{InitRequest, InitResponse};
 use chancery_client::trust::TrustDocument;
 use chancery_client::{Config, Error};
 use clap::Args;
+use cli_common::enrollment::KeyProtectionArgs;
+use cli_common::input::values;
+use cli_common::output::note;
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use prost::Message as _;
@@ -12,12 +17,7 @@ use transport::tls::Identity;
 use types::{OperatorName, SpkiHash, TrustDomain};
 
 use super::kubectl::{Kubectl, decode};
-use crate::commands::init::{KeyProtectionArgs, ShareArgs, save_shares};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values;
-use crate::output::note;
+use crate::shared::shares::{ShareArgs, save_shares};
 
 /// The options for a new cluster.
 #[derive(Args, Debug)]
@@ -125,6 +125,6 @@ impl NewClusterArgs {
         dir.write_profile(&profile)?;
         let identity = Identity::self_signed(signer, &profile.name, values::now())
             .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-        context.config(identity, Some(&(dir, profile)))
+        context.config(identity.into(), Some(&(dir, profile)))
     }
 }

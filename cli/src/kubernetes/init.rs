@@ -12,6 +12,10 @@ use chancery_client::proto::cluster::v1::{
 };
 use chancery_client::{Client, Config};
 use clap::Args;
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::{Show, counted, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use tokio::time::Instant;
 use types::{Millis, NodeId, SpkiHash};
@@ -20,12 +24,6 @@ use zeroize::Zeroizing;
 use super::first_node::NewClusterArgs;
 use super::kubectl::{Kubectl, decode};
 use super::plan::{self, Join, Pod};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::{Show, counted, note};
 
 /// The attestor that the chart's agents name.
 const ATTESTOR: &str = "attestors/k8s";

@@ -4,15 +4,13 @@ use std::process::Stdio;
 
 use chancery_client::Address;
 use clap::Args;
+use cli_common::{Exit, Failure};
 use prost::Message;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 use types::{ClusterId, SpkiHash};
 use zeroize::Zeroizing;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// The options that select a release.
 #[derive(Args, Debug)]

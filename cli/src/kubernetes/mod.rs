@@ -10,9 +10,7 @@ mod plugins;
 mod pod;
 
 use clap::Subcommand;
-
-use crate::context::Context;
-use crate::failure::Failure;
+use cli_common::{Context, Failure};
 
 /// Subcommands of `kubernetes`.
 #[derive(Subcommand, Debug)]

@@ -1,10 +1,8 @@
 //! Decides which pods must join the cluster, from the state of the pods and the cluster's list of nodes.
 
 use chancery_client::proto::cluster::v1::{NodeRole, NodeStatus};
+use cli_common::{Exit, Failure};
 use types::NodeId;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// A pod of the StatefulSet.
 pub(super) struct Pod {

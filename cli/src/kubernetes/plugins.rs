@@ -5,14 +5,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use cli_common::process::private_memory;
+use cli_common::{Context, Exit, Failure};
 use futures::future::LocalBoxFuture;
 use kubernetes::{PluginError, csi, kms};
 
-use crate::commands::server::{LogFormatArg, start_logging, stop_signal};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::process::{log_reload, private_memory};
+use crate::shared::logging::{self, LogFormatArg, start_logging};
+use crate::shared::stop_signal::stop_signal;
 
 /// Arguments of `kubernetes csi-driver`.
 #[derive(Args, Debug)]
@@ -79,7 +78,7 @@ async fn run_until_stopped(
     let filter = start_logging(&args.log_level, args.log_format.into())?;
     // There is no file to reload, but SIGHUP must not kill the plugin.
     let level = args.log_level;
-    let hangups = log_reload::log_level_on_sighup(filter, move || Ok(level.clone()))?;
+    let hangups = logging::log_level_on_sighup(filter, move || Ok(level.clone()))?;
     let stop = stop_signal(false)?;
     tokio::select! {
         result = plugin => result.map_err(|error| Failure::new(Exit::Failed, error.to_string())),

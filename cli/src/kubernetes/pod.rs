@@ -8,16 +8,15 @@ use std::path::PathBuf;
 use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest, SealServiceGetStatusRequest};
 use clap::{Args, ValueEnum};
+use cli_common::admin_socket::admin_channel;
+use cli_common::output::write_bytes;
+use cli_common::{Exit, Failure};
 use prost::Message as _;
 use proto::rpc::RpcChannel as _;
 use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 
-use crate::commands::init::admin_channel;
-use crate::commands::init::join::send_token;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::write_bytes;
+use crate::shared::join_token::send_token;
 
 /// Maximum size of the input, which is a join token or an `InitRequest`.
 const INPUT_BYTES_MAX: u64 = 16 * 1_024;

@@ -1,14 +1,17 @@
-//! Reloads the log level on SIGHUP, for `chancery server` and `chancery agent`.
+//! Starts logging for the long-running commands, and reloads the log level on SIGHUP.
 
 use std::convert::Infallible;
+use std::io::IsTerminal as _;
 use std::sync::Arc;
 
+use clap::ValueEnum;
+use cli_common::{Exit, Failure};
+use server::config::LogFormat;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
-
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// Replaces the filter of the running logger.
 pub(crate) type FilterHandle = reload::Handle<EnvFilter, Registry>;
@@ -51,6 +54,39 @@ pub(crate) fn log_level_on_sighup(
         }
         std::future::pending().await
     })
+}
+
+/// Values of `--log-format`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum LogFormatArg {
+    /// Human-readable text
+    Text,
+    /// One JSON object per line
+    Json,
+}
+
+/// Starts logging to stderr. Secret types are always redacted in the output.
+pub(crate) fn start_logging(filter: &str, format: LogFormat) -> Result<FilterHandle, Failure> {
+    let (filter, handle) = tracing_subscriber::reload::Layer::new(parse_filter(filter)?);
+    let registry = tracing_subscriber::registry().with(filter);
+    let output = tracing_subscriber::fmt::layer()
+        .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()))
+        .with_writer(std::io::stderr);
+    let started = match format {
+        LogFormat::Text => registry.with(output).try_init(),
+        LogFormat::Json => registry.with(output.json()).try_init(),
+    };
+    started.map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}")))?;
+    Ok(handle)
+}
+
+impl From<LogFormatArg> for LogFormat {
+    fn from(arg: LogFormatArg) -> Self {
+        match arg {
+            LogFormatArg::Text => Self::Text,
+            LogFormatArg::Json => Self::Json,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -27,6 +27,9 @@ const BELOW_FEATURES: &[&str] = &[
     "types",
 ];
 
+/// What every crate of the command line may depend on.
+const BELOW_CLI: &[&str] = &["client", "transport", "proto", "audit", "kms", "ca", "crypto", "types"];
+
 /// Each crate and the workspace crates that it may depend on. A crate can have several rows.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("types", &[]),
@@ -81,8 +84,16 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("agent", &["daemon", "client", "transport", "proto", "policy", "access", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
-    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "state", "vault-role"]),
-    ("cli", &["daemon", "client", "transport", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
+    // Only `cli` may depend on `server`, so that the other crates of the command line compile beside it.
+    ("cli-common", BELOW_CLI),
+    ("cli-commands", BELOW_CLI),
+    ("cli-commands", &["cli-common", "daemon", "policy", "detect", "compliance", "state"]),
+    ("cli-dev", BELOW_CLI),
+    ("cli-dev", &["cli-common", "compliance"]),
+    ("cli-migrate", BELOW_CLI),
+    ("cli-migrate", &["cli-common", "vault-role"]),
+    ("cli", BELOW_CLI),
+    ("cli", &["cli-common", "cli-commands", "cli-dev", "cli-migrate", "server", "agent", "kubernetes", "compliance"]),
 ];
 
 /// Additional dependencies allowed in tests.
@@ -226,7 +237,9 @@ pub fn check_restricted_crates(members: &[Member]) -> Vec<String> {
 /// Reports dependencies that the crate's code never mentions. Each adds build time and supply chain risk. `code` is
 /// every Rust file, including generated ones.
 pub fn check_unused_dependencies(member: &Member, code: &[TextFile]) -> Vec<String> {
-    let crate_files: Vec<_> = code.iter().filter(|p| p.path.starts_with(&format!("{}/", member.dir))).collect();
+    // A directory such as `cli/dev` is another crate.
+    let dirs = ["src", "tests", "examples", "benches"].map(|dir| format!("{}/{dir}/", member.dir));
+    let crate_files: Vec<_> = code.iter().filter(|p| dirs.iter().any(|dir| p.path.starts_with(dir))).collect();
     let is_mentioned = |name: &str| {
         crate_files.iter().any(|p| p.text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == name))
     };
@@ -305,8 +318,11 @@ mod tests {
     fn unused_dependency_is_reported() {
         let kms = member("kms", "kms", &[("serde", false), ("raft-log", false), ("hex", true)]);
         let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
-        let code =
-            [file("kms/src/lib.rs", "use raft_log::A;\nfn hexagon() {}"), file("ca/src/lib.rs", "use hex; use serde;")];
+        let code = [
+            file("kms/src/lib.rs", "use raft_log::A;\nfn hexagon() {}"),
+            file("ca/src/lib.rs", "use hex;"),
+            file("kms/nested/src/lib.rs", "use serde;"),
+        ];
         let violations = check_unused_dependencies(&kms, &code);
         assert_eq!(violations, ["kms/Cargo.toml: `serde` is unused", "kms/Cargo.toml: `hex` is unused"]);
     }

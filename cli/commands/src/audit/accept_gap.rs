@@ -3,14 +3,13 @@
 use audit::Gap;
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::AcceptGapRequest;
+use cli_common::output::Show;
+use cli_common::{Context, Failure};
 use serde::Serialize;
 use types::NodeId;
 
 use super::report::serialize_gaps;
 use super::status::parse_gap;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::Show;
 
 #[derive(Serialize)]
 struct GapsView {

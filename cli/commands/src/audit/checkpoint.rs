@@ -6,13 +6,12 @@ use audit::LogName;
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::GetHeadsRequest;
 use clap::Args;
+use cli_common::{Context, Failure};
 use serde_json::json;
 use transport::private_file;
 
-use super::signed::Heads;
-use super::{parse_log, warn_unreachable};
-use crate::context::Context;
-use crate::failure::Failure;
+use super::parse_log;
+use crate::shared::signed_notes::{Heads, warn_unreachable};
 
 /// Arguments of `audit checkpoint`.
 #[derive(Args, Debug)]

@@ -1,25 +1,23 @@
 //! `chancery audit export`: downloads all logs into a directory in the C2SP tlog-tiles format.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use audit::archive::MANIFEST_NAME;
 use audit::manifest::Part;
 use audit::tiles::{self, TileBuilder};
 use audit::{Chunk, Frontier, Gap, GapCause, LogName};
 use chancery_client::Client;
+use cli_common::context::all_nodes::Nodes;
+use cli_common::output::{Show, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 
 use super::report::serialize_gaps;
-use super::signed::{Heads, read_leaves, skip_gaps};
-use super::{CATCH_UP_POLL_INTERVAL, offline, warn_unreachable};
-use crate::context::Context;
-use crate::context::all_nodes::Nodes;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, printable};
+use super::{CATCH_UP_POLL_INTERVAL, offline};
+use crate::shared::signed_notes::{Heads, read_leaves, skip_gaps, warn_unreachable};
+use crate::shared::staged_directory::{publish, resolve_target};
 
 /// How often to start again from a new manifest, because records were pruned before they were read. Each attempt keeps
 /// the logs that the previous ones downloaded.
@@ -147,29 +145,6 @@ impl LogWriter {
             _ => Ok(()),
         }
     }
-}
-
-/// Returns the absolute path of `out`, which must be an empty directory or not exist.
-pub(crate) fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
-    let path = match fs::read_dir(out).map(|mut entries| entries.next().is_none()) {
-        Ok(true) => fs::canonicalize(out),
-        Ok(false) => {
-            let message = format!("`{}` is not empty", out.display());
-            return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory as `--out`"));
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(out),
-        Err(error) => Err(error),
-    };
-    path.map_err(|error| Failure::from_file_error("write to", out, &error))
-}
-
-/// Syncs a finished directory and renames it to `target`.
-pub(crate) fn publish(staging: &Path, target: &Path) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    rustix::fs::syncfs(fs::File::open(staging)?)?;
-    #[cfg(not(target_os = "linux"))]
-    rustix::fs::sync();
-    fs::rename(staging, target)
 }
 
 /// Downloads all records that one manifest covers. Returns that manifest and the unfinished writers.

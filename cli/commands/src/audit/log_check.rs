@@ -7,7 +7,7 @@ use audit::verify::Verifier;
 use audit::{Chunk, Finding, Frontier, Gap, GapCause, Hash, Head, LogName};
 
 use super::report::LogReport;
-use super::signed::{SavedHead, skip_gaps};
+use crate::shared::signed_notes::{SavedHead, skip_gaps};
 
 /// Maximum number of findings listed for one log.
 const FINDINGS_MAX: usize = 100;

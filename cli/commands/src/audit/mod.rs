@@ -9,7 +9,6 @@ mod prove;
 mod record_view;
 mod report;
 mod search;
-pub(crate) mod signed;
 mod status;
 mod tail;
 mod verify;
@@ -20,11 +19,9 @@ use std::time::Duration;
 use audit::{Hash, Head as AuditHead, LogName};
 use chancery_client::proto::audit::v1::TreeHead;
 use clap::Subcommand;
+use cli_common::{Context, Failure};
 
 use self::record_view::RecordView;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::note;
 
 /// Delay between polls of a node that has not caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,7 +52,7 @@ pub(crate) enum AuditCommand {
     /// be undone, and `audit verify` reports the gap from then on.
     AcceptGap {
         /// The node that wrote the log, such as node-2
-        #[arg(value_parser = crate::input::values::parse_node_id)]
+        #[arg(value_parser = cli_common::input::values::parse_node_id)]
         node: types::NodeId,
     },
     /// Print the public key that verifies checkpoints, exports and archives
@@ -82,13 +79,6 @@ pub(crate) async fn run(command: AuditCommand, context: &Context) -> Result<(), 
         AuditCommand::PublicKey => checkpoint::public_key(&context.client().await?, context).await,
         AuditCommand::Checkpoint(args) => checkpoint::run(args, &context.client().await?, context).await,
         AuditCommand::Export { out } => export::run(&out, &context.client().await?, context).await,
-    }
-}
-
-/// Warns about each node that did not respond, because the signed heads may omit its newest records.
-pub(crate) fn warn_unreachable(heads: &signed::Heads) {
-    for node in &heads.response.unreachable_nodes {
-        note(&format!("warning: {} did not respond, so its newest records may not be included", types::NodeId(*node)));
     }
 }
 

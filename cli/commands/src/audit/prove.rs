@@ -7,15 +7,14 @@ use audit::{Hash, LogName, leaf_hash};
 use chancery_client::proto::audit::v1::{GetConsistencyProofRequest, GetInclusionProofRequest};
 use chancery_client::{Client, Error};
 use clap::Args;
+use cli_common::context::all_nodes::Nodes;
+use cli_common::failure::is_request_error;
+use cli_common::output::Show as _;
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 
 use super::RecordView;
-use super::signed::{Heads, open_checkpoint, open_manifest, read_note, skip_gaps};
-use crate::context::Context;
-use crate::context::all_nodes::Nodes;
-use crate::exit::Exit;
-use crate::failure::{Failure, is_request_error};
-use crate::output::Show as _;
+use crate::shared::signed_notes::{Heads, open_checkpoint, open_manifest, read_note, skip_gaps};
 
 const ARCHIVE_HINT: &str = "if the records were archived, use `chancery audit verify --dir` on the archive";
 

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use audit::{GapCause, LogName};
 use chancery_client::proto::audit::v1::{Gap, Record};
+use cli_common::output::fields::rfc3339;
+use cli_common::output::{Show, note, printable};
 use serde::Serialize;
 use types::{Millis, NodeId};
-
-use crate::output::fields::rfc3339;
-use crate::output::{Show, note, printable};
 
 /// Number of hex digits of a hashed detail in the table format.
 const HASH_DIGITS: usize = 12;

@@ -3,13 +3,10 @@
 use std::collections::BTreeSet;
 
 use audit::{Gap, GapCause, LogName};
+use cli_common::context::all_nodes::MISSING_HINT;
+use cli_common::output::{Show, Table, counted, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::{Serialize, Serializer};
-
-use crate::context::Context;
-use crate::context::all_nodes::MISSING_HINT;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, Table, counted, printable};
 
 /// The result for one copy of one log.
 #[derive(Serialize, Default, Debug)]

@@ -4,17 +4,15 @@ use chancery_client::Client;
 use chancery_client::envelope::EncryptionContext;
 use chancery_client::proto::audit::v1::SearchRequest;
 use clap::{Args, ValueEnum};
+use cli_common::input::pagination::PAGE_SIZE;
+use cli_common::input::values::{now, parse_past_time, to_wire_time};
+use cli_common::output::{Format, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use types::{NamespaceName, NodeId};
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::parse_key_value;
-use crate::input::pagination::PAGE_SIZE;
-use crate::input::values::{now, parse_past_time, to_wire_time};
-use crate::output::{Format, note};
+use crate::shared::encryption_context::parse_key_value;
 
 /// Arguments of `audit search`.
 #[derive(Args, Debug)]

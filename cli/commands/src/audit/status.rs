@@ -3,18 +3,17 @@
 use audit::{Gap, GapCause, LogName};
 use chancery_client::Client;
 use chancery_client::proto::audit::v1 as wire;
+use cli_common::context::all_nodes::{Nodes, ReachedNode};
+use cli_common::failure::node_error_message;
+use cli_common::input::values::format_size;
+use cli_common::output::{Show, Table, printable};
+use cli_common::{Context, Failure};
 use futures::future::join_all;
 use serde::Serialize;
 use types::NodeId;
 
 use super::report::serialize_gaps;
-use super::signed::{Heads, skip_gaps};
-use super::warn_unreachable;
-use crate::context::Context;
-use crate::context::all_nodes::{Nodes, ReachedNode};
-use crate::failure::{Failure, node_error_message};
-use crate::input::values::format_size;
-use crate::output::{Show, Table, printable};
+use crate::shared::signed_notes::{Heads, skip_gaps, warn_unreachable};
 
 #[derive(Serialize)]
 struct StatusView {

@@ -6,14 +6,12 @@ use std::time::Duration;
 use chancery_client::proto::audit::v1::{TailRequest, TailResponse};
 use chancery_client::{Client, ResponseStream};
 use clap::Args;
+use cli_common::output::{self, Format, note};
+use cli_common::{Context, Exit, Failure};
 use transport::private_file;
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
 use super::search::FilterArgs;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{self, Format, note};
 
 /// Delay before each attempt to reconnect.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);

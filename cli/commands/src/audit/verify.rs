@@ -7,17 +7,16 @@ use audit::note::NoteVerifier;
 use audit::{Gap, Head, LogName};
 use chancery_client::Client;
 use clap::Args;
+use cli_common::context::all_nodes::{MISSING_HINT, Nodes, ReachedNode};
+use cli_common::failure::{is_request_error, node_error_message};
+use cli_common::{Context, Exit, Failure};
 use types::NodeId;
 use types::limits::AUDIT_HOLDERS_MIN;
 
 use super::log_check::{LogCheck, Source, expected_logs};
 use super::report::{LogReport, Report};
-use super::signed::{Heads, SavedHead, read_key, read_leaves, read_saved, skip_gaps};
 use super::{CATCH_UP_POLL_INTERVAL, offline, parse_head, parse_log};
-use crate::context::Context;
-use crate::context::all_nodes::{MISSING_HINT, Nodes, ReachedNode};
-use crate::exit::Exit;
-use crate::failure::{Failure, is_request_error, node_error_message};
+use crate::shared::signed_notes::{Heads, SavedHead, read_key, read_leaves, read_saved, skip_gaps};
 
 /// Arguments of `audit verify`.
 #[derive(Args, Debug)]

@@ -10,20 +10,17 @@ use chancery_client::proto::cluster::v1::{
     ListApprovalsRequest, SetApprovalRulesRequest, Signature,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
+use cli_common::output::{Format, Show, Table, note, print_line};
+use cli_common::{Context, Exit, Failure};
 use prost_types::Timestamp;
 use proto::descriptors::request_to_json;
 use serde::Serialize;
 use serde_json::Value;
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
 use types::{Action, Reason, Revision};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
-use crate::output::{Format, Show, Table, note, print_line};
 
 /// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
@@ -404,6 +401,6 @@ mod tests {
     fn approval_output_fields_are_filterable() {
         let action = "KeyService.DestroyKey".to_owned();
         let view = to_view(Approval { action, ..Approval::default() }).expect("approval converts to a view");
-        crate::commands::tests::assert_fields_filterable("chancery.cluster.v1.Approval", &view);
+        crate::tests::assert_fields_filterable("chancery.cluster.v1.Approval", &view);
     }
 }

@@ -4,15 +4,14 @@ use chancery_client::proto::access::v1::{
     CreateGroupRequest, DeleteGroupRequest, GetGroupRequest, Group, ListGroupsRequest, UpdateGroupRequest,
 };
 use clap::{ArgGroup, Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_cluster_scoped_name, short_name};
+use cli_common::output::fields::{format_fields, or_dash, table_time};
+use cli_common::output::{Table, counted, note};
+use cli_common::{Context, Failure};
 use types::{GroupName, Member, Reason};
 
-use super::entry::unregistered;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_cluster_scoped_name, short_name};
-use crate::output::fields::{format_fields, or_dash, table_time};
-use crate::output::{Table, counted, note};
+use crate::shared::unregistered;
 
 /// Subcommands of `group`.
 #[derive(Subcommand, Debug)]

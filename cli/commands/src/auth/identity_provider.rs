@@ -9,21 +9,19 @@ use chancery_client::proto::access::v1::{
 };
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
+use cli_common::input::jwks_file;
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{
+    cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
+};
+use cli_common::output::{Show, Table, note, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::pki_file::PkiFile;
 use types::{IdentityProviderName, Millis, Reason};
 
 use super::token::print_created;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::jwks_file;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{
-    cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
-};
-use crate::output::{Show, Table, note, printable};
 
 const LIST_HINT: &str = "chancery auth identity-provider list";
 

@@ -6,17 +6,15 @@ use chancery_client::proto::access::v1::{
     CreateLoginSecretRequest, DeleteLoginRoleRequest, ListLoginRolesRequest, LoginRole, SetLoginRoleRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::passphrase;
+use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use cli_common::output::Table;
+use cli_common::output::fields::{format_fields, or_dash, rfc3339, table_duration, table_time};
+use cli_common::{Context, Exit, Failure};
 use types::{IdentityProviderName, LoginRoleName, Millis, Reason, Refusal};
 
 use super::token::print_created;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::passphrase;
-use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::Table;
-use crate::output::fields::{format_fields, or_dash, rfc3339, table_duration, table_time};
 
 /// Subcommands of `login-role`.
 #[derive(Subcommand, Debug)]

@@ -4,18 +4,16 @@ use chancery_client::proto::access::v1::{
     AccessToken, CreateAccessTokenRequest, ListAccessTokensRequest, RevokeAccessTokensRequest,
 };
 use clap::Subcommand;
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{or_dash, rfc3339, table_time, yes_no};
+use cli_common::output::{Format, Table, counted, note};
+use cli_common::{Context, Failure};
 use prost_types::Timestamp;
 use serde::Serialize;
 use serde_json::json;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{or_dash, rfc3339, table_time, yes_no};
-use crate::output::{Format, Table, counted, note};
 
 /// Subcommands of `token`.
 #[derive(Subcommand, Debug)]

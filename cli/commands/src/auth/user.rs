@@ -2,13 +2,11 @@
 
 use chancery_client::proto::access::v1::{ListUsersRequest, ScimUser};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::output::Table;
+use cli_common::output::fields::or_dash;
+use cli_common::{Context, Failure};
 use types::{IdentityProviderName, Reason};
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::output::Table;
-use crate::output::fields::or_dash;
 
 /// Subcommands of `user`.
 #[derive(Subcommand, Debug)]

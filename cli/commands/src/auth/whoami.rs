@@ -2,14 +2,13 @@
 //! authenticate to the cluster with a token.
 
 use chancery_client::proto::cluster::v1::{Binding, WhoAmIRequest, WhoAmIResponse};
+use cli_common::input::values::{format_date, format_minute, from_wire_time, short_name};
+use cli_common::output::fields::cluster_key_hash;
+use cli_common::output::{Show, api_json, printable};
+use cli_common::{Context, Failure};
 use serde::Serialize;
 
-use crate::commands::role::restrictions;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::{format_date, format_minute, from_wire_time, short_name};
-use crate::output::fields::cluster_key_hash;
-use crate::output::{Show, api_json, printable};
+use crate::shared::roles::restrictions;
 
 #[derive(Serialize)]
 struct WhoAmIView {

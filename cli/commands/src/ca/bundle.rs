@@ -8,16 +8,13 @@ use chancery_client::proto::ca::v1::{
     SetExternalAuthoritiesRequest,
 };
 use clap::{Subcommand, ValueEnum};
+use cli_common::input::text_file::read_text;
+use cli_common::input::values::parse_on_off;
+use cli_common::output::fields::{certificate_pem, format_fields, full_time, or_dash};
+use cli_common::output::note;
+use cli_common::{Context, Exit, Failure};
 use serde_json::{Value, json};
 use types::TrustDomain;
-
-use crate::commands::apply::read_text;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::parse_on_off;
-use crate::output::fields::{certificate_pem, format_fields, full_time, or_dash};
-use crate::output::note;
 
 /// Subcommands of `bundle`.
 #[derive(Subcommand, Debug)]
@@ -63,7 +60,7 @@ pub(crate) enum BundleFormat {
 }
 
 /// Runs a `bundle` subcommand.
-pub(crate) async fn run_bundle(command: BundleCommand, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(command: BundleCommand, context: &Context) -> Result<(), Failure> {
     let (client, validate_only) = (context.client().await?, context.dry_run());
     let external = match command {
         BundleCommand::Show { format } => {

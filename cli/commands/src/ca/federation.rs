@@ -2,22 +2,19 @@
 
 use std::path::PathBuf;
 
-use chancery_client::api::Federations;
 use chancery_client::proto::ca::v1::{
-    DeleteRelationshipRequest, EndpointProfile, ListRelationshipsRequest, Relationship, SetRelationshipRequest,
+    DeleteRelationshipRequest, EndpointProfile, Relationship, SetRelationshipRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::FilterArgs;
+use cli_common::lists::fetch_relationships;
+use cli_common::output::fields::{enum_name, fetch_status, or_dash, rfc3339, table_time};
+use cli_common::output::{Table, note};
+use cli_common::{Context, Exit, Failure};
 use prost_types::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 use types::{Reason, SpiffeId, TrustDomain};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::{enum_name, fetch_status, or_dash, rfc3339, table_time};
-use crate::output::{Table, note};
 
 /// Subcommands of `federation`.
 #[derive(Subcommand, Debug)]
@@ -169,17 +166,6 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
     }
 }
 
-pub(crate) async fn fetch_relationships(
-    federations: &Federations,
-    args: &FilterArgs,
-) -> Result<Vec<Relationship>, Failure> {
-    let fetch = async |page_token| {
-        let request = ListRelationshipsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        federations.list(request).await.map(|page| (page.relationships, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?)
-}
-
 fn build_relationship(args: SetArgs) -> Result<Relationship, Failure> {
     let profile = match (&args.url, &args.endpoint_id) {
         (None, _) => EndpointProfile::Unspecified,
@@ -191,7 +177,7 @@ fn build_relationship(args: SetArgs) -> Result<Relationship, Failure> {
         endpoint_profile: profile.into(),
         endpoint_url: args.url.unwrap_or_default(),
         endpoint_spiffe_id: args.endpoint_id.map(|id| id.to_string()).unwrap_or_default(),
-        bundle: args.bundle.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default(),
+        bundle: args.bundle.as_deref().map(cli_common::input::jwks_file::read).transpose()?.unwrap_or_default(),
         ..Relationship::default()
     })
 }

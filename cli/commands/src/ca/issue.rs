@@ -5,20 +5,16 @@ use std::path::{Path, PathBuf};
 
 use chancery_client::proto::ca::v1::{CertificateProfile, GetBundleRequest, IssueCertificateRequest};
 use clap::{Args, ValueEnum};
+use cli_common::input::values::{from_wire_time, now, parse_duration, to_wire_duration};
+use cli_common::output::Show;
+use cli_common::output::fields::{certificates_to_pem, rfc3339};
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use serde::Serialize;
 use transport::pki_file::{self, PkiFile};
 use transport::private_file;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
-
-use crate::commands::svid::certificates_to_pem;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{from_wire_time, now, parse_duration, to_wire_duration};
-use crate::output::Show;
-use crate::output::fields::rfc3339;
 
 /// Intended use of the certificate.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -35,7 +31,7 @@ pub(crate) struct IssueArgs {
     /// Certificate profile
     profile: Profile,
     /// DNS name under one of the namespace's DNS suffixes; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = crate::input::values::parse_dns_name)]
+    #[arg(long, value_name = "NAME", value_parser = cli_common::input::values::parse_dns_name)]
     dns: Vec<String>,
     /// IP address (cluster admins only); may be repeated
     #[arg(long, value_name = "ADDRESS")]
@@ -106,7 +102,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     private_file::write(&args.out.join("bundle.pem"), certificates_to_pem(&bundle.x509_authorities).as_bytes())?;
     let (certificate, key) = (args.out.join("cert.pem"), args.out.join("key.pem"));
     if args.csr.is_some() && key.exists() && pki_file::certified_key(&certificate, &key).is_err() {
-        crate::output::note(&format!("warning: `{}` is not a usable key for the new certificate", key.display()));
+        cli_common::output::note(&format!("warning: `{}` is not a usable key for the new certificate", key.display()));
     }
     let remaining = issued.expire_time.as_ref().map(|end| from_wire_time(end).since(now()).to_string());
     context.print(&IssuedView {

@@ -1,6 +1,7 @@
-//! `chancery ca` and `chancery ca bundle`.
+//! `chancery ca`: manages the SPIFFE authorities, the trust bundle and federation.
 
 mod bundle;
+pub(crate) mod federation;
 mod issue;
 mod root;
 
@@ -11,17 +12,13 @@ use chancery_client::proto::ca::v1::{
     Authority, AuthorityState, ListAuthoritiesRequest, RotateAuthoritiesRequest, TaintAuthorityRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::values::{parse_duration, parse_node_id};
+use cli_common::output::fields::{or_dash, rfc3339, table_time};
+use cli_common::output::progress::Spinner;
+use cli_common::output::{Format, Table, print_line};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use types::Millis;
-
-pub(crate) use self::bundle::{BundleCommand, run_bundle};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{parse_duration, parse_node_id};
-use crate::output::fields::{or_dash, rfc3339, table_time};
-use crate::output::progress::Spinner;
-use crate::output::{Format, Table, print_line};
 
 /// Number of characters of an authority ID that tables show. `ID_PREFIX_MIN` is the shortest prefix accepted as an
 /// argument.
@@ -54,6 +51,12 @@ pub(crate) enum CaCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
+    /// Show the trust bundle that verifies SVIDs, and manage its external authorities
+    #[command(subcommand)]
+    Bundle(bundle::BundleCommand),
+    /// Manage federation with other trust domains
+    #[command(subcommand)]
+    Federation(federation::FederationCommand),
 }
 
 /// The `--wait` option.
@@ -135,16 +138,20 @@ fn blocked_reason(authority: &Authority) -> String {
 
 /// Runs a `ca` subcommand.
 pub(crate) async fn run(command: CaCommand, context: &Context) -> Result<(), Failure> {
-    let authorities = context.client().await?.authorities();
+    let authorities = async || context.client().await.map(|client| client.authorities());
     match command {
-        CaCommand::Status => context.print_list(
-            list_authorities(&authorities).await?.into_iter().map(AuthorityView::from).collect(),
-            authority_table,
-        ),
+        CaCommand::Status => {
+            let all = list_authorities(&authorities().await?).await?;
+            context.print_list(all.into_iter().map(AuthorityView::from).collect(), authority_table)
+        }
         CaCommand::Issue(args) => issue::run(args, context).await,
-        CaCommand::Root { command } => root::run(command, &authorities, context).await,
-        CaCommand::Rotate(wait) => rotate(&authorities, wait, context).await,
-        CaCommand::Taint { authority, force, wait } => taint(&authorities, &authority, force, wait, context).await,
+        CaCommand::Root { command } => root::run(command, &authorities().await?, context).await,
+        CaCommand::Rotate(wait) => rotate(&authorities().await?, wait, context).await,
+        CaCommand::Taint { authority, force, wait } => {
+            taint(&authorities().await?, &authority, force, wait, context).await
+        }
+        CaCommand::Bundle(command) => bundle::run(command, context).await,
+        CaCommand::Federation(command) => federation::run(command, context).await,
     }
 }
 
@@ -239,7 +246,7 @@ async fn wait_for_completion(
     }
     let started = Instant::now();
     let mut latest = affected.clone();
-    let mut waiting = Spinner::new();
+    let mut waiting = Spinner::start();
     while !context.dry_run() && wait.wait > Millis::ZERO {
         latest = list_authorities(authorities).await?;
         let tracked = latest.iter().filter(|candidate| affected.iter().any(|target| target.name == candidate.name));

@@ -5,13 +5,11 @@ use chancery_client::proto::ca::v1::{
     ActivateApiRootRequest, ApiRoot, ApiTls, GetApiTlsRequest, PrepareApiRootRequest, SetApiNamesRequest,
 };
 use clap::Subcommand;
+use cli_common::output::fields::rfc3339;
+use cli_common::output::{Format, Show, Table, note, print_line};
+use cli_common::{Context, Failure};
 use pem::{EncodeConfig, LineEnding, Pem};
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::fields::rfc3339;
-use crate::output::{Format, Show, Table, note, print_line};
 
 /// The subcommands of `ca root`.
 #[derive(Subcommand, Debug)]

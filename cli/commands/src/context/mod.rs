@@ -1,21 +1,30 @@
-//! `chancery context`: manages named contexts. They are local settings, so no command here contacts a cluster.
+//! `chancery context`: manages named contexts. They are local settings, so only `context pin` contacts a cluster.
+
+mod pin;
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use cli_common::context::named::{self, NamedContext, NamedContexts};
+use cli_common::output::fields::or_dash;
+use cli_common::output::{Table, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::credentials::CredentialsDir;
-
-use crate::context::Context;
-use crate::context::named::{self, NamedContext, NamedContexts};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::fields::or_dash;
-use crate::output::{Table, note};
 
 /// Subcommands of `context`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ContextCommand {
+    #[command(flatten)]
+    Named(NamedCommand),
+    /// Trust a new cluster key after a compromise recovery
+    #[command(subcommand)]
+    Pin(pin::PinCommand),
+}
+
+/// Subcommands of `context` that show or change the named contexts.
+#[derive(Subcommand, Debug)]
+pub(crate) enum NamedCommand {
     /// Create a context, with `--namespace` as its default namespace
     ///
     /// Pass `--credentials` to use existing credentials. Otherwise the context gets its own credentials directory:
@@ -83,15 +92,22 @@ fn context_table(contexts: &[ContextView]) -> Table {
 }
 
 /// Runs a `context` subcommand.
-pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(command: ContextCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        ContextCommand::Named(command) => run_named(command, context),
+        ContextCommand::Pin(command) => pin::run(command, context).await,
+    }
+}
+
+fn run_named(command: NamedCommand, context: &Context) -> Result<(), Failure> {
     let mut contexts = NamedContexts::load()?;
     let (view, text) = match command {
-        ContextCommand::List => {
+        NamedCommand::List => {
             let views = contexts.contexts.keys().map(|name| ContextView::new(name, &contexts));
             warn_if_overridden(&contexts);
             return context.print_list(views.collect::<Result<_, _>>()?, context_table);
         }
-        ContextCommand::Create { name } => {
+        NamedCommand::Create { name } => {
             if contexts.contexts.contains_key(&name) {
                 let failure = Failure::new(Exit::Conflict, format!("context `{name}` already exists"));
                 return Err(failure.hint(format!("chancery context update {name}")));
@@ -101,7 +117,7 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
             let text = format!("created context {name}; select it with `chancery context use {name}`");
             (ContextView::new(&name, &contexts)?, text)
         }
-        ContextCommand::Update { name } => {
+        NamedCommand::Update { name } => {
             if !context.is_explicit("credentials") && !context.is_explicit("namespace") {
                 return Err(Failure::new(Exit::Usage, "nothing to change: pass `--namespace` or `--credentials`"));
             }
@@ -109,7 +125,7 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
             contexts.contexts.insert(name.clone(), updated);
             (ContextView::new(&name, &contexts)?, format!("updated context {name}"))
         }
-        ContextCommand::Use { name } => {
+        NamedCommand::Use { name } => {
             contexts.current.clone_from(&name);
             let view = ContextView::new(&name, &contexts)?;
             warn_if_overridden(&contexts);
@@ -119,7 +135,7 @@ pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Fail
             };
             (view, text)
         }
-        ContextCommand::Delete { name } => {
+        NamedCommand::Delete { name } => {
             let view = ContextView::new(&name, &contexts)?;
             if name == named::DEFAULT {
                 return Err(Failure::new(Exit::Invalid, "the default context cannot be deleted"));

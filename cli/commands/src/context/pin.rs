@@ -3,15 +3,12 @@
 
 use chancery_client::{Client, Config, Error};
 use clap::Subcommand;
+use cli_common::input::values::now;
+use cli_common::output::note;
+use cli_common::{Context, Exit, Failure};
 use crypto::sign::P256Signer;
 use serde_json::json;
 use transport::tls::Identity;
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::now;
-use crate::output::note;
 
 const PIN_HINT: &str = "pass `--cluster-key` with the hash that `chancery cluster recovery show-pins` prints on a node";
 

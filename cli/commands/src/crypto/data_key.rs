@@ -7,18 +7,17 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::kms::v1::GenerateDataKeyRequest;
 use chancery_client::recipient::load_public_key;
 use clap::Args;
+use cli_common::input::values::namespace_of;
+use cli_common::output::Show;
+use cli_common::{Context, Failure};
 use crypto::SecretBytes;
 use serde::Serialize;
 use transport::private_file;
 use types::limits::DATA_KEY_BYTES_MAX;
 
-use super::sign::add_key_hints;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::encryption_context::EncryptionContextArgs;
-use crate::input::values::namespace_of;
-use crate::input::vault_text;
-use crate::output::Show;
+use crate::shared::encryption_context::EncryptionContextArgs;
+use crate::shared::keys::add_key_hints;
+use crate::shared::vault_text;
 
 /// Arguments of `data-key`.
 #[derive(Args, Debug)]

@@ -6,18 +6,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::kms::v1::{GenerateMacRequest, VerifyMacRequest};
 use clap::{Args, Subcommand};
+use cli_common::input::values::{key_display_name, short_name};
+use cli_common::output::{Show, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 use transport::private_file;
 use types::limits;
 
-use super::encrypt::{open_file, read_failure};
-use super::sign::{HashArgs, Tag, add_key_hints, write_output};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{key_display_name, short_name};
-use crate::output::{Show, note};
+use super::sign::{HashArgs, Tag, write_output};
+use crate::shared::data_io::{open_file, read_failure};
+use crate::shared::keys::add_key_hints;
 
 /// Subcommands of `mac`.
 #[derive(Subcommand, Debug)]

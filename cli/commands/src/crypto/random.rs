@@ -4,12 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::kms::v1::GenerateRandomRequest;
 use clap::{Args, ValueEnum};
+use cli_common::output::{self, Format, Show};
+use cli_common::{Context, Failure};
 use crypto::SecretBytes;
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format, Show};
 
 /// Arguments of `random`.
 #[derive(Args, Debug)]

@@ -8,23 +8,20 @@ use chancery_client::proto::kms::v1::{
     Algorithm, GetKeyRequest, HashFunction, RsaPadding, SignRequest, SignResponse, SignatureFormat, SignatureOptions,
     VerifyRequest, VerifyResponse,
 };
-use chancery_client::signing;
-use chancery_client::signing::SigningError;
+use chancery_client::signing::{self, SigningError};
 use clap::Args;
+use cli_common::input::algorithms::algorithm_name;
+use cli_common::input::values::{decode_base64, key_display_name, short_name};
+use cli_common::output::{Show, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use tokio::io::AsyncRead;
 use transport::private_file;
-use types::Reason;
 
-use super::encrypt::{open_file, read_failure};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::algorithm_name;
-use crate::input::encryption_context::DerivationContextArgs;
-use crate::input::values::{decode_base64, is_alias, key_display_name, short_name};
-use crate::input::vault_text;
-use crate::output::{Show, note};
+use crate::shared::data_io::{open_file, read_failure};
+use crate::shared::encryption_context::DerivationContextArgs;
+use crate::shared::keys::add_key_hints;
+use crate::shared::vault_text;
 
 /// Options that supply the message or digest to sign or verify.
 #[derive(Args, Debug)]
@@ -346,18 +343,6 @@ fn signing_failure(error: SigningError, key: &str, payload: &MessageArgs) -> Fai
         SigningError::Refused(refusal) => Failure::new(Exit::from_reason(refusal.reason), refusal.to_string()),
     };
     add_key_hints(failure, key)
-}
-
-/// Adds a hint to a failure caused by a missing key or version, or by a key with the wrong purpose.
-pub(crate) fn add_key_hints(failure: Failure, key: &str) -> Failure {
-    failure
-        .hint_if_mentions(
-            Reason::NotFound,
-            "key version",
-            "pass the version that was reported when the signature or MAC was created",
-        )
-        .or_hint_for(Reason::NotFound, if is_alias(key) { "chancery key alias list" } else { "chancery key list" })
-        .hint_for(Reason::WrongPurpose, format!("chancery key describe {key}"))
 }
 
 #[cfg(test)]

@@ -3,29 +3,27 @@
 pub(crate) mod apply;
 pub(crate) mod import;
 mod prune;
-pub(crate) mod unregistered;
 mod views;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chancery_client::ResponseStream;
 use chancery_client::proto::ca::v1::{
-    CreateEntryRequest, DeleteEntryRequest, Entry, GetEntryRequest, ListEntriesRequest, UpdateEntryRequest,
-    WatchEntriesRequest, WatchEntriesResponse,
+    CreateEntryRequest, DeleteEntryRequest, Entry, GetEntryRequest, UpdateEntryRequest, WatchEntriesRequest,
+    WatchEntriesResponse,
 };
-use chancery_client::{Client, ResponseStream};
 use clap::{Args, Subcommand};
+use cli_common::input::mesh_setting::MeshSetting;
+use cli_common::input::pagination::FilterArgs;
+use cli_common::input::values::{parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time};
+use cli_common::lists::fetch_entries_of;
+use cli_common::output::{Show, api_json, note, print_item};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use types::{EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
 
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::parse_key_value;
-use crate::input::mesh_setting::MeshSetting;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time};
-use crate::output::{Show, api_json, note, print_item};
+use crate::shared::encryption_context::parse_key_value;
 
 /// Delay before `entry watch` reconnects to another node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
@@ -240,24 +238,6 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
 
 pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Result<Vec<Entry>, Failure> {
     fetch_entries_of(&context.client().await?, context.namespace(), &args.filter).await
-}
-
-pub(crate) async fn fetch_entries_of(
-    client: &Client,
-    namespace: &NamespaceName,
-    filter: &str,
-) -> Result<Vec<Entry>, Failure> {
-    let entries = client.entries();
-    let fetch = async |page_token| {
-        let request = ListEntriesRequest {
-            parent: format!("namespaces/{namespace}"),
-            page_size: PAGE_SIZE,
-            page_token,
-            filter: filter.to_owned(),
-        };
-        entries.list(request).await.map(|page| (page.entries, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?)
 }
 
 /// Prints one line per change. Reconnects to another node if the stream ends.

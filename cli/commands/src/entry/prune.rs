@@ -2,17 +2,16 @@
 
 use chancery_client::proto::ca::v1::{Entry, EntryState};
 use clap::Args;
+use cli_common::apply::entries::validate_and_apply;
+use cli_common::input::manifest::entries::Step;
+use cli_common::input::pagination::FilterArgs;
+use cli_common::input::values::{from_wire_time, now, parse_duration};
+use cli_common::output::note;
+use cli_common::{Context, Failure};
 use types::{Millis, Time};
 
-use super::apply::validate_and_apply;
 use super::fetch_entries;
 use super::views::entry_table;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::manifest::entries::Step;
-use crate::input::pagination::FilterArgs;
-use crate::input::values::{from_wire_time, now, parse_duration};
-use crate::output::note;
 
 /// Arguments of `entry prune`.
 #[derive(Args, Debug)]
@@ -46,7 +45,7 @@ fn orphans(mut entries: Vec<Entry>, cutoff: Time) -> Vec<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::values::to_wire_time;
+    use cli_common::input::values::to_wire_time;
 
     #[test]
     fn prunes_only_old_orphaned_entries() {

@@ -1,11 +1,10 @@
 //! Text output of a registration entry.
 
 use chancery_client::proto::ca::v1 as ca;
-
-use crate::input::mesh_setting::MeshSetting;
-use crate::input::values::short_name;
-use crate::output::Table;
-use crate::output::fields::{format_fields, or_dash, table_duration, table_time};
+use cli_common::input::mesh_setting::MeshSetting;
+use cli_common::input::values::short_name;
+use cli_common::output::Table;
+use cli_common::output::fields::{format_fields, or_dash, table_duration, table_time};
 
 pub(super) fn entry_table(entries: &[ca::Entry]) -> Table {
     Table::of(["ENTRY", "SPIFFE ID", "AGENT", "STATE", "TTL", "SELECTORS"], entries, |entry| {

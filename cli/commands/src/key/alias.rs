@@ -4,14 +4,12 @@ use chancery_client::proto::kms::v1::{
     Alias, CreateAliasRequest, DeleteAliasRequest, GetAliasRequest, ListAliasesRequest, UpdateAliasRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{key_display_name, short_name};
+use cli_common::output::Table;
+use cli_common::output::fields::{format_fields, table_time};
+use cli_common::{Context, Failure};
 use types::{AliasName, Reason};
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{key_display_name, short_name};
-use crate::output::Table;
-use crate::output::fields::{format_fields, table_time};
 
 /// Subcommands of `alias`.
 #[derive(Subcommand, Debug)]

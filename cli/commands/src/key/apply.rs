@@ -9,19 +9,17 @@ use chancery_client::proto::kms::v1::{
 };
 use chancery_client::{Client, Error};
 use clap::Args;
+use cli_common::apply::{AppliedStep, ApplyReport, QuotaKind, check_quota};
+use cli_common::input::pagination::FilterArgs;
+use cli_common::input::text_file::read_manifest;
+use cli_common::input::values::short_name;
+use cli_common::output::note;
+use cli_common::{Context, Exit, Failure};
 use prost::Message as _;
 use types::{Action, Reason};
 
 use super::fetch_keys;
-use crate::commands::apply::{AppliedStep, ApplyReport, QuotaKind, check_quota, read_manifest};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::budget;
-use crate::input::manifest::keys::{Manifest, Step, plan};
-use crate::input::pagination::FilterArgs;
-use crate::input::values::short_name;
-use crate::output::note;
+use super::manifest::{Manifest, Step, plan};
 
 /// Arguments of `key apply`.
 #[derive(Args, Debug)]

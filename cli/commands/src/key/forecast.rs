@@ -2,16 +2,13 @@
 
 use chancery_client::proto::kms::v1::GetKeyRequest;
 use clap::Args;
+use cli_common::input::pagination::KeyFilterArgs;
+use cli_common::input::values::{now, parse_duration};
+use cli_common::{Context, Exit, Failure};
 use types::{Millis, Time};
 
 use super::fetch_keys;
-use super::views::forecast_table;
-use crate::commands::key::views::ForecastView;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::KeyFilterArgs;
-use crate::input::values::{now, parse_duration};
+use super::views::{ForecastView, forecast_table};
 
 /// Arguments of `key forecast`.
 #[derive(Args, Debug)]

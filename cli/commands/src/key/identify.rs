@@ -4,23 +4,19 @@ use std::path::PathBuf;
 
 use chancery_client::Client;
 use chancery_client::envelope::Suite;
-use chancery_client::proto::cluster::v1::{GetNamespaceRequest, ListNamespacesRequest, Namespace};
-use chancery_client::proto::kms::v1::{
-    Algorithm, Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, VersionState,
-};
+use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace};
+use chancery_client::proto::kms::v1::{Algorithm, Key, KeyVersion, ListKeyVersionsRequest, VersionState};
 use clap::Args;
+use cli_common::input::algorithms::algorithm_name;
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::output::Show;
+use cli_common::output::fields::format_fields;
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
-use types::Reason;
 
-use crate::commands::crypto::ciphertext::Ciphertext;
-use crate::commands::crypto::encrypt::IoArgs;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::algorithm_name;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::output::Show;
-use crate::output::fields::format_fields;
+use crate::shared::ciphertext::Ciphertext;
+use crate::shared::data_io::IoArgs;
+use crate::shared::keys::find_key;
 
 /// Arguments of `key identify`.
 #[derive(Args, Debug)]
@@ -74,40 +70,6 @@ pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Fai
     });
     let (version, can_decrypt) = (ciphertext_header.version, blocked_reason.is_none());
     context.print(&IdentifiedView { key: key.name, version, algorithm, key_id, can_decrypt, blocked_reason })
-}
-
-/// Finds a key by ID. The header has no namespace, so this searches `current_namespace` first and then all others.
-pub(crate) async fn find_key(client: &Client, current_namespace: String, id: &str) -> Result<Option<Key>, Failure> {
-    if let Some(key) = find_key_in_namespace(client, &current_namespace, id).await? {
-        return Ok(Some(key));
-    }
-    let namespaces = client.namespaces();
-    let fetch = async |page_token| {
-        let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, ..ListNamespacesRequest::default() };
-        namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
-    };
-    let others = match fetch_all_pages(fetch).await {
-        // A caller that cannot list namespaces has to pass `--namespace`.
-        Err(error) if matches!(error.reason(), Some(Reason::NotFound | Reason::PermissionDenied)) => return Ok(None),
-        result => result?,
-    };
-    for other in others.iter().filter(|other| other.name != current_namespace) {
-        if let Some(key) = find_key_in_namespace(client, &other.name, id).await? {
-            return Ok(Some(key));
-        }
-    }
-    Ok(None)
-}
-
-/// Finds a key by its ID in hexadecimal. `parent` is `namespaces/{ns}`.
-pub(crate) async fn find_key_in_namespace(client: &Client, parent: &str, id: &str) -> Result<Option<Key>, Failure> {
-    let keys = client.keys();
-    let fetch = async |page_token| {
-        let (parent, filter) = (parent.to_owned(), format!("key_id = {id}"));
-        let request = ListKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        keys.list(request).await.map(|page| (page.keys, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?.into_iter().next())
 }
 
 async fn version(client: &Client, key: &str, number: u32) -> Result<Option<KeyVersion>, Failure> {

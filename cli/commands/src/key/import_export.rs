@@ -9,10 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::key_wrap;
 use chancery_client::proto::kms::v1::{
-    Algorithm, ExportKeyVersionRequest, GetKeyRequest, GetPublicKeyRequest, ImportKeyRequest, ImportKeyVersionRequest,
-    KeyFormat, PublicKey, WrappedKey,
+    ExportKeyVersionRequest, GetKeyRequest, GetPublicKeyRequest, ImportKeyRequest, ImportKeyVersionRequest, KeyFormat,
+    WrappedKey,
 };
 use clap::Args;
+use cli_common::input::algorithms::algorithm_name;
+use cli_common::input::values::{parse_version, short_name};
+use cli_common::output::Show;
+use cli_common::{Context, Exit, Failure};
 use crypto::{SecretBytes, pki_file};
 use serde::Serialize;
 use transport::pki_file::PkiFile;
@@ -21,13 +25,8 @@ use types::Reason;
 use types::limits::WRAPPED_KEY_BYTES_MAX;
 
 use super::{CreateArgs, failure_with_versions_hint, newest_version};
-use crate::commands::pending_approval::PendingFile;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::algorithm_name;
-use crate::input::values::{parse_version, short_name};
-use crate::output::Show;
+use crate::shared::keys::check_wrapping_key;
+use crate::shared::pending_approval::PendingFile;
 
 /// IDs of the arguments that configure a new key, and so conflict with `--next-version`.
 const NEW_KEY_ARG_IDS: [&str; 19] = [
@@ -179,7 +178,7 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     }
     if let Some(previous) = previous.filter(|key| key.primary_version != version && key.check_value == check_value) {
         let old = previous.primary_version;
-        crate::output::note(&format!(
+        cli_common::output::note(&format!(
             "warning: v{old} has the same check value; importing the same key material again does not rotate the key"
         ));
     }
@@ -236,22 +235,6 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
     let algorithm = algorithm_name(response.algorithm());
     let (version, check_value) = (response.version, response.check_value);
     context.print(&ExportView { key: name, version, algorithm, format, check_value, wrapped_key, summary })
-}
-
-/// Checks that `key` is a wrapping key. With an ordinary RSA key, any caller allowed to decrypt could read the imported
-/// material.
-pub(crate) fn check_wrapping_key(key: &PublicKey, name: &str) -> Result<(), Failure> {
-    match key.algorithm() {
-        Algorithm::RsaAesKeyWrap3072Sha256 | Algorithm::RsaAesKeyWrap4096Sha256 => Ok(()),
-        other => {
-            let message = format!(
-                "`{name}` is not a wrapping key (its algorithm is {}); nothing was sent",
-                algorithm_name(other)
-            );
-            let hint = "chancery key create NAME --algorithm rsa-aes-key-wrap-3072-sha-256";
-            Err(Failure::new(Exit::Invalid, message).hint(hint))
-        }
-    }
 }
 
 /// Extracts the key from a file and determines its format.

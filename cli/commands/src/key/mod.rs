@@ -2,12 +2,14 @@
 //!
 //! Cryptographic operations are separate commands: `encrypt`, `decrypt` and `crypto`.
 
+mod alias;
 pub(crate) mod apply;
 mod forecast;
 pub(crate) mod identify;
 pub(crate) mod import_export;
+pub(crate) mod manifest;
+mod masking_settings;
 mod public_key;
-pub(crate) mod receipt;
 pub(crate) mod rewrap_status;
 mod suggest_budget;
 mod views;
@@ -20,25 +22,23 @@ use chancery_client::proto::kms::v1::{
     UpdateKeyRequest,
 };
 use clap::{Args, Subcommand};
-use types::{KeyName, Millis, Reason};
-
-use super::key::apply::ApplyArgs;
-use super::key::rewrap_status::RewrapStatusArgs;
-use crate::commands::key::receipt::receipt_text;
-use crate::commands::key::views::{VersionView, next_rotation_suffix};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::{DerivationArg, algorithm_parser, is_rsa, parse_algorithm};
-use crate::input::budget::{self, BudgetArg};
-use crate::input::encryption_context::parse_key_value;
-use crate::input::masking_settings::MaskingSettingsArgs;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::usage_limits::UsageArgs;
-use crate::input::values::{
+use cli_common::input::algorithms::{DerivationArg, algorithm_parser, is_rsa, parse_algorithm};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::usage_limits::UsageArgs;
+use cli_common::input::values::{
     format_minute, from_wire_time, parse_duration, parse_on_off, parse_version, short_name, to_wire_duration,
 };
-use crate::output::note;
+use cli_common::output::note;
+use cli_common::{Context, Exit, Failure};
+use types::{KeyName, Millis, Reason};
+
+use self::apply::ApplyArgs;
+use self::masking_settings::MaskingSettingsArgs;
+use self::rewrap_status::RewrapStatusArgs;
+use self::views::{VersionView, next_rotation_suffix};
+use crate::shared::budget::BudgetArg;
+use crate::shared::destruction_receipt::receipt_text;
+use crate::shared::encryption_context::parse_key_value;
 
 /// Subcommands of `key`.
 #[derive(Subcommand, Debug)]
@@ -95,6 +95,9 @@ pub(crate) enum KeyCommand {
     Import(import_export::ImportArgs),
     /// Export a version of a key created with --exportable, wrapped with a recipient's public key
     Export(import_export::ExportArgs),
+    /// Manage aliases: alternative key names that can be moved to another key
+    #[command(subcommand)]
+    Alias(alias::AliasCommand),
 }
 
 /// Arguments of `key create`.
@@ -306,6 +309,7 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
         KeyCommand::Apply(args) => apply::run(args, context).await,
         KeyCommand::Import(args) => import_export::import(args, context).await,
         KeyCommand::Export(args) => import_export::export(args, context).await,
+        KeyCommand::Alias(command) => return alias::run(command, context).await,
     };
     result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery key list"))
 }

@@ -4,16 +4,15 @@ use std::path::{Path, PathBuf};
 
 use chancery_client::proto::kms::v1::{GetPublicKeyRequest, PublicKey};
 use clap::Args;
+use cli_common::input::algorithms::algorithm_name;
+use cli_common::input::values::{key_display_name, parse_version};
+use cli_common::output::{self, Format, Show};
+use cli_common::{Context, Failure};
 use serde::Serialize;
 use transport::private_file;
 use types::Reason;
 
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::algorithms::algorithm_name;
-use crate::input::encryption_context::DerivationContextArgs;
-use crate::input::values::{key_display_name, parse_version};
-use crate::output::{self, Format, Show};
+use crate::shared::encryption_context::DerivationContextArgs;
 
 /// Arguments of `key public-key`.
 #[derive(Args, Debug)]

@@ -6,17 +6,16 @@ use chancery_client::proto::kms::v1::{
     GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, Purpose, VersionActivity, VersionState,
 };
 use clap::Args;
+use cli_common::input::pagination::{KeyFilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{format_minute, from_wire_time, parse_duration, short_name};
+use cli_common::output::Table;
+use cli_common::output::fields::{or_dash, rfc3339};
+use cli_common::{Context, Failure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use types::{Millis, Time, limits};
 
 use super::fetch_keys;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{KeyFilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{format_minute, from_wire_time, parse_duration, short_name};
-use crate::output::Table;
-use crate::output::fields::{or_dash, rfc3339};
 
 /// Minimum idle time to display. Shorter ones are unreliable, because the usage counts lag by several seconds.
 const IDLE_DISPLAY_MIN: Millis = Millis::from_secs(60);

@@ -1,13 +1,12 @@
 //! `key describe --suggest-budget`: shows plaintext budgets that fit a key's learned baseline.
 
 use chancery_client::proto::security::v1::{BudgetSuggestion, GetBudgetSuggestionRequest};
+use cli_common::input::values::from_wire_duration;
+use cli_common::output::{Table, note};
+use cli_common::{Context, Failure};
 use types::Millis;
 
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::budget::BudgetArg;
-use crate::input::values::from_wire_duration;
-use crate::output::{Table, note};
+use crate::shared::budget::BudgetArg;
 
 /// A shorter history can lack a weekly job.
 const HISTORY_MIN: Millis = Millis::from_days(7);

@@ -1,16 +1,16 @@
 //! Output of keys, key versions and rotation forecasts.
 
 use chancery_client::proto::kms::v1 as kms;
+use cli_common::input::algorithms::{algorithm_name, purpose_description};
+use cli_common::input::values::{format_minute, format_size, from_wire_time, short_name};
+use cli_common::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
+use cli_common::output::{Table, api_json};
 use serde::Serialize;
 use types::Time;
 
-use crate::commands::key::receipt::receipt_text;
-use crate::input::algorithms::{algorithm_name, purpose_description};
-use crate::input::budget::BudgetArg;
-use crate::input::masking_settings::MaskingSettingsArgs;
-use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
-use crate::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
-use crate::output::{Table, api_json};
+use super::masking_settings::MaskingSettingsArgs;
+use crate::shared::budget::BudgetArg;
+use crate::shared::destruction_receipt::receipt_text;
 
 pub(super) fn key_table(keys: &[kms::Key]) -> Table {
     Table::of(["KEY", "ALGORITHM", "VERSION", "STATE", "ROTATION POLICY", "NEXT ROTATION", "CREATED"], keys, |key| {

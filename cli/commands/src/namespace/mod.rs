@@ -10,17 +10,15 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::usage_limits::parse_mib;
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::counted;
+use cli_common::{Context, Exit, Failure};
 use types::{Limit, Millis, NamespaceName, Profile, Reason};
 
-use crate::commands::key::receipt::receipt_text;
-use crate::commands::namespace::views::destruction_status;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::usage_limits::parse_mib;
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::counted;
+use self::views::destruction_status;
+use crate::shared::destruction_receipt::receipt_text;
 
 /// Subcommands of `namespace`.
 #[derive(Subcommand, Debug)]
@@ -130,7 +128,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_rotation_period: Option<Millis>,
     /// DNS suffix that the namespace's entries may use; may be repeated
-    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_dns_name)]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = cli_common::input::values::parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// SPIFFE ID path prefix that the namespace owns in addition to /ns/NAME/, for example /billing; may be repeated
     #[arg(long = "path-prefix", value_name = "PREFIX")]
@@ -174,10 +172,10 @@ pub(crate) struct NamespaceChangeArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_rotation_period: Option<Millis>,
     /// Add a DNS suffix that the namespace's entries may use; may be repeated
-    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_dns_name)]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = cli_common::input::values::parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// Remove this DNS suffix; may be repeated
-    #[arg(long = "remove-dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_dns_name)]
+    #[arg(long = "remove-dns-suffix", value_name = "SUFFIX", value_parser = cli_common::input::values::parse_dns_name)]
     removed: Vec<String>,
     /// Add a SPIFFE ID path prefix that the namespace owns, for example /billing; may be repeated
     #[arg(long = "path-prefix", value_name = "PREFIX")]

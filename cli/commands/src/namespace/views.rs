@@ -1,11 +1,11 @@
 //! Text output of a namespace.
 
 use chancery_client::proto::cluster::v1 as cluster;
+use cli_common::input::values::{format_minute, format_size, from_wire_time, short_name};
+use cli_common::output::Table;
+use cli_common::output::fields::{format_fields, full_time, or_dash, table_duration, table_time};
 
-use crate::commands::key::receipt::receipt_text;
-use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
-use crate::output::Table;
-use crate::output::fields::{format_fields, full_time, or_dash, table_duration, table_time};
+use crate::shared::destruction_receipt::receipt_text;
 
 pub(super) fn namespace_table(namespaces: &[cluster::Namespace]) -> Table {
     let headings = ["NAMESPACE", "STATE", "KEYS", "ENTRIES", "MIN ROTATION PERIOD", "DNS SUFFIXES", "CREATED"];

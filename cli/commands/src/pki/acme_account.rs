@@ -2,15 +2,14 @@
 
 use chancery_client::proto::ca::v1::{AcmeAccount, DeactivateAcmeAccountRequest, ListAcmeAccountsRequest};
 use clap::Subcommand;
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::Table;
+use cli_common::output::fields::{full_time, or_dash};
+use cli_common::{Context, Failure};
 use types::Reason;
 
 use super::acme_key::full_name;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::Table;
-use crate::output::fields::{full_time, or_dash};
 
 /// Subcommands of `pki acme-account`.
 #[derive(Subcommand, Debug)]

@@ -3,15 +3,13 @@
 use chancery_client::Address;
 use chancery_client::proto::ca::v1::{AcmeKey, CreateAcmeKeyRequest, DeleteAcmeKeyRequest, ListAcmeKeysRequest};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_dns_name, parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339};
+use cli_common::output::{Table, api_json};
+use cli_common::{Context, Failure};
 use serde::Serialize;
 use types::{CertificateProfileName, Millis, Reason};
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_dns_name, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{format_fields, full_time, or_dash, rfc3339};
-use crate::output::{Table, api_json};
 
 /// Subcommands of `pki acme-key`.
 #[derive(Subcommand, Debug)]

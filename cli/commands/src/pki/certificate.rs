@@ -7,17 +7,16 @@ use chancery_client::proto::ca::v1::{
     Certificate, GetCertificateRequest, ListCertificatesRequest, RevocationReason, RevokeCertificateRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::{note, printable};
+use cli_common::{Context, Failure};
 use transport::pki_file::PkiFile;
 use types::{Millis, Reason};
 
 use super::files::{print_or_write, to_pem};
 use super::issue;
 use super::views::{CertificateView, certificate_table};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::{note, printable};
 
 /// Subcommands of `pki certificate`.
 #[derive(Subcommand, Debug)]

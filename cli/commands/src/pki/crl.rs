@@ -4,13 +4,11 @@ use std::path::PathBuf;
 
 use chancery_client::proto::ca::v1::GetCrlRequest;
 use clap::Args;
+use cli_common::input::values::{parse_issuer, parse_version};
+use cli_common::output::counted;
+use cli_common::{Context, Failure};
 
 use super::files::{print_or_write, to_pem};
-use super::issuer::parse_issuer;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::parse_version;
-use crate::output::counted;
 
 /// Arguments of `pki crl`.
 #[derive(Args, Debug)]

@@ -5,12 +5,9 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use transport::private_file;
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// Encodes each DER object as a PEM block with `label`.
 pub(super) fn to_pem<'a>(label: &str, objects: impl IntoIterator<Item = &'a Vec<u8>>) -> String {

@@ -10,6 +10,10 @@ use chancery_client::api::Pki;
 use chancery_client::proto::ca::v1::{Certificate, CreateCertificateRequest};
 use chancery_client::{CertificateKey, CertificateKeyType};
 use clap::{ArgGroup, Args};
+use cli_common::input::values::{parse_dns_name, parse_duration, to_wire_duration};
+use cli_common::output::fields::table_time;
+use cli_common::output::{note, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::pki_file::{self, PkiFile};
 use transport::private_file;
@@ -20,12 +24,6 @@ use super::files::{check_output, to_pem, write_public};
 use super::issuer::KeyType;
 use super::profile::profile_name;
 use super::views::CertificateView;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{parse_dns_name, parse_duration, to_wire_duration};
-use crate::output::fields::table_time;
-use crate::output::{note, printable};
 
 /// The certificate, its intermediate CAs, and both together.
 const CERTIFICATE_FILES: [&str; 3] = ["cert.pem", "chain.pem", "fullchain.pem"];

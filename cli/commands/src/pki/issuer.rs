@@ -10,23 +10,21 @@ use chancery_client::proto::ca::v1::{
     UpdateCertificateIssuerRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_duration, parse_issuer, short_name, to_wire_duration};
+use cli_common::output::fields::table_date;
+use cli_common::output::{note, printable};
+use cli_common::{Context, Exit, Failure};
 use transport::pki_file::PkiFile;
-use types::{CertificateIssuerName, Millis, Reason};
+use types::{Millis, Reason};
 
 use super::files::{check_output, print_or_write, to_pem, write_public};
 use super::issuer_import::ImportArgs;
 use super::views::{CertificateIssuerView, issuer_table};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::table_date;
-use crate::output::{note, printable};
 
 /// Subcommands of `pki issuer`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum IdentityProviderCommand {
+pub(crate) enum IssuerCommand {
     /// Create an issuer, and print the certificate request (CSR) for your company's CA to sign; or, with
     /// --private-key, import an existing CA
     Create(CreateArgs),
@@ -151,26 +149,21 @@ pub(crate) enum KeyType {
     Rsa4096,
 }
 
-/// Parses an issuer's short or full name into the full name.
-pub(crate) fn parse_issuer(text: &str) -> Result<String, String> {
-    parse_cluster_scoped_name(text, "certificateIssuers", CertificateIssuerName::parse)
-}
-
 /// Runs a `pki issuer` subcommand.
-pub(super) async fn run(command: IdentityProviderCommand, context: &Context) -> Result<(), Failure> {
+pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let generates_key = matches!(command, IdentityProviderCommand::Create(_) | IdentityProviderCommand::Renew { .. });
+    let generates_key = matches!(command, IssuerCommand::Create(_) | IssuerCommand::Renew { .. });
     let pki = if generates_key { client.with_timeout(context.rsa_timeout()) } else { client }.pki();
     let result = match command {
-        IdentityProviderCommand::Create(args) => create(args, &pki, context).await,
-        IdentityProviderCommand::Renew { issuer, key } => renew(issuer.name, &key, &pki, context).await,
-        IdentityProviderCommand::Import { issuer, file } => import(issuer.name, &file, &pki, context).await,
-        IdentityProviderCommand::Update(args) => update(args, &pki, context).await,
-        IdentityProviderCommand::Csr(args) => print_csr(args, &pki, context).await,
-        IdentityProviderCommand::Chain(args) => print_chain(args, &pki, context).await,
-        IdentityProviderCommand::List(args) => list(&args, &pki, context).await,
-        IdentityProviderCommand::Describe(NameArg { name }) => describe(name, &pki, context).await,
-        IdentityProviderCommand::Delete { issuer, force } => delete(issuer.name, force, &pki, context).await,
+        IssuerCommand::Create(args) => create(args, &pki, context).await,
+        IssuerCommand::Renew { issuer, key } => renew(issuer.name, &key, &pki, context).await,
+        IssuerCommand::Import { issuer, file } => import(issuer.name, &file, &pki, context).await,
+        IssuerCommand::Update(args) => update(args, &pki, context).await,
+        IssuerCommand::Csr(args) => print_csr(args, &pki, context).await,
+        IssuerCommand::Chain(args) => print_chain(args, &pki, context).await,
+        IssuerCommand::List(args) => list(&args, &pki, context).await,
+        IssuerCommand::Describe(NameArg { name }) => describe(name, &pki, context).await,
+        IssuerCommand::Delete { issuer, force } => delete(issuer.name, force, &pki, context).await,
     };
     result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery pki issuer list"))
 }

@@ -6,15 +6,13 @@ use chancery_client::proto::ca::v1::{ImportedCa, IssuerKeyType};
 use chancery_client::proto::kms::v1::{GetPublicKeyRequest, KeyFormat, WrappedKey};
 use chancery_client::{CertificateKeyType, key_wrap};
 use clap::Args;
+use cli_common::{Context, Exit, Failure};
 use transport::pki_file::PkiFile;
 use types::Reason;
 
 use super::issue::detect_key_type;
 use super::issuer::read_chain_file;
-use crate::commands::key::import_export::check_wrapping_key;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::shared::keys::check_wrapping_key;
 
 /// The files of an existing CA.
 #[derive(Args, Debug)]

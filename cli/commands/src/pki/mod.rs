@@ -12,16 +12,14 @@ mod profile;
 mod views;
 
 use clap::Subcommand;
-
-use crate::context::Context;
-use crate::failure::Failure;
+use cli_common::{Context, Failure};
 
 /// Subcommands of `pki`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum PkiCommand {
     /// Manage certificate issuers: the CAs, usually under your company's root, that sign ordinary certificates
     #[command(subcommand)]
-    Issuer(issuer::IdentityProviderCommand),
+    Issuer(issuer::IssuerCommand),
     /// Manage profiles, which say what certificates a namespace may get from an issuer
     #[command(subcommand)]
     Profile(profile::ProfileCommand),

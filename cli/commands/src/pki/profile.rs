@@ -6,15 +6,14 @@ use chancery_client::proto::ca::v1::{
     ListCertificateProfilesRequest, PkiProfile, SetCertificateProfileRequest,
 };
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{
+    parse_dns_name, parse_duration, parse_issuer, parse_lowercase, short_name, to_wire_duration,
+};
+use cli_common::{Context, Exit, Failure};
 use types::{CertificateProfileName, Millis, Reason};
 
-use super::issuer::parse_issuer;
 use super::views::{profile_table, profile_text};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_dns_name, parse_duration, parse_lowercase, short_name, to_wire_duration};
 
 /// The options of `pki profile update`, of which it needs at least one.
 const UPDATE_FLAGS: [&str; 18] = [

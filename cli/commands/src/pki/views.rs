@@ -3,15 +3,15 @@
 use chancery_client::proto::ca::v1::{
     Certificate, CertificateIssuer, CertificateIssuerVersion, IssuerKeyType, PkiProfile,
 };
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{
+    enum_name, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time, yes_no,
+};
+use cli_common::output::{Show, Table};
 use prost_types::{Duration, Timestamp};
 use serde::{Serialize, Serializer};
 
 use super::files::to_pem;
-use crate::input::values::short_name;
-use crate::output::fields::{
-    enum_name, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time, yes_no,
-};
-use crate::output::{Show, Table};
 
 /// Output form of a `CertificateIssuer`.
 #[derive(Serialize)]
@@ -265,7 +265,7 @@ fn key_type_name(key_type: IssuerKeyType) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::tests::assert_fields_filterable;
+    use crate::tests::assert_fields_filterable;
 
     #[test]
     fn output_fields_are_filterable() {

@@ -6,6 +6,10 @@ use chancery_client::Client;
 use chancery_client::proto::access::v1::Policy;
 use chancery_client::proto::cluster::v1::ListBindingsRequest;
 use clap::Args;
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{format_date, from_wire_time, namespace_of, now, parse_rfc3339};
+use cli_common::output::{Show, printable};
+use cli_common::{Context, Failure};
 use policy::{Resource, hypothetical};
 use serde::Serialize;
 use types::shell::shell_quote;
@@ -14,11 +18,6 @@ use types::{Action, Binding, Millis, Principal, Role, Scope, Time};
 use super::history::{History, LimitArgs};
 use super::replay::{Replayed, replay};
 use super::stored::{self, ParentArgs, parent_flag};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{format_date, from_wire_time, namespace_of, now, parse_rfc3339};
-use crate::output::{Show, printable};
 
 /// How long after it was applied a policy without `@review_by` is due for review.
 const REVIEW_PERIOD: Millis = Millis::from_days(90);
@@ -332,7 +331,7 @@ mod tests {
 
     use super::super::history::Call;
     use super::*;
-    use crate::input::values::to_wire_time;
+    use cli_common::input::values::to_wire_time;
 
     /// 2027-01-15.
     const NOW: Time = Time(1_800_000_000_000);

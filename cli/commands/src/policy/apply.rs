@@ -5,15 +5,14 @@ use std::path::PathBuf;
 use chancery_client::Client;
 use chancery_client::proto::access::v1::{ApplyPoliciesRequest, Policy, PolicyChanges};
 use clap::Args;
+use cli_common::input::values::short_name;
+use cli_common::{Context, Failure};
 use policy::Document;
 use serde::Serialize;
 use types::{PolicyName, Reason, Scope};
 
 use super::files::Files;
 use super::stored::{self, ParentArgs};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::short_name;
 
 /// Arguments of `policy apply`.
 #[derive(Args, Debug)]

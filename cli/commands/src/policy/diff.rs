@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use cli_common::output::{Show, Table, counted, note, printable};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 
 use super::apply::Plan;
@@ -11,10 +13,6 @@ use super::files::Files;
 use super::history::{History, LimitArgs};
 use super::replay::{Replayed, replay};
 use super::stored::{self, ParentArgs};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, Table, counted, note, printable};
 
 /// Arguments of `policy diff`.
 #[derive(Args, Debug)]

@@ -5,19 +5,17 @@ use std::collections::BTreeMap;
 use chancery_client::Client;
 use chancery_client::proto::access::v1::{ContextAttribute, EvaluatePoliciesRequest, HypotheticalRequest};
 use clap::Args;
+use cli_common::input::algorithms::algorithm_parser;
+use cli_common::input::values::{parse_rfc3339, short_name, to_wire_time};
+use cli_common::output::fields::{format_fields, or_dash};
+use cli_common::output::{Show, note};
+use cli_common::{Context, Exit, Failure};
 use policy::hypothetical::{self, Attribute};
 use serde::Serialize;
 use types::{Action, GroupName, NamespaceName, Principal, Scope, Time};
 
 use super::stored;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::algorithm_parser;
-use crate::input::encryption_context::parse_key_value;
-use crate::input::values::{parse_rfc3339, short_name, to_wire_time};
-use crate::output::fields::{format_fields, or_dash};
-use crate::output::{Show, note};
+use crate::shared::encryption_context::parse_key_value;
 
 /// Arguments of `policy explain`.
 #[derive(Args, Debug)]

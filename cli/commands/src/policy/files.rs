@@ -5,16 +5,14 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use cli_common::output::{note, printable};
+use cli_common::{Context, Exit, Failure};
 use policy::{Diagnostic, Document};
 use types::limits::POLICY_BYTES_MAX;
 use types::{PolicyName, Scope};
 
 use super::report::{Check, JunitArgs, Report};
 use super::stored::ParentArgs;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{note, printable};
 
 const POLICY_SUFFIX: &str = ".cedar";
 const TEST_SUFFIX: &str = ".test.yaml";

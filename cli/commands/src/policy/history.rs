@@ -6,16 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::{Gap, ListRecordsRequest, Record, SearchRequest};
 use clap::Args;
+use cli_common::input::pagination::PAGE_SIZE;
+use cli_common::input::values::{from_wire_time, now, parse_past_time, to_wire_time};
+use cli_common::{Exit, Failure};
 use policy::RecordedContext;
 use policy::hypothetical::{self, Attribute};
 use types::action::ActionKind;
 use types::limits::TRAFFIC_TEXT_BYTES_MAX;
 use types::{Action, Binding, NodeId, Principal, Reason, Role, Scope, Time};
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::PAGE_SIZE;
-use crate::input::values::{from_wire_time, now, parse_past_time, to_wire_time};
 
 /// The `--limit` option.
 #[derive(Args, Debug)]
@@ -156,7 +154,7 @@ impl History {
             };
             let namespace = match resource {
                 // The record of traffic to a service under a path prefix names its namespace.
-                policy::Resource::Service(_, None) => crate::input::values::namespace_of(&record.resource),
+                policy::Resource::Service(_, None) => cli_common::input::values::namespace_of(&record.resource),
                 other => other.namespace(),
             };
             if *parent == Scope::Cluster || namespace.as_ref() == parent.namespace() {

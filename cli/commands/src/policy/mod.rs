@@ -13,10 +13,9 @@ mod stored;
 mod test_files;
 
 use clap::Subcommand;
+use cli_common::{Context, Failure};
 
 use self::stored::ParentArgs;
-use crate::context::Context;
-use crate::failure::Failure;
 
 /// Subcommands of `policy`.
 #[derive(Subcommand, Debug)]

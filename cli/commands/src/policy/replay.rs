@@ -4,14 +4,13 @@ use chancery_client::Client;
 use chancery_client::proto::access::v1::{
     ContextAttribute, EvaluatePoliciesRequest, Evaluation, HypotheticalRequest, PolicyChanges,
 };
+use cli_common::input::values::to_wire_time;
+use cli_common::{Exit, Failure};
 use prost::Message as _;
 use types::limits::{BATCH_ITEMS_MAX, REQUEST_BYTES_MAX};
 use types::{Scope, Time};
 
 use super::history::{Call, History};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::to_wire_time;
 
 /// The result for `count` requests that differ in nothing that the policies read.
 #[derive(Debug)]

@@ -3,11 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use cli_common::output::{Show, printable};
+use cli_common::{Context, Failure};
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{Show, printable};
 
 /// The `--junit` option.
 #[derive(Args, Debug)]

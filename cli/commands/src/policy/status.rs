@@ -8,17 +8,15 @@ use std::time::{Duration, Instant};
 use chancery_client::proto::access::v1::{AgentPolicyStatus, GetPolicyStatusRequest};
 use chancery_client::{Client, Error};
 use clap::Args;
+use cli_common::context::all_nodes::Nodes;
+use cli_common::failure::node_error_message;
+use cli_common::input::pagination::PAGE_SIZE;
+use cli_common::input::values::parse_duration;
+use cli_common::output::{Show, Table};
+use cli_common::{Context, Exit, Failure};
 use futures::future::join_all;
 use serde::Serialize;
 use types::{Millis, Reason};
-
-use crate::context::Context;
-use crate::context::all_nodes::Nodes;
-use crate::exit::Exit;
-use crate::failure::{Failure, node_error_message};
-use crate::input::pagination::PAGE_SIZE;
-use crate::input::values::parse_duration;
-use crate::output::{Show, Table};
 
 /// Delay between two checks of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

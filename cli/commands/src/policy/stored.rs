@@ -3,16 +3,13 @@
 use chancery_client::Client;
 use chancery_client::proto::access::v1::{ListPoliciesRequest, ListPoliciesResponse, Policy};
 use clap::Args;
+use cli_common::input::values::{namespace_of, short_name};
+use cli_common::output::fields::table_time;
+use cli_common::output::{Format, Table, api_json, note, printable};
+use cli_common::{Context, Exit, Failure};
 use policy::{Document, Statement};
 use serde::Serialize;
 use types::{PolicyName, Reason, Role, Scope};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{namespace_of, short_name};
-use crate::output::fields::table_time;
-use crate::output::{Format, Table, api_json, note, printable};
 
 /// Selects whose policies a command works on.
 #[derive(Args, Debug)]

@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use cli_common::input::algorithms::{algorithm_name, parse_algorithm};
+use cli_common::input::text_file::read_manifest;
+use cli_common::input::values::now;
+use cli_common::{Context, Exit, Failure};
 use policy::hypothetical::{self, Attribute};
 use policy::{Authorizer, Decision, PolicySet, Request, Resource};
 use serde::Deserialize;
@@ -16,13 +20,7 @@ use super::explain::{qualify_resource, take_time};
 use super::files::Files;
 use super::report::{Check, JunitArgs, Report};
 use super::stored::ParentArgs;
-use crate::commands::apply::read_manifest;
-use crate::commands::role::parse_role;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::{algorithm_name, parse_algorithm};
-use crate::input::values::now;
+use crate::shared::roles::parse_role;
 
 /// Arguments of `policy test`.
 #[derive(Args, Debug)]
@@ -242,7 +240,7 @@ mod tests {
 
     #[test]
     fn example_policies_pass_their_tests() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/policies");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/policies");
         let (cluster, own) = ([dir.join("cluster")], [dir.join("pay")]);
         for checks in [
             check_all(&cluster, &[], &Scope::Cluster, &pay()),

@@ -2,16 +2,14 @@
 
 use chancery_client::proto::kms::v1::{CreateHoldRequest, DeleteHoldRequest, Hold, ListHoldsRequest};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::Table;
+use cli_common::output::fields::full_time;
+use cli_common::{Context, Exit, Failure};
 use types::{HoldName, Reason};
 
-use crate::commands::subject::ids::lookup;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::Table;
-use crate::output::fields::full_time;
+use super::subject::ids::lookup;
 
 /// Subcommands of `hold`.
 #[derive(Subcommand, Debug)]

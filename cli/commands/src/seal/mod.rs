@@ -14,19 +14,18 @@ use chancery_client::proto::cluster::v1::{
 };
 use chancery_client::{Address, Client, Error};
 use clap::{Args, Subcommand};
+use cli_common::admin_socket::admin_channel;
+use cli_common::failure::node_error_message;
+use cli_common::input::passphrase;
+use cli_common::output::fields::NodeName;
+use cli_common::output::{Format, Show as _, Table, note};
+use cli_common::{Context, Exit, Failure};
 use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 use types::{NodeId, Reason};
 
-use super::init::admin_channel;
-use super::seal::root_key::{RekeyArgs, RotateRootKeyArgs};
-use super::seal::slots::{AddArgs, DeleteArgs};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::{Failure, node_error_message};
-use crate::input::passphrase;
-use crate::output::fields::NodeName;
-use crate::output::{Format, Show as _, Table, note};
+use self::root_key::{RekeyArgs, RotateRootKeyArgs};
+use self::slots::{AddArgs, DeleteArgs};
 
 /// The error for a sealed node that is missing from the cached trust document, and so cannot be unsealed remotely.
 const UNVERIFIED_NODE_ERROR: &str = "sealed, and its key is not in the locally cached trust document: unseal another node first, or run \

@@ -4,15 +4,13 @@ use chancery_client::proto::cluster::v1::{
     ApproveUnsealRequest, CancelUnsealGrantRequest, GetStatusRequest, SetPeerUnsealRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::values::parse_node_id;
+use cli_common::output::Show;
+use cli_common::output::fields::{NodeName, rfc3339};
+use cli_common::{Context, Failure};
 use serde::Serialize;
 use serde_json::json;
 use types::{NodeId, Reason};
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::parse_node_id;
-use crate::output::Show;
-use crate::output::fields::{NodeName, rfc3339};
 
 /// Subcommands of `seal peer-unseal`.
 #[derive(Subcommand, Clone, Copy, Debug)]

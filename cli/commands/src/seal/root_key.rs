@@ -8,19 +8,17 @@ use chancery_client::proto::cluster::v1::{
     CancelRootKeyRotationRequest, GetRootKeyRequest, RootKey, RotateRootKeyRequest, ShamirSeal,
 };
 use clap::Args;
+use cli_common::input::values::parse_duration;
+use cli_common::output::fields::{NodeName, rfc3339};
+use cli_common::output::{Format, Show, note};
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use prost::Message as _;
 use serde::Serialize;
 use transport::{private_file, seal_shares};
 use types::{ClusterId, Millis, Reason};
 
-use crate::commands::pending_approval::PendingFile;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::parse_duration;
-use crate::output::fields::{NodeName, rfc3339};
-use crate::output::{Format, Show, note};
+use crate::shared::pending_approval::PendingFile;
 
 /// Interval between polls of the rotation's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

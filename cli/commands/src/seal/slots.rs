@@ -9,18 +9,16 @@ use chancery_client::proto::cluster::v1::{
     AddSealRequest, AwsKmsSeal, DeleteSealRequest, FileSeal, PassphraseSeal, Pkcs11Seal,
 };
 use clap::{Args, ValueEnum};
+use cli_common::context::all_nodes::{Nodes, ReachedNode};
+use cli_common::input::{passphrase, values};
+use cli_common::output::{Format, note};
+use cli_common::{Context, Exit, Failure};
 use prost::Message as _;
 use types::NodeId;
 use types::limits::SEAL_SHARES_MAX;
 
 use super::root_key::generate_shares;
 use super::{NodeSealView, print_results};
-use crate::context::Context;
-use crate::context::all_nodes::{Nodes, ReachedNode};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::{passphrase, values};
-use crate::output::{Format, note};
 
 /// Arguments of `seal add`.
 #[derive(Args, Debug)]

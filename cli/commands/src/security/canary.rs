@@ -3,15 +3,13 @@
 use chancery_client::proto::kms::v1::CreateKeyRequest;
 use chancery_client::proto::security::v1::{Canary, CreateCanaryRequest, DeleteCanaryRequest, ListCanariesRequest};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::Table;
+use cli_common::output::fields::full_time;
+use cli_common::{Context, Failure};
 use serde_json::json;
 use types::Reason;
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::Table;
-use crate::output::fields::full_time;
 
 /// Subcommands of `security canary`.
 #[derive(Subcommand, Debug)]

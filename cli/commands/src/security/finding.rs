@@ -5,16 +5,15 @@ use chancery_client::proto::security::v1::{
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{from_wire_time, now, short_name};
+use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
+use cli_common::output::{Table, counted, printable};
+use cli_common::{Context, Failure};
 use types::detection::{Severity, Verdict};
 use types::{Millis, Reason};
 
 use super::response::steps_text;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{from_wire_time, now, short_name};
-use crate::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
-use crate::output::{Table, counted, printable};
 
 /// How many values of a chart `security finding describe` shows as text.
 const CHART_VALUES_SHOWN: usize = 10;

@@ -5,15 +5,13 @@ use chancery_client::proto::ca::v1::{
     Revocation, RevokeSvidsRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::output::fields::table_time;
+use cli_common::output::{Table, note};
+use cli_common::{Context, Exit, Failure};
 use types::Reason;
 
-use super::entry::unregistered;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::table_time;
-use crate::output::{Table, note};
+use crate::shared::unregistered;
 
 /// Subcommands of `identity`.
 #[derive(Subcommand, Debug)]

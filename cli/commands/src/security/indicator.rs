@@ -6,16 +6,14 @@ use chancery_client::proto::security::v1::{
     DeleteIndicatorListRequest, IndicatorList, ListIndicatorListsRequest, SetIndicatorListRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_cluster_scoped_name, short_name};
+use cli_common::output::fields::full_time;
+use cli_common::output::{Table, counted};
+use cli_common::{Context, Exit, Failure};
 use types::{IndicatorListName, Reason};
 
 use super::read_text;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_cluster_scoped_name, short_name};
-use crate::output::fields::full_time;
-use crate::output::{Table, counted};
 
 const LIST_HINT: &str = "chancery security indicator list";
 

@@ -1,9 +1,15 @@
-//! `chancery security`: configures what the detectors look for, and replays past events.
+//! `chancery security`: shows findings, contains identities, configures the detectors and checks compliance.
 
 mod canary;
+mod compliance;
+mod finding;
+mod identity;
 mod indicator;
 mod replay;
+mod response;
+mod risk;
 mod rule;
+mod status;
 mod validate;
 mod window;
 
@@ -11,17 +17,32 @@ use std::path::Path;
 
 use chancery_client::proto::security::v1::{GetSecuritySettingsRequest, UpdateSecuritySettingsRequest};
 use clap::{Args, Subcommand};
+use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{format_fields, json_duration, or_dash, table_duration};
+use cli_common::{Context, Failure};
 use serde_json::json;
 use types::{Millis, RuleName};
 
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{format_fields, json_duration, or_dash, table_duration};
-
-/// Subcommands of `detect`.
+/// Subcommands of `security`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum DetectCommand {
+pub(crate) enum SecurityCommand {
+    #[command(flatten)]
+    Overview(status::OverviewCommand),
+    /// List, describe and resolve what the detectors found
+    #[command(subcommand)]
+    Finding(finding::FindingCommand),
+    /// List and undo automated responses to findings, and turn their enforcement on or off
+    #[command(subcommand)]
+    Response(response::ResponseCommand),
+    /// Quarantine, release or revoke workload identities
+    #[command(subcommand)]
+    Identity(identity::IdentityCommand),
+    /// Check and report on PCI DSS, HIPAA, GDPR and NIST SP 800-53
+    #[command(subcommand)]
+    Compliance(compliance::ComplianceCommand),
+    /// Set risk levels, and show what identity providers have reported about their users
+    #[command(subcommand)]
+    Risk(risk::RiskCommand),
     /// Manage Sigma rules, and turn shipped rules on and off
     #[command(subcommand)]
     Rule(rule::RuleCommand),
@@ -51,15 +72,21 @@ pub(crate) struct SettingsArgs {
     learning_period: Option<Millis>,
 }
 
-/// Runs a `detect` subcommand.
-pub(crate) async fn run(command: DetectCommand, context: &Context) -> Result<(), Failure> {
+/// Runs a `security` subcommand.
+pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(), Failure> {
     match command {
-        DetectCommand::Rule(command) => rule::run(command, context).await,
-        DetectCommand::Indicator(command) => indicator::run(command, context).await,
-        DetectCommand::Canary(command) => canary::run(command, context).await,
-        DetectCommand::Window(command) => window::run(command, context).await,
-        DetectCommand::Settings(args) => settings(args, context).await,
-        DetectCommand::Replay(args) => replay::run(&args, context).await,
+        SecurityCommand::Overview(command) => status::run(command, context).await,
+        SecurityCommand::Identity(command) => identity::run(command, context).await,
+        SecurityCommand::Risk(command) => risk::run(command, context).await,
+        SecurityCommand::Response(command) => response::run(command, context).await,
+        SecurityCommand::Compliance(command) => compliance::run(command, context).await,
+        SecurityCommand::Finding(command) => finding::run(command, context).await,
+        SecurityCommand::Rule(command) => rule::run(command, context).await,
+        SecurityCommand::Indicator(command) => indicator::run(command, context).await,
+        SecurityCommand::Canary(command) => canary::run(command, context).await,
+        SecurityCommand::Window(command) => window::run(command, context).await,
+        SecurityCommand::Settings(args) => settings(args, context).await,
+        SecurityCommand::Replay(args) => replay::run(&args, context).await,
     }
 }
 

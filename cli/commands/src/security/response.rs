@@ -5,16 +5,13 @@ use chancery_client::proto::security::v1::{
     UpdateSecuritySettingsRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
+use cli_common::output::{Table, printable};
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use types::{Millis, Time};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
-use crate::output::{Table, printable};
 
 /// Without `--all`, `security response list` shows monitored and skipped responses for this long.
 const RECENT: Millis = Millis::from_hours(24);

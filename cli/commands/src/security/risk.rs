@@ -2,13 +2,12 @@
 
 use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, SignalRecord};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::output::fields::{table_time, yes_no};
+use cli_common::output::{Table, note};
+use cli_common::{Context, Failure};
 
-use super::entry::unregistered;
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::{table_time, yes_no};
-use crate::output::{Table, note};
+use crate::shared::unregistered;
 
 /// Subcommands of `risk`.
 #[derive(Subcommand, Debug)]

@@ -6,17 +6,15 @@ use chancery_client::proto::security::v1::{
     DeleteRuleRequest, ListRulesRequest, Rule, SetRuleRequest, UpdateSecuritySettingsRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{format_fields, or_dash};
+use cli_common::output::{Table, counted, note, printable};
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use types::Reason;
 
 use super::{parse_rule_name, read_text, validate};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::fields::{format_fields, or_dash};
-use crate::output::{Table, counted, note, printable};
 
 const LIST_HINT: &str = "chancery security rule list";
 

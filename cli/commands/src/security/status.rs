@@ -1,22 +1,17 @@
-//! `chancery security`: shows the seven security metrics and the service graph.
+//! `chancery security status` and `security graph`: show the seven security metrics and the service graph.
 
 use chancery_client::proto::security::v1 as wire;
 use clap::{Args, Subcommand};
-use prost_types::Timestamp;
-use serde::Serialize;
-use serde_json::{Value, json};
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::fields::{format_fields, json_duration, rfc3339, table_duration, table_time};
-use crate::output::{Table, counted, note, printable};
+use cli_common::output::fields::{format_fields, json_duration, rfc3339, table_duration, table_time};
+use cli_common::output::{Table, counted, note, printable};
+use cli_common::{Context, Failure};
 
 /// Shown in place of a metric that cannot be computed yet.
 const NO_DATA: &str = "no data";
 
-/// Subcommands of `security`.
+/// Subcommands of `security` that give an overview.
 #[derive(Subcommand, Debug)]
-pub(crate) enum SecurityCommand {
+pub(crate) enum OverviewCommand {
     /// Show the seven security metrics with their targets, and the health of the detector
     Status,
     /// Show which identities called which services and used which keys in the last 24 hours
@@ -34,15 +29,15 @@ pub(crate) struct GraphArgs {
     limit: i32,
 }
 
-/// Runs a `security` subcommand.
-pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(), Failure> {
+/// Runs `security status` or `security graph`.
+pub(crate) async fn run(command: OverviewCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     match command {
-        SecurityCommand::Status => {
+        OverviewCommand::Status => {
             let status = client.security().status(wire::GetSecurityStatusRequest {}).await?;
             context.print_as(&status_json(&status), &status_text(&status))
         }
-        SecurityCommand::Graph(GraphArgs { limit }) => {
+        OverviewCommand::Graph(GraphArgs { limit }) => {
             let parent = context.explicit_parent();
             let graph =
                 client.security().service_graph(wire::GetServiceGraphRequest { parent, max_edges: limit }).await?;

@@ -5,16 +5,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use cli_common::output::{Table, note, printable};
+use cli_common::{Context, Exit, Failure};
 use detect::rules::{CheckedRule, RuleInfo};
 use serde::Serialize;
 use types::detection::{ResponseStep, Severity};
 use types::limits::{NAME_BYTES_MAX, RULE_BYTES_MAX};
 use types::{NameError, RuleName};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Table, note, printable};
 
 /// Arguments of `security rule validate`.
 #[derive(Args, Debug)]

@@ -2,18 +2,17 @@
 
 use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequest, ListWindowsRequest, Window};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{
+    parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
+};
+use cli_common::output::Table;
+use cli_common::output::fields::{full_time, or_dash};
+use cli_common::{Context, Failure};
 use types::detection::WindowKind;
 use types::{Millis, Reason, Time, WindowName};
 
 use super::{parse_rule_name, short_names};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{
-    parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
-};
-use crate::output::Table;
-use crate::output::fields::{full_time, or_dash};
 
 /// Subcommands of `security window`.
 #[derive(Subcommand, Debug)]

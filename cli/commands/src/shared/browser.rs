@@ -2,9 +2,8 @@
 
 use std::process::Stdio;
 
+use cli_common::output::note;
 use url::Url;
-
-use crate::output::note;
 
 /// Opens `url` with `$BROWSER` or the system's default. The caller must check its scheme, because some start other
 /// programs.

@@ -1,10 +1,9 @@
 //! The value of `--budget`, and its conversion to and from the API's message.
 
 use chancery_client::proto::kms::v1 as wire;
+use cli_common::input::values::{from_wire_duration, to_wire_duration};
 use serde::Deserialize;
 use types::{Budget, Millis, Refusal};
-
-use crate::input::values::{from_wire_duration, to_wire_duration};
 
 /// A plaintext budget such as `1000/1h`, or `none`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]

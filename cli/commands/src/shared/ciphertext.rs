@@ -5,17 +5,18 @@ use std::path::Path;
 
 use chancery_client::Client;
 use chancery_client::envelope::{AssociatedData, EnvelopeError, HEADER_BYTES, Header};
+use cli_common::Failure;
+use cli_common::input::values::{decode_base64, namespace_of, short_name};
+use cli_common::output::write_bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, DuplexStream};
+use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use types::{Reason, Refusal};
 
-use super::encrypt::{IoArgs, read_failure};
-use crate::commands::key::identify::find_key;
-use crate::commands::masking::output::Output;
-use crate::failure::Failure;
-use crate::input::encryption_context::DECRYPT_HINT;
-use crate::input::values::{decode_base64, namespace_of, short_name};
-use crate::input::{armor, vault_text};
-use crate::output::write_bytes;
+use super::data_io::{IoArgs, read_failure};
+use super::encryption_context::DECRYPT_HINT;
+use super::keys::find_key;
+use super::staged_output::Output;
+use super::{armor, vault_text};
 
 /// How much of the input is read to tell its form and find its header.
 const START_BYTES: u64 = 4_096;
@@ -179,3 +180,6 @@ pub(crate) fn damaged() -> Failure {
 fn invalid(message: &str) -> Failure {
     EnvelopeError::Refused(Refusal::new(Reason::InvalidCiphertext, message)).into()
 }
+
+/// Maximum length of a ciphertext that a node decrypts: header, plaintext and tag.
+pub(crate) const UNARY_BYTES_MAX: usize = HEADER_BYTES + UNARY_PLAINTEXT_BYTES_MAX + 16;

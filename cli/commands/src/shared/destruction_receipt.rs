@@ -1,8 +1,7 @@
 //! Text output of a destruction receipt: which nodes have erased the key material, and where copies may remain.
 
 use chancery_client::proto::kms::v1 as kms;
-
-use crate::output::fields::{NodeName, table_time};
+use cli_common::output::fields::{NodeName, table_time};
 
 /// Formats a receipt, with one line for each node.
 pub(crate) fn receipt_text(wire: &kms::DestructionReceipt) -> String {

@@ -5,12 +5,10 @@ use std::path::PathBuf;
 
 use chancery_client::envelope::AssociatedData;
 use clap::Args;
+use cli_common::input::values::decode_base64;
+use cli_common::{Exit, Failure};
 use types::NamespaceName;
 use types::limits::AAD_BYTES_MAX;
-
-use super::values::decode_base64;
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// Hint printed when decryption fails.
 pub(crate) const DECRYPT_HINT: &str = "pass the key's `--namespace` and the same `--context` that was used to encrypt";

@@ -6,10 +6,9 @@
 use std::path::PathBuf;
 
 use chancery_client::Error;
+use cli_common::Failure;
 use transport::private_file;
 use types::Reason;
-
-use crate::failure::Failure;
 
 /// The file that holds the saved part of one request.
 pub(crate) struct PendingFile(pub(crate) PathBuf);

@@ -9,29 +9,28 @@ use audit::note::NoteVerifier;
 use audit::{Checkpoint, Chunk, Frontier, Gap, Head, LogName};
 use chancery_client::proto::audit::v1::{GetHeadsRequest, GetHeadsResponse, ReadLeavesRequest};
 use chancery_client::{Client, Error};
-
-use crate::exit::Exit;
-use crate::failure::Failure;
+use cli_common::output::note;
+use cli_common::{Exit, Failure};
 
 /// Maximum size of a file with a signed note or a key.
 const NOTE_BYTES_MAX: u64 = types::limits::MESSAGE_BYTES_MAX as u64;
 
 /// A node's `GetHeads` response, with its verified manifest.
 pub(crate) struct Heads {
-    pub(super) response: GetHeadsResponse,
-    pub(super) key: NoteVerifier,
+    pub(crate) response: GetHeadsResponse,
+    pub(crate) key: NoteVerifier,
     pub(crate) manifest: Manifest,
 }
 
 /// A head from a checkpoint or manifest that the user saved earlier.
-pub(super) struct SavedHead {
-    pub(super) file: String,
-    pub(super) head: Head,
+pub(crate) struct SavedHead {
+    pub(crate) file: String,
+    pub(crate) head: Head,
 }
 
 impl Heads {
     /// Requests heads that cover all records written so far on the reachable nodes.
-    pub(super) async fn request(node: &Client) -> Result<GetHeadsResponse, Error> {
+    pub(crate) async fn request(node: &Client) -> Result<GetHeadsResponse, Error> {
         node.audit().get_heads(GetHeadsRequest { catch_up: true }).await
     }
 
@@ -41,7 +40,7 @@ impl Heads {
     }
 
     /// Verifies the manifest with the key in the same response, which TLS authenticates.
-    pub(super) fn open(response: GetHeadsResponse) -> Result<Self, Failure> {
+    pub(crate) fn open(response: GetHeadsResponse) -> Result<Self, Failure> {
         let invalid = |reason: String| Failure::new(Exit::Unverified, format!("the node's manifest: {reason}"));
         let key = response.public_key.parse::<NoteVerifier>().map_err(|error| invalid(error.to_string()))?;
         let manifest = open_manifest(&response.manifest, &key).map_err(invalid)?;
@@ -49,12 +48,12 @@ impl Heads {
     }
 
     /// Returns the committed head of `log` and its signed checkpoint.
-    pub(super) fn checkpoint(&self, log: LogName) -> Result<(Head, String), Failure> {
+    pub(crate) fn checkpoint(&self, log: LogName) -> Result<(Head, String), Failure> {
         self.checkpoint_covering(log, u64::MAX)
     }
 
     /// Like [`Heads::checkpoint`], but returns the head before the next gap if one follows record `index`.
-    pub(super) fn checkpoint_covering(&self, log: LogName, index: u64) -> Result<(Head, String), Failure> {
+    pub(crate) fn checkpoint_covering(&self, log: LogName, index: u64) -> Result<(Head, String), Failure> {
         let Some(part) = self.manifest.parts().into_iter().rfind(|part| part.head.log == log && part.start <= index)
         else {
             let message = format!("the cluster has no audit log `{log}`");
@@ -64,7 +63,7 @@ impl Heads {
     }
 
     /// Returns the signed checkpoint of a part of the manifest.
-    pub(super) fn signed_checkpoint(&self, Part { name, head, .. }: &Part) -> Result<String, Failure> {
+    pub(crate) fn signed_checkpoint(&self, Part { name, head, .. }: &Part) -> Result<String, Failure> {
         match self.response.checkpoints.get(name) {
             Some(note) if open_checkpoint(note, &self.key) == Ok(*head) => Ok(note.clone()),
             _ => Err(Failure::new(Exit::Unverified, format!("the node sent no valid checkpoint of log `{name}`"))),
@@ -73,14 +72,14 @@ impl Heads {
 }
 
 /// Verifies a signed manifest.
-pub(super) fn open_manifest(note: &str, key: &NoteVerifier) -> Result<Manifest, String> {
+pub(crate) fn open_manifest(note: &str, key: &NoteVerifier) -> Result<Manifest, String> {
     let text = key.open(note).map_err(|error| error.to_string())?;
     let manifest = Manifest::parse(&text).map_err(|error| error.to_string())?;
     if key.cluster() == Some(manifest.cluster) { Ok(manifest) } else { Err("it is from another cluster".to_owned()) }
 }
 
 /// Verifies a signed checkpoint.
-pub(super) fn open_checkpoint(note: &str, key: &NoteVerifier) -> Result<Head, String> {
+pub(crate) fn open_checkpoint(note: &str, key: &NoteVerifier) -> Result<Head, String> {
     let text = key.open(note).map_err(|error| error.to_string())?;
     let checkpoint = Checkpoint::parse(&text).map_err(|error| error.to_string())?;
     key.cluster().and_then(|cluster| checkpoint.head(cluster)).ok_or_else(|| "it is from another cluster".to_owned())
@@ -88,7 +87,7 @@ pub(super) fn open_checkpoint(note: &str, key: &NoteVerifier) -> Result<Head, St
 
 /// Reads and verifies a file that `audit checkpoint` wrote, with or without `--log`. Omits empty logs, with which any
 /// data is consistent.
-pub(super) fn read_saved(path: &Path, key: &NoteVerifier, earlier: &[NoteVerifier]) -> Result<Vec<SavedHead>, Failure> {
+pub(crate) fn read_saved(path: &Path, key: &NoteVerifier, earlier: &[NoteVerifier]) -> Result<Vec<SavedHead>, Failure> {
     let note = read_note(path).map_err(|error| Failure::from_file_error("read", path, &error))?;
     let key = find_signer(&note, key, earlier);
     let heads = open_manifest(&note, key).map(|manifest| manifest.heads);
@@ -99,7 +98,7 @@ pub(super) fn read_saved(path: &Path, key: &NoteVerifier, earlier: &[NoteVerifie
 }
 
 /// Returns the key with which to open `note`: `key`, unless only one of the same cluster's `earlier` keys signed it.
-pub(super) fn find_signer<'a>(note: &str, key: &'a NoteVerifier, earlier: &'a [NoteVerifier]) -> &'a NoteVerifier {
+pub(crate) fn find_signer<'a>(note: &str, key: &'a NoteVerifier, earlier: &'a [NoteVerifier]) -> &'a NoteVerifier {
     let mut keys = std::iter::once(key).chain(earlier);
     keys.find(|other| other.cluster() == key.cluster() && other.open(note).is_ok()).unwrap_or(key)
 }
@@ -119,7 +118,7 @@ pub(crate) fn read_note(path: &Path) -> io::Result<String> {
 }
 
 /// Reads a regular file of at most `max_bytes`.
-pub(super) fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let metadata = std::fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > max_bytes {
         return Err(io::Error::other(format!("it is not a regular file of at most {max_bytes} bytes")));
@@ -148,5 +147,12 @@ pub(crate) async fn read_leaves(node: &Client, log: LogName, from: u64, until: u
     match start.map(|start| Chunk { start, leaves: response.leaves }) {
         Some(chunk) if (from..until).contains(&chunk.start.size()) && chunk.end() <= until => Ok(Some(chunk)),
         _ => Err(Failure::new(Exit::Unverified, format!("the node sent an invalid range of log `{log}`"))),
+    }
+}
+
+/// Warns about each node that did not respond, because the signed heads may omit its newest records.
+pub(crate) fn warn_unreachable(heads: &Heads) {
+    for node in &heads.response.unreachable_nodes {
+        note(&format!("warning: {} did not respond, so its newest records may not be included", types::NodeId(*node)));
     }
 }

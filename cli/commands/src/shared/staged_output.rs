@@ -3,11 +3,9 @@
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use cli_common::{Exit, Failure};
 use tempfile::{NamedTempFile, SpooledTempFile};
 use tokio::io::AsyncWriteExt as _;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// Output for stdout stays in memory up to this size. More goes to an unnamed temporary file.
 const MEMORY_BYTES_MAX: usize = 16 * 1_024 * 1_024;

@@ -2,11 +2,10 @@
 
 use chancery_client::proto::cluster::v1::ListNamespacesRequest;
 use chancery_client::{Client, Error};
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::lists::fetch_entries_of;
 use types::path_prefixes::is_under;
 use types::{NamespaceName, SpiffeId};
-
-use super::fetch_entries_of;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
 
 /// Returns a warning for each of `principals` that is a SPIFFE ID of this cluster without an entry.
 pub(crate) async fn warnings(client: &Client, principals: &[String]) -> Vec<String> {

@@ -5,9 +5,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::{HEADER_BYTES, Header};
+use cli_common::input::values::decode_base64;
 use types::limits::VAULT_MESSAGE_BYTES_MAX;
-
-use super::values::decode_base64;
 
 /// More than the length of the longest ciphertext.
 pub(crate) const TEXT_BYTES_MAX: usize = 2 * VAULT_MESSAGE_BYTES_MAX;

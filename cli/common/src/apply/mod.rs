@@ -1,12 +1,11 @@
-//! Code shared by `key apply` and `entry apply`: reading the manifest, checking quotas and reporting the changes.
+//! Applies manifests: checks quotas and reports the changes.
 
-use std::io::Read as _;
-use std::path::Path;
+pub mod entries;
+pub mod spire_entries;
 
 use chancery_client::Client;
 use chancery_client::proto::cluster::v1::GetNamespaceRequest;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use types::{NamespaceName, Reason};
 
 use crate::exit::Exit;
@@ -15,20 +14,19 @@ use crate::input::manifest::Change;
 use crate::input::values::short_name;
 use crate::output::{Show, printable};
 
-/// Maximum size of a manifest file, enough for tens of thousands of keys.
-const FILE_BYTES_MAX: u64 = 16 * 1_024 * 1_024;
-
 /// A kind of resource whose count per namespace is limited.
 #[derive(Clone, Copy)]
-pub(crate) enum QuotaKind {
+pub enum QuotaKind {
+    /// The keys of a namespace.
     Keys,
+    /// Its registration entries.
     Entries,
 }
 
 /// Checks that the namespace's quota allows `new_count` more resources.
 ///
 /// The server validates each request separately, so it would not notice that they exceed the quota together.
-pub(crate) async fn check_quota(
+pub async fn check_quota(
     client: &Client,
     new_count: usize,
     kind: QuotaKind,
@@ -61,23 +59,29 @@ pub(crate) async fn check_quota(
 /// The changes that were applied, or that a dry run would apply.
 #[derive(Serialize)]
 #[serde(transparent)]
-pub(crate) struct ApplyReport {
-    pub(crate) steps: Vec<AppliedStep>,
+pub struct ApplyReport {
+    /// One step for each resource that changes.
+    pub steps: Vec<AppliedStep>,
+    /// The number of declared resources that already match.
     #[serde(skip)]
-    pub(crate) unchanged: usize,
+    pub unchanged: usize,
 }
 
 /// The action taken on one resource.
 #[derive(Serialize)]
-pub(crate) struct AppliedStep {
-    pub(crate) name: String,
-    pub(crate) action: &'static str,
+pub struct AppliedStep {
+    /// The resource name.
+    pub name: String,
+    /// `create`, `update`, `delete` or `destroy`.
+    pub action: &'static str,
+    /// The fields that an update changes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
 }
 
 impl AppliedStep {
-    pub(crate) const fn new(name: String, action: &'static str) -> Self {
+    /// Creates a step without changed fields.
+    pub const fn new(name: String, action: &'static str) -> Self {
         Self { name, action, changes: Vec::new() }
     }
 }
@@ -100,32 +104,4 @@ impl Show for ApplyReport {
         };
         self.steps.iter().map(line).chain([summary]).collect::<Vec<_>>().join("\n")
     }
-}
-
-/// Reads a YAML or JSON manifest. The path `-` means stdin.
-pub(crate) fn read_manifest<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
-    serde_saphyr::from_str(&read_text(path)?).map_err(|error| unreadable(path, &error.to_string()))
-}
-
-/// Reads a text file of limited size. The path `-` means stdin.
-pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
-    let mut bytes = Vec::new();
-    let source: std::io::Result<Box<dyn std::io::Read>> = match path.to_str() {
-        Some("-") => Ok(Box::new(std::io::stdin())),
-        _ => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn std::io::Read>),
-    };
-    let read_result = source.and_then(|reader| reader.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let failed = |reason: String| unreadable(path, &reason);
-    match read_result {
-        Err(error) => Err(failed(error.to_string())),
-        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(failed("the file is larger than 16 MiB".to_owned())),
-        Ok(_) => {
-            let text = crypto::pki_file::to_utf8(&bytes);
-            str::from_utf8(text.expose()).map(str::to_owned).map_err(|error| failed(error.to_string()))
-        }
-    }
-}
-
-fn unreadable(path: &Path, reason: &str) -> Failure {
-    Failure::new(Exit::Invalid, format!("cannot read `{}`: {reason}", path.display()))
 }

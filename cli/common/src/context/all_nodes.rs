@@ -15,37 +15,43 @@ use crate::context::Context;
 use crate::failure::node_error_message;
 
 /// Hint shown when a node is missing.
-pub(crate) const MISSING_HINT: &str =
+pub const MISSING_HINT: &str =
     "`chancery cluster status`; behind port forwards, pass one address per node: --addr HOST:PORT,HOST:PORT";
 
 /// The nodes of the cluster, each either reached or missing, ordered by ID.
 #[derive(Default)]
-pub(crate) struct Nodes {
-    pub(crate) reached: Vec<ReachedNode>,
-    pub(crate) missing: Vec<MissingNode>,
+pub struct Nodes {
+    /// The nodes that responded.
+    pub reached: Vec<ReachedNode>,
+    /// The other nodes.
+    pub missing: Vec<MissingNode>,
 }
 
 /// A node that responded.
-pub(crate) struct ReachedNode {
-    pub(crate) id: NodeId,
-    pub(crate) address: Address,
+pub struct ReachedNode {
+    /// The node's ID.
+    pub id: NodeId,
+    /// The address at which it responded.
+    pub address: Address,
     /// A client that uses only this node.
-    pub(crate) client: Client,
-    pub(crate) sealed: bool,
+    pub client: Client,
+    /// Whether the node is sealed.
+    pub sealed: bool,
 }
 
 /// A node that was not found at any address.
-pub(crate) struct MissingNode {
-    pub(crate) id: NodeId,
+pub struct MissingNode {
+    /// The node's ID.
+    pub id: NodeId,
     /// The address that the node advertises.
-    pub(crate) address: Address,
+    pub address: Address,
     /// The reason the node was not found at that address.
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 impl Nodes {
     /// Looks for every node: first at the addresses of `--addr`, then at the address that the node advertises.
-    pub(crate) async fn connect(client: &Client, context: &Context) -> Self {
+    pub async fn connect(client: &Client, context: &Context) -> Self {
         let addresses = context.addresses();
         let (results, ()) = tokio::join!(
             join_all(addresses.iter().map(|address| identify(client, address))),
@@ -89,7 +95,7 @@ impl Nodes {
 
 impl MissingNode {
     /// Returns the node's ID and address, such as `node-2 (10.0.0.2:7443)`.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         format!("{} ({})", self.id, self.address)
     }
 }

@@ -10,13 +10,13 @@ use crypto::sign::P256Signer;
 use transport::credentials::{CredentialsDir, Profile};
 use transport::tls;
 
-use super::Context;
+use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values;
 
 /// The agent's socket, unless `SPIFFE_ENDPOINT_SOCKET` is set.
-pub(crate) const DEFAULT_SOCKET: &str = "unix:///run/chancery/agent.sock";
+pub const DEFAULT_SOCKET: &str = "unix:///run/chancery/agent.sock";
 const TOKEN_VARIABLE: &str = "CHANCERY_TOKEN";
 
 /// A loaded credential.
@@ -73,14 +73,14 @@ impl Context {
     }
 
     /// Fails if a token or `--svid` takes the place of the credentials directory, on which `command` works.
-    pub(crate) fn require_saved_credential(&self, command: &str) -> Result<(), Failure> {
+    pub fn require_saved_credential(&self, command: &str) -> Result<(), Failure> {
         let Some(external) = self.external_credential()? else { return Ok(()) };
         let message = format!("`chancery {command}` cannot be used with `{}`", external.option());
         Err(Failure::new(Exit::Usage, message).hint("unset CHANCERY_TOKEN, CHANCERY_TOKEN_FILE and CHANCERY_SVID"))
     }
 
     /// Returns the credentials directory and its cluster, or `None` if there is no directory or it names no cluster.
-    pub(crate) fn saved_cluster(&self) -> Result<Option<(CredentialsDir, Profile)>, Failure> {
+    pub fn saved_cluster(&self) -> Result<Option<(CredentialsDir, Profile)>, Failure> {
         match CredentialsDir::open(self.credentials_dir()?) {
             Ok(dir) => Ok(dir.profile()?.map(|profile| (dir, profile))),
             Err(error) if error.is_missing() => Ok(None),
@@ -89,7 +89,7 @@ impl Context {
     }
 
     /// Returns the configuration for the `saved` cluster, or else for that of `--addr` and `--cluster-key`.
-    pub(crate) fn config(
+    pub fn config(
         &self,
         credentials: Credentials,
         saved: Option<&(CredentialsDir, Profile)>,

@@ -1,9 +1,9 @@
 //! Turns the global options into what a command needs: credentials, a client and an output format.
 
-pub(crate) mod all_nodes;
+pub mod all_nodes;
 mod credentials;
 mod global_args;
-pub(crate) mod named;
+pub mod named;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -16,8 +16,8 @@ use serde::Serialize;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason, SpkiHash};
 
 use self::credentials::Credential;
-pub(crate) use self::credentials::DEFAULT_SOCKET;
-pub(crate) use self::global_args::GlobalArgs;
+pub use self::credentials::DEFAULT_SOCKET;
+pub use self::global_args::GlobalArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
@@ -32,7 +32,7 @@ const REFRESH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The global options and the API client of one command.
 #[derive(Debug)]
-pub(crate) struct Context {
+pub struct Context {
     globals: GlobalArgs,
     /// The command's client, once created. It tracks how fresh the responses were.
     client: OnceLock<Client>,
@@ -41,129 +41,130 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(globals: GlobalArgs) -> Self {
+    /// Creates the context of a command. It connects only when the command asks for a client.
+    pub fn new(globals: GlobalArgs) -> Self {
         Self { globals, client: OnceLock::new(), rejection_hint: OnceLock::new() }
     }
 
     /// Returns the value for the `validate_only` field of mutating requests.
-    pub(crate) fn dry_run(&self) -> bool {
+    pub fn dry_run(&self) -> bool {
         self.globals.dry_run
     }
 
     /// Returns the output format.
-    pub(crate) fn format(&self) -> Format {
+    pub fn format(&self) -> Format {
         self.globals.output
     }
 
     /// Returns the namespace in which short names are resolved.
-    pub(crate) fn namespace(&self) -> &NamespaceName {
+    pub fn namespace(&self) -> &NamespaceName {
         &self.globals.namespace
     }
 
     /// Returns the namespace if `--namespace` was given on the command line.
-    pub(crate) fn explicit_namespace(&self) -> Option<&NamespaceName> {
+    pub fn explicit_namespace(&self) -> Option<&NamespaceName> {
         self.is_explicit("namespace").then_some(&self.globals.namespace)
     }
 
     /// Returns ` --namespace NAME` if that was given on the command line, for a command that the output suggests. Those
     /// in failures get it from `dispatch`.
-    pub(crate) fn namespace_flag(&self) -> String {
+    pub fn namespace_flag(&self) -> String {
         self.explicit_namespace().map(|name| format!(" --namespace {name}")).unwrap_or_default()
     }
 
     /// Returns the namespace's resource name, `namespaces/{ns}`.
-    pub(crate) fn parent(&self) -> String {
+    pub fn parent(&self) -> String {
         format!("namespaces/{}", self.globals.namespace)
     }
 
     /// Returns the resource name of the `--namespace` on the command line, or an empty name for the whole cluster.
-    pub(crate) fn explicit_parent(&self) -> String {
+    pub fn explicit_parent(&self) -> String {
         if self.is_explicit("namespace") { self.parent() } else { String::new() }
     }
 
     /// Returns the resource name of the namespace that a flag, the environment or a context chose, or an empty name.
-    pub(crate) fn chosen_parent(&self) -> String {
+    pub fn chosen_parent(&self) -> String {
         if self.globals.has_default_namespace { String::new() } else { self.parent() }
     }
 
     /// Returns the time limit for a request.
-    pub(crate) fn timeout(&self) -> std::time::Duration {
+    pub fn timeout(&self) -> std::time::Duration {
         self.globals.timeout.unwrap_or(DEFAULT_TIMEOUT).to_std()
     }
 
     /// Returns the time limit for generating an RSA key, which usually takes seconds but sometimes several times as
     /// long.
-    pub(crate) fn rsa_timeout(&self) -> std::time::Duration {
+    pub fn rsa_timeout(&self) -> std::time::Duration {
         self.globals.timeout.unwrap_or(RSA_TIMEOUT).to_std()
     }
 
     /// Returns the addresses from `--addr` or `CHANCERY_ADDR`.
-    pub(crate) fn addresses(&self) -> &[Address] {
+    pub fn addresses(&self) -> &[Address] {
         &self.globals.addr
     }
 
     /// Returns the hash from `--cluster-key` or `CHANCERY_CLUSTER_KEY`.
-    pub(crate) fn cluster_key(&self) -> Option<SpkiHash> {
+    pub fn cluster_key(&self) -> Option<SpkiHash> {
         self.globals.cluster_key.last().copied()
     }
 
     /// Returns every `--cluster-key`, for the commands that accept several.
-    pub(crate) fn cluster_keys(&self) -> &[SpkiHash] {
+    pub fn cluster_keys(&self) -> &[SpkiHash] {
         &self.globals.cluster_key
     }
 
     /// Returns whether the flag with this long name was given on the command line.
-    pub(crate) fn is_explicit(&self, flag: &str) -> bool {
+    pub fn is_explicit(&self, flag: &str) -> bool {
         self.globals.explicit.iter().any(|name| name == flag)
     }
 
     /// Returns the passphrase file, if one was given.
-    pub(crate) fn passphrase_file(&self) -> Option<&Path> {
+    pub fn passphrase_file(&self) -> Option<&Path> {
         self.globals.passphrase_file.as_deref()
     }
 
     /// Prints a view in the selected output format.
-    pub(crate) fn print(&self, view: &(impl Show + ToValue)) -> Result<(), Failure> {
+    pub fn print(&self, view: &(impl Show + ToValue)) -> Result<(), Failure> {
         output::print(self.format(), &|| view.to_value(), &|| view.text())
     }
 
     /// Prints `text` in the table format, and otherwise `value` as JSON or YAML.
-    pub(crate) fn print_as(&self, value: &dyn ToValue, text: &str) -> Result<(), Failure> {
+    pub fn print_as(&self, value: &dyn ToValue, text: &str) -> Result<(), Failure> {
         output::print(self.format(), &|| value.to_value(), &|| text.to_owned())
     }
 
     /// Prints views as a table or an array.
-    pub(crate) fn print_list<V: Serialize>(&self, views: Vec<V>, table: fn(&[V]) -> Table) -> Result<(), Failure> {
+    pub fn print_list<V: Serialize>(&self, views: Vec<V>, table: fn(&[V]) -> Table) -> Result<(), Failure> {
         output::print(self.format(), &|| views.to_value(), &|| table(&views).text())
     }
 
     /// Prints an API message as `text` formats it, or as JSON or YAML.
-    pub(crate) fn print_message<M: ApiJson>(&self, message: &M, text: fn(&M) -> String) -> Result<(), Failure> {
+    pub fn print_message<M: ApiJson>(&self, message: &M, text: fn(&M) -> String) -> Result<(), Failure> {
         output::print(self.format(), &|| message.to_json(), &|| text(message))
     }
 
     /// Prints `text` in the table format, and otherwise `message` as JSON or YAML.
-    pub(crate) fn print_message_as(&self, message: &dyn ApiJson, text: &str) -> Result<(), Failure> {
+    pub fn print_message_as(&self, message: &dyn ApiJson, text: &str) -> Result<(), Failure> {
         output::print(self.format(), &|| message.to_json(), &|| text.to_owned())
     }
 
     /// Prints API messages as a table or an array.
-    pub(crate) fn print_messages<M: ApiJson>(&self, messages: Vec<M>, table: fn(&[M]) -> Table) -> Result<(), Failure> {
+    pub fn print_messages<M: ApiJson>(&self, messages: Vec<M>, table: fn(&[M]) -> Table) -> Result<(), Failure> {
         output::print(self.format(), &|| messages.to_json(), &|| table(&messages).text())
     }
 
     /// Prints `text` in the table format, and otherwise an object with the name of a resource that was removed.
-    pub(crate) fn print_removed(&self, name: &str, text: &str) -> Result<(), Failure> {
+    pub fn print_removed(&self, name: &str, text: &str) -> Result<(), Failure> {
         self.print_as(&serde_json::json!({ "name": name }), text)
     }
 
     /// Parses a key name into its full resource name.
-    pub(crate) fn key_name(&self, text: &str) -> Result<String, Failure> {
+    pub fn key_name(&self, text: &str) -> Result<String, Failure> {
         self.namespaced_name(text, "keys", KeyName::parse)
     }
 
     /// Parses a key name or an alias into its full resource name.
-    pub(crate) fn key_or_alias_name(&self, text: &str) -> Result<String, Failure> {
+    pub fn key_or_alias_name(&self, text: &str) -> Result<String, Failure> {
         let parsed = values::parse_key_or_alias(text, self.namespace());
         // A key from Vault may have another name here, and the list shows both.
         let parsed = parsed.map_err(|reason| Failure::new(Exit::Invalid, reason).hint("chancery key list"))?;
@@ -171,29 +172,29 @@ impl Context {
     }
 
     /// Parses an alias into its full resource name.
-    pub(crate) fn alias_name(&self, text: &str) -> Result<String, Failure> {
+    pub fn alias_name(&self, text: &str) -> Result<String, Failure> {
         self.check_namespace(values::parse_alias(text, self.namespace()))
     }
 
     /// Parses an entry name into its full resource name.
-    pub(crate) fn entry_name(&self, text: &str) -> Result<String, Failure> {
+    pub fn entry_name(&self, text: &str) -> Result<String, Failure> {
         self.namespaced_name(text, "entries", EntryName::parse)
     }
 
     /// Parses an agent name into its full resource name.
-    pub(crate) fn agent_name(text: &str) -> Result<String, Failure> {
+    pub fn agent_name(text: &str) -> Result<String, Failure> {
         values::parse_cluster_scoped_name(text, "agents", AgentName::parse)
             .map_err(|message| Failure::new(Exit::Invalid, message))
     }
 
     /// Parses an entry's parent agent into its full resource name. `agents/-` means every agent that serves the
     /// namespace.
-    pub(crate) fn parent_agent_name(text: &str) -> Result<String, Failure> {
+    pub fn parent_agent_name(text: &str) -> Result<String, Failure> {
         values::parse_parent_agent(text).map_err(|message| Failure::new(Exit::Invalid, message))
     }
 
     /// Returns the credentials directory: `--credentials`, `CHANCERY_CREDENTIALS` or that of the named context.
-    pub(crate) fn credentials_dir(&self) -> Result<PathBuf, Failure> {
+    pub fn credentials_dir(&self) -> Result<PathBuf, Failure> {
         if let Some(dir) = &self.globals.credentials {
             return Ok(dir.clone());
         }
@@ -201,7 +202,7 @@ impl Context {
     }
 
     /// Connects to the cluster with the credential that the options select.
-    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+    pub async fn client(&self) -> Result<Client, Failure> {
         let Credential { config, rejection_hint, .. } = self.credential().await?;
         if let Some(hint) = rejection_hint {
             let _ = self.rejection_hint.set(hint);
@@ -210,12 +211,12 @@ impl Context {
     }
 
     /// Returns the configuration that [`Self::client`] would connect with.
-    pub(crate) async fn client_config(&self) -> Result<Config, Failure> {
+    pub async fn client_config(&self) -> Result<Config, Failure> {
         Ok(self.credential().await?.config)
     }
 
     /// Like [`Self::client`], but also returns the private key. Fails unless the credential is an enrolled key.
-    pub(crate) async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
+    pub async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
         let Credential { config, signer, .. } = self.credential().await?;
         let signer = signer.ok_or_else(|| {
             Failure::new(Exit::Usage, "this command signs with an enrolled key; a login, token or SVID cannot run it")
@@ -225,7 +226,7 @@ impl Context {
     }
 
     /// If the cluster rejected the command's credential, sets the hint for that kind of credential.
-    pub(crate) fn explain_rejection(&self, failure: Failure) -> Failure {
+    pub fn explain_rejection(&self, failure: Failure) -> Failure {
         match self.rejection_hint.get() {
             Some(hint) => failure.hint_for(Reason::CredentialRejected, *hint),
             None => failure,
@@ -233,7 +234,7 @@ impl Context {
     }
 
     /// Connects with `config`, and applies the options for reads.
-    pub(crate) async fn connect(&self, config: Config) -> Result<Client, Failure> {
+    pub async fn connect(&self, config: Config) -> Result<Client, Failure> {
         let mut client = Client::connect(config).await?;
         if self.globals.stale {
             client = client.with_stale_reads();
@@ -248,7 +249,7 @@ impl Context {
 
     /// Refreshes the cached trust document if it is out of date. The next command needs the current node list, because
     /// all nodes in the cached list may have been replaced.
-    pub(crate) async fn update_trust_cache(&self) {
+    pub async fn update_trust_cache(&self) {
         let Some(client) = self.client.get().filter(|client| client.is_trust_outdated()) else { return };
         // The command has already finished, so ignore a failure. The next command tries again.
         let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, client.refresh_trust()).await;
@@ -262,7 +263,7 @@ impl Context {
 
     /// Prints trailing notes to stderr: dry run, staleness, credential expiry, missing revocation journal and log
     /// index.
-    pub(crate) fn print_notes(&self) {
+    pub fn print_notes(&self) {
         let Some(client) = self.client.get() else { return };
         if self.globals.dry_run {
             output::note("note: dry run: nothing was changed");
@@ -289,7 +290,7 @@ impl Context {
 
     /// Returns a separate client for each node. Uses the `--addr` addresses if there are any. Otherwise refreshes the
     /// trust document first, so that a node added since the last command is included.
-    pub(crate) async fn node_clients(&self, client: &Client) -> Vec<(Address, Client)> {
+    pub async fn node_clients(&self, client: &Client) -> Vec<(Address, Client)> {
         let mut addresses: Vec<Address> = self.addresses().to_vec();
         if addresses.is_empty() {
             self.refresh_nodes(client).await;
@@ -301,7 +302,7 @@ impl Context {
     }
 
     /// Returns the nodes in the trust document of this command's client. Empty if the command has not created a client.
-    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
+    pub fn known_nodes(&self) -> Vec<NodeId> {
         let trust = self.client.get().map(Client::trust_document);
         trust.iter().flat_map(|trust| &trust.statement().nodes).map(|node| node.node).collect()
     }
@@ -316,7 +317,7 @@ impl Context {
     }
 
     /// Prints a note if the namespace does not exist, which an empty list would not reveal.
-    pub(crate) async fn warn_if_namespace_missing(&self) -> Result<(), Failure> {
+    pub async fn warn_if_namespace_missing(&self) -> Result<(), Failure> {
         let request = GetNamespaceRequest { name: self.parent() };
         if self
             .client()
@@ -335,12 +336,12 @@ impl Context {
     }
 
     /// Reads or prompts for the passphrase of the credentials' private key.
-    pub(crate) fn key_passphrase(&self) -> Result<SecretBytes, String> {
+    pub fn key_passphrase(&self) -> Result<SecretBytes, String> {
         passphrase::read_existing(self.passphrase_file(), "private key passphrase: ", "CHANCERY_PASSPHRASE_FILE")
     }
 
     /// Parses the short or full name of a resource in `collection` into its full resource name.
-    pub(crate) fn namespaced_name<N: std::fmt::Display>(
+    pub fn namespaced_name<N: std::fmt::Display>(
         &self,
         text: &str,
         collection: &'static str,

@@ -12,31 +12,34 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// The context that always exists.
-pub(crate) const DEFAULT: &str = "default";
+pub const DEFAULT: &str = "default";
 /// Selects a context for one shell or one command.
-pub(crate) const VARIABLE: &str = "CHANCERY_CONTEXT";
+pub const VARIABLE: &str = "CHANCERY_CONTEXT";
 const FILE: &str = "contexts.json";
 
 /// The contents of `contexts.json` in the configuration directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NamedContexts {
+pub struct NamedContexts {
     /// The context that `context use` selected.
-    pub(crate) current: String,
-    pub(crate) contexts: BTreeMap<String, NamedContext>,
+    pub current: String,
+    /// Every context, by name.
+    pub contexts: BTreeMap<String, NamedContext>,
 }
 
 /// The defaults that a context gives to `--credentials` and `--namespace`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NamedContext {
-    pub(crate) credentials: PathBuf,
-    pub(crate) namespace: Option<NamespaceName>,
+pub struct NamedContext {
+    /// The credentials directory.
+    pub credentials: PathBuf,
+    /// The namespace in which short names are resolved.
+    pub namespace: Option<NamespaceName>,
 }
 
 impl NamedContexts {
     /// Reads the saved contexts. Without a file, there is only the default context.
-    pub(crate) fn load() -> Result<Self, Failure> {
+    pub fn load() -> Result<Self, Failure> {
         let dir = config_dir()?;
         let path = dir.join(FILE);
         let mut saved = match private_file::read(&path) {
@@ -52,7 +55,7 @@ impl NamedContexts {
     }
 
     /// Replaces the file atomically.
-    pub(crate) fn save(&self) -> Result<(), Failure> {
+    pub fn save(&self) -> Result<(), Failure> {
         let dir = config_dir()?;
         let failed = |error: &dyn std::fmt::Display| {
             Failure::new(Exit::Failed, format!("cannot save the contexts in `{}`: {error}", dir.display()))
@@ -63,12 +66,12 @@ impl NamedContexts {
     }
 
     /// Returns the name of the context in effect: that of `CHANCERY_CONTEXT`, or else the saved one.
-    pub(crate) fn selected(&self) -> String {
+    pub fn selected(&self) -> String {
         from_environment().unwrap_or_else(|| self.current.clone())
     }
 
     /// Looks up a context by name.
-    pub(crate) fn get(&self, name: &str) -> Result<&NamedContext, Failure> {
+    pub fn get(&self, name: &str) -> Result<&NamedContext, Failure> {
         let missing = || Failure::new(Exit::NotFound, format!("context `{name}` does not exist"));
         self.contexts.get(name).ok_or_else(|| missing().hint("chancery context list"))
     }
@@ -81,7 +84,7 @@ pub(crate) fn from_environment() -> Option<String> {
 }
 
 /// Returns `chancery` in the user's configuration directory.
-pub(crate) fn config_dir() -> Result<PathBuf, Failure> {
+pub fn config_dir() -> Result<PathBuf, Failure> {
     let base = etcetera::choose_base_strategy().map_err(|error| {
         Failure::new(Exit::Usage, format!("cannot determine the home directory ({error})")).hint("--credentials DIR")
     })?;

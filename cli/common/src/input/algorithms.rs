@@ -6,12 +6,12 @@ use chancery_client::proto::kms::v1 as kms;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 /// Returns the algorithm's name without the enum's prefix, such as `AES_256_GCM`.
-pub(crate) fn algorithm_name(algorithm: kms::Algorithm) -> String {
+pub fn algorithm_name(algorithm: kms::Algorithm) -> String {
     algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_owned()
 }
 
 /// Returns a clap parser for algorithm names such as `aes-256-gcm`. It converts the API's names to that form.
-pub(crate) fn algorithm_parser() -> impl TypedValueParser<Value = String> {
+pub fn algorithm_parser() -> impl TypedValueParser<Value = String> {
     static NAMES: LazyLock<Vec<(String, &str)>> = LazyLock::new(|| {
         let algorithms = (1..).map_while(|number| kms::Algorithm::try_from(number).ok());
         algorithms.map(|algorithm| (flag_value(algorithm), algorithm.as_str_name())).collect()
@@ -21,7 +21,7 @@ pub(crate) fn algorithm_parser() -> impl TypedValueParser<Value = String> {
 }
 
 /// Parses a name such as `aes-256-gcm` or `ALGORITHM_AES_256_GCM`. Returns `Unspecified` if the name is unknown.
-pub(crate) fn parse_algorithm(text: &str) -> kms::Algorithm {
+pub fn parse_algorithm(text: &str) -> kms::Algorithm {
     let name = format!("ALGORITHM_{}", text.trim_start_matches("ALGORITHM_").to_uppercase().replace('-', "_"));
     kms::Algorithm::from_str_name(&name).unwrap_or_default()
 }
@@ -33,7 +33,7 @@ fn flag_value(algorithm: kms::Algorithm) -> String {
 /// The value of `--derivation`.
 #[derive(clap::ValueEnum, serde::Deserialize, Clone, Copy, Debug)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DerivationArg {
+pub enum DerivationArg {
     /// Each context has its own key
     #[serde(alias = "DERIVATION_DERIVED")]
     Derived,
@@ -52,12 +52,12 @@ impl From<DerivationArg> for kms::Derivation {
 }
 
 /// Returns true for RSA algorithms, whose keys are slow to generate.
-pub(crate) fn is_rsa(algorithm: kms::Algorithm) -> bool {
+pub fn is_rsa(algorithm: kms::Algorithm) -> bool {
     algorithm.as_str_name().contains("_RSA_")
 }
 
 /// Returns a human-readable description of a key purpose.
-pub(crate) const fn purpose_description(purpose: kms::Purpose) -> &'static str {
+pub const fn purpose_description(purpose: kms::Purpose) -> &'static str {
     match purpose {
         kms::Purpose::EncryptDecrypt => "encrypt and decrypt",
         kms::Purpose::Mac => "compute and verify MACs",

@@ -13,7 +13,7 @@ const SECRET_MEMBERS: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"];
 /// Returns the file's text if it is a JWK set with only public keys.
 ///
 /// This is checked before anything is sent, because the cluster stores the document and shows it to other operators.
-pub(crate) fn read(path: &Path) -> Result<String, Failure> {
+pub fn read(path: &Path) -> Result<String, Failure> {
     let file = PkiFile::open(path)?;
     let text = file.text()?;
     let document: Value = serde_json::from_str(&text).unwrap_or_default();

@@ -7,7 +7,7 @@ use serde::Deserialize;
 /// A value of the `mesh` field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum MeshSetting {
+pub enum MeshSetting {
     /// Record traffic that policy denies, but allow it
     #[value(alias = "MESH_MODE_MONITOR")]
     #[serde(alias = "MESH_MODE_MONITOR")]
@@ -28,7 +28,8 @@ pub(crate) enum MeshSetting {
 }
 
 impl MeshSetting {
-    pub(crate) const fn from_wire(mode: MeshMode) -> Self {
+    /// Converts the API's value.
+    pub const fn from_wire(mode: MeshMode) -> Self {
         match mode {
             MeshMode::Monitor => Self::Monitor,
             MeshMode::Enforce => Self::Enforce,
@@ -37,7 +38,8 @@ impl MeshSetting {
         }
     }
 
-    pub(crate) fn to_wire(self) -> i32 {
+    /// Returns the API's value.
+    pub fn to_wire(self) -> i32 {
         i32::from(match self {
             Self::Monitor => MeshMode::Monitor,
             Self::Enforce => MeshMode::Enforce,
@@ -46,7 +48,8 @@ impl MeshSetting {
         })
     }
 
-    pub(crate) const fn as_str(self) -> &'static str {
+    /// Returns the value as the flag spells it.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Monitor => "monitor",
             Self::Enforce => "enforce",

@@ -1,15 +1,11 @@
 //! Parses what the user supplies: flag values, files, manifests and passphrases.
 
-pub(crate) mod algorithms;
-pub(crate) mod armor;
-pub(crate) mod budget;
-pub(crate) mod encryption_context;
-pub(crate) mod jwks_file;
-pub(crate) mod manifest;
-pub(crate) mod masking_settings;
-pub(crate) mod mesh_setting;
-pub(crate) mod pagination;
-pub(crate) mod passphrase;
-pub(crate) mod usage_limits;
-pub(crate) mod values;
-pub(crate) mod vault_text;
+pub mod algorithms;
+pub mod jwks_file;
+pub mod manifest;
+pub mod mesh_setting;
+pub mod pagination;
+pub mod passphrase;
+pub mod text_file;
+pub mod usage_limits;
+pub mod values;

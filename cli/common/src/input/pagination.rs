@@ -6,20 +6,20 @@ use chancery_client::Error;
 use clap::Args;
 
 /// Number of items requested per page, which is the server's maximum.
-pub(crate) const PAGE_SIZE: i32 = 1_000;
+pub const PAGE_SIZE: i32 = 1_000;
 
 /// The `--filter` option of list commands.
 #[derive(Args, Debug, Default)]
-pub(crate) struct FilterArgs {
+pub struct FilterArgs {
     /// Only list items that match, for example 'labels.env = prod AND enabled = true'; the fields are those of `-o
     /// json`
     #[arg(long, value_name = "FILTER", default_value = "", hide_default_value = true)]
-    pub(crate) filter: String,
+    pub filter: String,
 }
 
 /// The `--filter` option of commands that select keys but print different fields than `key list`.
 #[derive(Args, Debug)]
-pub(crate) struct KeyFilterArgs {
+pub struct KeyFilterArgs {
     /// Only include keys that match, for example 'labels.env = prod'; the fields are those of `key list -o json`
     #[arg(long, value_name = "FILTER", default_value = "", hide_default_value = true)]
     filter: String,
@@ -35,7 +35,7 @@ impl From<&KeyFilterArgs> for FilterArgs {
 ///
 /// # Errors
 /// Returns the first error from `fetch`.
-pub(crate) async fn fetch_all_pages<T, F, U>(fetch: F) -> Result<Vec<T>, Error>
+pub async fn fetch_all_pages<T, F, U>(fetch: F) -> Result<Vec<T>, Error>
 where
     F: Fn(String) -> U,
     U: Future<Output = Result<(Vec<T>, String), Error>>,

@@ -16,7 +16,7 @@ const PASSPHRASE_BYTES_MAX: usize = 1_024;
 ///
 /// # Errors
 /// Returns a message for the user if the file cannot be read, or if there is neither a file nor a terminal.
-pub(crate) fn read_existing(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
+pub fn read_existing(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
     match file {
         Some(path) => from_file(path),
         None => from_prompt(prompt, file_option),
@@ -27,7 +27,7 @@ pub(crate) fn read_existing(file: Option<&Path>, prompt: &str, file_option: &str
 ///
 /// # Errors
 /// Fails if the passphrase cannot be read, is empty, or does not match its confirmation.
-pub(crate) fn read_new(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
+pub fn read_new(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
     let mut problem = "";
     loop {
         let passphrase = read_existing(file, &format!("{problem}{prompt}"), file_option)?;
@@ -42,7 +42,7 @@ pub(crate) fn read_new(file: Option<&Path>, prompt: &str, file_option: &str) -> 
 }
 
 /// Reads the first line of a pipe or a file, which must not be readable by other users.
-pub(crate) fn from_file(path: &Path) -> Result<SecretBytes, String> {
+pub fn from_file(path: &Path) -> Result<SecretBytes, String> {
     /// A command may need a passphrase more than once, but can read a pipe only once.
     static FROM_PIPES: Mutex<BTreeMap<PathBuf, SecretBytes>> = Mutex::new(BTreeMap::new());
     if private_file::check_not_pipe(path).is_ok() {

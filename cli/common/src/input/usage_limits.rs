@@ -5,11 +5,11 @@ use clap::Args;
 
 /// The value of a limit option: a positive number, or `none`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct LimitArg(Option<u64>);
+pub struct LimitArg(Option<u64>);
 
 impl LimitArg {
     /// Returns the limit, or `None` for unlimited.
-    pub(crate) fn value(self) -> Option<u64> {
+    pub fn value(self) -> Option<u64> {
         self.0
     }
 }
@@ -17,7 +17,7 @@ impl LimitArg {
 /// Rotation thresholds and usage limits for each key version.
 #[derive(Args, Debug)]
 #[group(skip)]
-pub(crate) struct UsageArgs {
+pub struct UsageArgs {
     /// Rotate the key after a version has been used this many times (at least 1000), or `none`
     #[arg(long, value_name = "N", value_parser = parse_uses)]
     rotate_after_uses: Option<LimitArg>,
@@ -35,22 +35,22 @@ pub(crate) struct UsageArgs {
 
 impl UsageArgs {
     /// Returns the thresholds that trigger a rotation. Zero means no threshold.
-    pub(crate) fn rotate_after(&self) -> Option<UsageLimits> {
+    pub fn rotate_after(&self) -> Option<UsageLimits> {
         Some(to_usage_limits(self.rotate_after_uses, self.rotate_after_bytes))
     }
 
     /// Returns true for `--rotate-after-uses none`.
-    pub(crate) fn declines_rotation_by_uses(&self) -> bool {
+    pub fn declines_rotation_by_uses(&self) -> bool {
         self.rotate_after_uses == Some(LimitArg(None))
     }
 
     /// Returns the hard usage limits. Zero means unlimited.
-    pub(crate) fn usage_limit(&self) -> Option<UsageLimits> {
+    pub fn usage_limit(&self) -> Option<UsageLimits> {
         Some(to_usage_limits(self.max_uses, self.max_bytes))
     }
 
     /// Returns the update mask paths of the options that were given.
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &'static str> {
+    pub fn paths(&self) -> impl Iterator<Item = &'static str> {
         let options = [
             ("rotate_after.uses", self.rotate_after_uses),
             ("rotate_after.bytes", self.rotate_after_bytes),
@@ -66,18 +66,20 @@ fn to_usage_limits(uses_limit: Option<LimitArg>, bytes_limit: Option<LimitArg>) 
     UsageLimits { uses: limit(uses_limit), bytes: limit(bytes_limit) }
 }
 
-pub(crate) fn parse_uses(text: &str) -> Result<LimitArg, String> {
+/// Parses a positive number of uses, or `none`.
+pub fn parse_uses(text: &str) -> Result<LimitArg, String> {
     parse_limit(text, |text| text.parse().ok()).ok_or_else(|| "expected a positive number, or `none`".to_owned())
 }
 
-pub(crate) fn parse_bytes(text: &str) -> Result<LimitArg, String> {
+/// Parses a positive size such as `10GiB`, or `none`.
+pub fn parse_bytes(text: &str) -> Result<LimitArg, String> {
     parse_limit(text, parse_size).ok_or_else(|| {
         "expected a positive number of bytes, optionally with KiB, MiB, GiB or TiB, or `none`".to_owned()
     })
 }
 
 /// Parses a size that is a whole number of MiB, and returns that number.
-pub(crate) fn parse_mib(text: &str) -> Result<u32, String> {
+pub fn parse_mib(text: &str) -> Result<u32, String> {
     let mib = parse_size(text).filter(|bytes| bytes.is_multiple_of(1 << 20)).map(|bytes| u32::try_from(bytes >> 20));
     mib.and_then(Result::ok).ok_or_else(|| "expected a size in MiB or GiB, such as 512MiB".to_owned())
 }

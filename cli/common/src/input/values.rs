@@ -5,13 +5,16 @@ use std::fmt::Display;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost_types::{Duration, Timestamp};
-use types::{AgentName, AliasName, ClusterId, KeyName, Millis, NameError, NamespaceName, NodeId, SpkiHash, Time};
+use types::{
+    AgentName, AliasName, CertificateIssuerName, ClusterId, KeyName, Millis, NameError, NamespaceName, NodeId,
+    SpkiHash, Time,
+};
 
 /// Parses a duration such as `90d`, `1h`, `30s`, `1h30m` or `500ms`.
 ///
 /// # Errors
 /// Fails with a message for the user if the text is not a duration.
-pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
+pub fn parse_duration(text: &str) -> Result<Millis, String> {
     text.parse::<Millis>().map_err(|error| error.to_string())
 }
 
@@ -19,7 +22,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
 ///
 /// # Errors
 /// Fails for any other text.
-pub(crate) fn parse_on_off(text: &str) -> Result<bool, String> {
+pub fn parse_on_off(text: &str) -> Result<bool, String> {
     match text {
         "on" => Ok(true),
         "off" => Ok(false),
@@ -28,7 +31,7 @@ pub(crate) fn parse_on_off(text: &str) -> Result<bool, String> {
 }
 
 /// Decodes base64 as common tools print it: in either alphabet, with or without padding, and with any line breaks.
-pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let text = text.split_ascii_whitespace().collect::<String>().replace('-', "+").replace('_', "/");
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
@@ -37,42 +40,42 @@ pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if the text has none of these forms, or the number is zero.
-pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
+pub fn parse_node_id(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix("node-").or_else(|| text.strip_prefix("nodes/")).unwrap_or(text);
     let number = number.parse().ok().filter(|number| *number != 0);
     number.map(NodeId).ok_or_else(|| format!("`{text}` is not a node: expected a name such as node-2"))
 }
 
 /// Converts a duration to its protobuf form.
-pub(crate) fn to_wire_duration(duration: Millis) -> Duration {
+pub fn to_wire_duration(duration: Millis) -> Duration {
     let seconds = i64::try_from(duration.0 / 1_000).unwrap_or(i64::MAX);
     let nanos = i32::try_from(duration.0 % 1_000 * 1_000_000).unwrap_or(0);
     Duration { seconds, nanos }
 }
 
 /// Converts a protobuf duration. Negative values become zero.
-pub(crate) fn from_wire_duration(wire: &Duration) -> Millis {
+pub fn from_wire_duration(wire: &Duration) -> Millis {
     let seconds = u64::try_from(wire.seconds).unwrap_or(0);
     let millis = u64::try_from(wire.nanos).unwrap_or(0) / 1_000_000;
     Millis(seconds.saturating_mul(1_000).saturating_add(millis))
 }
 
 /// Converts a protobuf timestamp. Times before the Unix epoch become the epoch.
-pub(crate) fn from_wire_time(wire: &Timestamp) -> Time {
+pub fn from_wire_time(wire: &Timestamp) -> Time {
     let seconds = u64::try_from(wire.seconds).unwrap_or(0);
     let millis = u64::try_from(wire.nanos).unwrap_or(0) / 1_000_000;
     Time(seconds.saturating_mul(1_000).saturating_add(millis))
 }
 
 /// Converts a time to a protobuf timestamp.
-pub(crate) fn to_wire_time(time: Time) -> Timestamp {
+pub fn to_wire_time(time: Time) -> Timestamp {
     let seconds = i64::try_from(time.as_unix_seconds()).unwrap_or(i64::MAX);
     let nanos = i32::try_from(time.0 % 1_000 * 1_000_000).unwrap_or(0);
     Timestamp { seconds, nanos }
 }
 
 /// Formats a time as RFC 3339 truncated to the minute: `2027-02-20T14:52Z`.
-pub(crate) fn format_minute(time: Time) -> String {
+pub fn format_minute(time: Time) -> String {
     let text = time.to_rfc3339();
     match text.get(..16) {
         Some(to_the_minute) if text.ends_with('Z') => format!("{to_the_minute}Z"),
@@ -81,7 +84,7 @@ pub(crate) fn format_minute(time: Time) -> String {
 }
 
 /// Formats the date of a time: `2027-11-22`.
-pub(crate) fn format_date(time: Time) -> String {
+pub fn format_date(time: Time) -> String {
     let text = time.to_rfc3339();
     text.get(..10).map_or_else(|| text.clone(), str::to_owned)
 }
@@ -90,7 +93,7 @@ pub(crate) fn format_date(time: Time) -> String {
 ///
 /// # Errors
 /// Fails if the text is neither a time nor a duration.
-pub(crate) fn parse_past_time(text: &str, now: Time) -> Result<Time, String> {
+pub fn parse_past_time(text: &str, now: Time) -> Result<Time, String> {
     match parse_duration(text) {
         Ok(ago) => Ok(now.before(ago)),
         Err(_) => parse_rfc3339(text).map_err(|error| format!("{error}, or a duration before now, for example 1h")),
@@ -101,7 +104,7 @@ pub(crate) fn parse_past_time(text: &str, now: Time) -> Result<Time, String> {
 ///
 /// # Errors
 /// Fails if the text is neither a time nor a duration.
-pub(crate) fn parse_future_time(text: &str) -> Result<Time, String> {
+pub fn parse_future_time(text: &str) -> Result<Time, String> {
     match parse_duration(text) {
         Ok(ahead) => Ok(now().after(ahead)),
         Err(_) => parse_rfc3339(text).map_err(|error| format!("{error}, or a duration from now, for example 30d")),
@@ -112,7 +115,7 @@ pub(crate) fn parse_future_time(text: &str) -> Result<Time, String> {
 ///
 /// # Errors
 /// Fails if the text is malformed or the time is before 1970.
-pub(crate) fn parse_rfc3339(text: &str) -> Result<Time, String> {
+pub fn parse_rfc3339(text: &str) -> Result<Time, String> {
     use time::OffsetDateTime;
     use time::format_description::well_known::Rfc3339;
     let parsed = OffsetDateTime::parse(text, &Rfc3339).ok();
@@ -121,7 +124,7 @@ pub(crate) fn parse_rfc3339(text: &str) -> Result<Time, String> {
 }
 
 /// Returns the current time from the local system clock.
-pub(crate) fn now() -> Time {
+pub fn now() -> Time {
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
@@ -157,7 +160,7 @@ const ALIAS_PREFIX: &str = "alias/";
 ///
 /// # Errors
 /// Fails in the same cases as [`parse_namespaced_name`].
-pub(crate) fn parse_key_or_alias(text: &str, namespace: &NamespaceName) -> Result<String, String> {
+pub fn parse_key_or_alias(text: &str, namespace: &NamespaceName) -> Result<String, String> {
     if is_alias(text) {
         parse_alias(text, namespace)
     } else {
@@ -176,12 +179,12 @@ pub(crate) fn parse_alias(text: &str, namespace: &NamespaceName) -> Result<Strin
 }
 
 /// Returns true if the text names an alias and not a key.
-pub(crate) fn is_alias(text: &str) -> bool {
+pub fn is_alias(text: &str) -> bool {
     text.starts_with(ALIAS_PREFIX) || text.split('/').nth(2) == Some("aliases")
 }
 
 /// Returns the short form of a key or alias name for messages, such as `orders` or `alias/current`.
-pub(crate) fn key_display_name(full_name: &str) -> String {
+pub fn key_display_name(full_name: &str) -> String {
     if is_alias(full_name) {
         format!("{ALIAS_PREFIX}{}", short_name(full_name))
     } else {
@@ -194,7 +197,7 @@ pub(crate) fn key_display_name(full_name: &str) -> String {
 ///
 /// # Errors
 /// Fails if the name is invalid.
-pub(crate) fn parse_cluster_scoped_name<N: Display>(
+pub fn parse_cluster_scoped_name<N: Display>(
     text: &str,
     collection: &'static str,
     parse: impl Fn(&str) -> Result<N, NameError>,
@@ -215,46 +218,51 @@ pub(crate) fn parse_parent_agent(text: &str) -> Result<String, String> {
 }
 
 /// Converts a case-insensitive value, such as a DNS name, to the lowercase form that the cluster stores.
-pub(crate) fn parse_lowercase(text: &str) -> Result<String, std::convert::Infallible> {
+pub fn parse_lowercase(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.to_ascii_lowercase())
 }
 
 /// Converts a DNS name to the form in which the cluster stores it. The cluster validates it.
-pub(crate) fn parse_dns_name(text: &str) -> Result<String, std::convert::Infallible> {
+pub fn parse_dns_name(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(types::host_name::normalize(text))
 }
 
 /// Parses a hexadecimal cluster ID.
-pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
+pub fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
     ClusterId::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a cluster id is 32 hexadecimal digits".to_owned())
 }
 
 /// Parses the hexadecimal hash of a cluster's public key.
-pub(crate) fn parse_key_hash(text: &str) -> Result<SpkiHash, String> {
+pub fn parse_key_hash(text: &str) -> Result<SpkiHash, String> {
     SpkiHash::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a key hash is 64 hexadecimal digits".to_owned())
 }
 
 /// Returns the last segment of a resource name.
-pub(crate) fn short_name(name: &str) -> &str {
+pub fn short_name(name: &str) -> &str {
     name.rsplit('/').next().unwrap_or(name)
 }
 
 /// Returns the namespace of a full resource name.
-pub(crate) fn namespace_of(name: &str) -> Option<NamespaceName> {
+pub fn namespace_of(name: &str) -> Option<NamespaceName> {
     let (ns, _) = name.strip_prefix("namespaces/")?.split_once('/')?;
     NamespaceName::parse(ns).ok()
 }
 
 /// Formats a byte count for display: `11.20 KiB`.
-pub(crate) fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     indicatif::HumanBytes(bytes).to_string().replace(".00 ", " ")
 }
 
 /// Parses a key version number: `2` or `v2`.
-pub(crate) fn parse_version(text: &str) -> Result<u32, String> {
+pub fn parse_version(text: &str) -> Result<u32, String> {
     let number = text.strip_prefix('v').unwrap_or(text).parse().ok().filter(|number| *number > 0);
     number
         .ok_or_else(|| "invalid version: use a number such as 2 or v2, as listed by `chancery key versions`".to_owned())
+}
+
+/// Parses an issuer's short or full name into the full name.
+pub fn parse_issuer(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "certificateIssuers", CertificateIssuerName::parse)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use serde_json::{Error, Value};
 const DETAIL_FIELDS: [&str; 3] = ["destroy_scheduled_versions", "evidence", "receipts"];
 
 /// An API message that commands print in full, or a list of such messages.
-pub(crate) trait ApiJson {
+pub trait ApiJson {
     /// Returns the JSON form. Empty scalar and repeated fields are included, and unset messages are omitted.
     fn to_json(&self) -> Result<Value, Error>;
 }
@@ -56,7 +56,7 @@ printable_messages! {
 }
 
 /// Serializes a message inside a view: `#[serde(serialize_with = "api_json::serialize")]`.
-pub(crate) fn serialize<S: Serializer>(message: &dyn ApiJson, serializer: S) -> Result<S::Ok, S::Error> {
+pub fn serialize<S: Serializer>(message: &dyn ApiJson, serializer: S) -> Result<S::Ok, S::Error> {
     message.to_json().map_err(S::Error::custom)?.serialize(serializer)
 }
 

@@ -1,9 +1,9 @@
 //! Prints results: human-readable tables, or JSON and YAML with stable field names. Results go to stdout and everything
 //! else to stderr.
 
-pub(crate) mod api_json;
-pub(crate) mod fields;
-pub(crate) mod progress;
+pub mod api_json;
+pub mod fields;
+pub mod progress;
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 
 /// Output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
-pub(crate) enum Format {
+pub enum Format {
     /// Human-readable text; may change between versions.
     #[default]
     Table,
@@ -30,7 +30,7 @@ pub(crate) enum Format {
 impl Format {
     /// Finds the requested output format in a command line that failed to parse. `fallback` is the format set in the
     /// environment, used if the command line has none.
-    pub(crate) fn find_in(arguments: &[OsString], fallback: Option<&OsStr>) -> Self {
+    pub fn find_in(arguments: &[OsString], fallback: Option<&OsStr>) -> Self {
         let mut words = arguments.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
         let mut name = fallback.and_then(OsStr::to_str);
         while let Some(word) = words.next() {
@@ -45,7 +45,7 @@ impl Format {
 
 /// A value that can be printed as JSON or YAML. Converting it to a [`Value`] first means that the JSON and YAML writers
 /// are compiled once, and not for each view.
-pub(crate) trait ToValue {
+pub trait ToValue {
     /// Returns the value as JSON.
     fn to_value(&self) -> serde_json::Result<Value>;
 }
@@ -57,7 +57,7 @@ impl<T: Serialize> ToValue for T {
 }
 
 /// A view that can be printed in the table format.
-pub(crate) trait Show {
+pub trait Show {
     /// Returns human-readable text without a trailing newline. If it is empty, nothing is printed.
     fn text(&self) -> String;
 }
@@ -66,7 +66,7 @@ pub(crate) trait Show {
 ///
 /// # Errors
 /// Fails if the value cannot be serialized or stdout cannot be written.
-pub(crate) fn print(
+pub fn print(
     format: Format,
     value: &dyn Fn() -> serde_json::Result<Value>,
     text: &dyn Fn() -> String,
@@ -81,7 +81,7 @@ pub(crate) fn print(
 }
 
 /// Prints a failure to stderr. The JSON form is a single line, so that a script can separate it from earlier notes.
-pub(crate) fn print_failure(format: Format, failure: &Failure) {
+pub fn print_failure(format: Format, failure: &Failure) {
     let structured = failure.to_value().ok().and_then(|value| match format {
         Format::Table => None,
         Format::Json => Some(value.to_string()),
@@ -94,7 +94,7 @@ pub(crate) fn print_failure(format: Format, failure: &Failure) {
 ///
 /// # Errors
 /// Fails if the item cannot be serialized or stdout cannot be written.
-pub(crate) fn print_item(format: Format, value: &(impl Show + ToValue)) -> Result<(), Failure> {
+pub fn print_item(format: Format, value: &(impl Show + ToValue)) -> Result<(), Failure> {
     match format {
         Format::Json => print_line(&value.to_value().map_err(|error| serialization_error(&error))?.to_string()),
         Format::Table => print_line(&value.text()),
@@ -106,7 +106,7 @@ pub(crate) fn print_item(format: Format, value: &(impl Show + ToValue)) -> Resul
 ///
 /// # Errors
 /// Fails if stdout cannot be written.
-pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
+pub fn print_line(text: &str) -> Result<(), Failure> {
     if text.is_empty() {
         return Ok(());
     }
@@ -120,19 +120,19 @@ pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// Fails if stdout cannot be written.
-pub(crate) fn write_bytes(data: &[u8]) -> Result<(), Failure> {
+pub fn write_bytes(data: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(data).and_then(|()| stdout.flush()).map_err(|error| Failure::from_output_error(&error))
 }
 
 /// Prints a message to stderr, separate from the command's result.
-pub(crate) fn note(text: &str) {
+pub fn note(text: &str) {
     // If stderr is closed, there is nowhere to report the error.
     let _ignored = writeln!(std::io::stderr().lock(), "{text}");
 }
 
 /// Formats a count with a noun whose plural ends in `s`: `1 key`, `2 keys`.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
+pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -142,31 +142,31 @@ fn serialization_error(error: &dyn std::fmt::Display) -> Failure {
 
 /// A text table with a header row. Columns are two spaces apart, and cells are never truncated.
 #[derive(Debug)]
-pub(crate) struct Table {
+pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Creates a table with the given headings.
-    pub(crate) fn new<const N: usize>(headings: [&str; N]) -> Self {
+    pub fn new<const N: usize>(headings: [&str; N]) -> Self {
         Self { rows: vec![headings.map(str::to_owned).to_vec()] }
     }
 
     /// Creates a table with one row for each item.
-    pub(crate) fn of<T, const N: usize>(headings: [&str; N], items: &[T], cells: impl Fn(&T) -> [String; N]) -> Self {
+    pub fn of<T, const N: usize>(headings: [&str; N], items: &[T], cells: impl Fn(&T) -> [String; N]) -> Self {
         let mut table = Self::new(headings);
         items.iter().for_each(|item| table.row(cells(item)));
         table
     }
 
     /// Adds a row. Control characters are replaced, so that stored text cannot inject terminal escape sequences.
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
         self.rows.push(cells.map(|cell| printable(&cell)).to_vec());
     }
 
     /// Renders the table, or "none" if it has no rows.
     #[must_use]
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         if self.rows.len() == 1 {
             return "none".to_owned();
         }
@@ -185,7 +185,7 @@ impl Table {
 
 /// Replaces control characters, and those that change the direction of text, with U+FFFD.
 #[must_use]
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     let is_directional = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.chars().map(|c| if c.is_control() || is_directional(c) { '\u{fffd}' } else { c }).collect()
 }

@@ -8,12 +8,12 @@ use crate::output::note;
 
 /// A progress bar for the bytes or items that a command has processed.
 #[derive(Debug)]
-pub(crate) struct Progress(ProgressBar);
+pub struct Progress(ProgressBar);
 
 impl Progress {
     /// Creates a bar for `total` bytes, or a running count if the total is unknown. Hidden if stderr is not a terminal.
     #[must_use]
-    pub(crate) fn new(total: Option<u64>) -> Self {
+    pub fn new(total: Option<u64>) -> Self {
         let bar = match total {
             Some(total) => ProgressBar::new(total),
             None => ProgressBar::no_length(),
@@ -33,7 +33,7 @@ impl Progress {
 
     /// Creates a bar for `total` items, which `noun` names in the plural. Hidden if stderr is not a terminal.
     #[must_use]
-    pub(crate) fn items(total: u64, noun: &'static str) -> Self {
+    pub fn items(total: u64, noun: &'static str) -> Self {
         let progress = Self::new(Some(total));
         progress.0.set_message(noun);
         let style = ProgressStyle::with_template("{human_pos}/{human_len} {msg}  {bar:16.green}  {eta} left");
@@ -42,32 +42,32 @@ impl Progress {
     }
 
     /// Counts one more item.
-    pub(crate) fn advance(&self) {
+    pub fn advance(&self) {
         self.0.inc(1);
     }
 
     /// Sets the number of bytes processed.
-    pub(crate) fn set(&self, bytes: u64) {
+    pub fn set(&self, bytes: u64) {
         self.0.set_position(bytes);
     }
 
     /// Removes the bar.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.0.finish_and_clear();
     }
 }
 
 /// A spinner with a message that says what a command is waiting for.
 #[derive(Debug)]
-pub(crate) struct Spinner {
+pub struct Spinner {
     spinner: ProgressBar,
     last_printed: String,
 }
 
 impl Spinner {
-    /// Creates a spinner. Hidden if stderr is not a terminal.
+    /// Starts a spinner. Hidden if stderr is not a terminal.
     #[must_use]
-    pub(crate) fn new() -> Self {
+    pub fn start() -> Self {
         let spinner = ProgressBar::new_spinner();
         if !std::io::stderr().is_terminal() {
             spinner.set_draw_target(ProgressDrawTarget::hidden());
@@ -77,13 +77,13 @@ impl Spinner {
     }
 
     /// Updates the spinner's message.
-    pub(crate) fn set_message(&self, message: String) {
+    pub fn set_message(&self, message: String) {
         self.spinner.set_message(message);
     }
 
     /// Updates the message for a wait that may be long. If stderr is not a terminal, prints each new message on its own
     /// line.
-    pub(crate) fn announce(&mut self, message: String) {
+    pub fn announce(&mut self, message: String) {
         if self.spinner.is_hidden() && message != self.last_printed {
             note(&message);
             self.last_printed.clone_from(&message);

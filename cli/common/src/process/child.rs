@@ -16,14 +16,14 @@ use crate::failure::Failure;
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// A running program. Dropping it kills the program.
-pub(super) struct Program {
+pub struct Program {
     child: Child,
     signals: mpsc::Receiver<Signal>,
 }
 
 impl Program {
     /// Starts the program and arguments in `words`, after `configure` has set the environment.
-    pub(super) fn spawn(words: &[OsString], configure: impl FnOnce(&mut Command)) -> Result<Self, Failure> {
+    pub fn spawn(words: &[OsString], configure: impl FnOnce(&mut Command)) -> Result<Self, Failure> {
         let [program, arguments @ ..] = words else {
             return Err(Failure::new(Exit::Usage, "specify a command to run"));
         };
@@ -35,7 +35,7 @@ impl Program {
     }
 
     /// Forwards signals until the program exits, and fails with its exit code unless that is 0. Cancel safe.
-    pub(super) async fn wait(&mut self) -> Result<(), Failure> {
+    pub async fn wait(&mut self) -> Result<(), Failure> {
         let status = loop {
             tokio::select! {
                 status = self.child.wait() => break status,
@@ -48,7 +48,7 @@ impl Program {
     }
 
     /// Sends a signal to the program.
-    pub(super) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         if let Some(pid) = self.child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw) {
             // The child is not reaped until `wait` returns, so its PID cannot have been reused.
             let _result = kill_process(pid, signal);
@@ -57,7 +57,7 @@ impl Program {
 }
 
 /// Installs handlers for the signals that would end this process, and returns a channel that yields them.
-pub(super) fn listen_for_signals() -> Result<mpsc::Receiver<Signal>, Failure> {
+pub fn listen_for_signals() -> Result<mpsc::Receiver<Signal>, Failure> {
     let (sender, signals) = mpsc::channel(8);
     for (kind, forwarded_signal) in [
         (SignalKind::terminate(), Signal::TERM),

@@ -7,7 +7,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// Disables core dumps and tracing for this process, so that a crash cannot write keys to disk.
-pub(crate) fn protect() -> Result<(), Failure> {
+pub fn protect() -> Result<(), Failure> {
     let failed = |error| Failure::new(Exit::Failed, format!("cannot disable core dumps: {error}"));
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).map_err(failed)?;
     // The kernel ignores the core size limit when dumps are piped to a program (core(5)), so also clear the dumpable

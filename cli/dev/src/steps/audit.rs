@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ::audit::verify::Verifier;
-use ::audit::{Hash, Head, LogName, Report};
+use audit::verify::Verifier;
+use audit::{Hash, Head, LogName, Report};
 use chancery_client::Client;
-use chancery_client::proto::audit::v1::{self as wire, GetHeadsRequest};
+use chancery_client::proto::audit::v1 as wire;
+use chancery_client::proto::audit::v1::GetHeadsRequest;
 
 use super::super::dev_cluster::DevCluster;
 use super::super::records;

@@ -1,7 +1,7 @@
 //! Step 20: runs the compliance checks, and shows which ones a development cluster fails.
 
-use ::compliance::Status;
 use chancery_client::proto::compliance::v1::GetComplianceStatusRequest;
+use compliance::Status;
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::{StepOutcome, wrap};

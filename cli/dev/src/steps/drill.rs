@@ -9,6 +9,7 @@ use chancery_client::proto::security::v1::{
     CreateCanaryRequest, CreateWindowRequest, DeleteWindowRequest, Finding, ListFindingsRequest, ResolveFindingRequest,
     UndoResponseRequest, UpdateSecuritySettingsRequest,
 };
+use cli_common::input::values::{from_wire_time, to_wire_duration};
 use prost_types::Timestamp;
 use types::detection::{ResponseMode, Verdict, WindowKind};
 use types::{Millis, Reason};
@@ -22,7 +23,6 @@ use super::super::workload_process::Workload;
 use super::grant::grant_decrypter;
 use super::register::{WORKLOADS, program, register, spiffe_id};
 use super::{KEY, PARENT, ensure_key};
-use crate::input::values::{from_wire_time, to_wire_duration};
 
 /// The hostile workload's binary and registration entry. Its identity is `reports-1`, then `reports-2`, and so on.
 const HOSTILE: &str = "reports";

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use chancery_client::envelope::{KeyProvider as _, KmsKeyProvider, encrypt_to_file};
+use cli_common::input::values;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::super::dev_cluster::DevCluster;
@@ -10,7 +11,6 @@ use super::super::report::StepOutcome;
 use super::super::sample::{PlaintextFile, Sample, sample_binding};
 use super::super::step_error::StepError;
 use super::KEY;
-use crate::input::values;
 
 pub(crate) async fn run(cluster: &mut DevCluster, file: Option<&Path>) -> Result<StepOutcome, StepError> {
     let work_dir = cluster.layout.path("work");

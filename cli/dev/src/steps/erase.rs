@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use ::audit::note::NoteVerifier;
-use ::audit::receipt::Receipt;
+use audit::note::NoteVerifier;
+use audit::receipt::Receipt;
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::GetHeadsRequest;
 use chancery_client::proto::kms::v1::{
@@ -12,6 +12,7 @@ use chancery_client::proto::kms::v1::{
     GetErasureReceiptRequest, LookupSubjectsRequest, Subject, SubjectCiphertext, SubjectDecryptResult,
     SubjectPlaintext,
 };
+use cli_common::output::counted;
 use types::Reason;
 
 use super::super::dev_cluster::DevCluster;
@@ -19,7 +20,6 @@ use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
 use super::super::wait::{PollResult, poll_until};
 use super::PARENT;
-use crate::output::counted;
 
 const SUBJECT_ID: &str = "customer-42";
 const ADDRESS: &[u8] = b"1 Main Street";

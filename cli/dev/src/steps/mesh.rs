@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chancery_client::proto::access::v1::{ApplyPoliciesRequest, PolicyChanges};
 use chancery_client::proto::audit::v1::SearchRequest;
+use cli_common::input::values;
 use types::Action;
 
 use super::super::dev_cluster::DevCluster;
@@ -14,7 +15,6 @@ use super::super::workload::WorkloadEvent;
 use super::super::workload_process::Workload;
 use super::PARENT;
 use super::register::{WORKLOADS, program, spiffe_id};
-use crate::input::values;
 
 /// Maximum wait for the policy to reach the agent, and for the agent to report a denial.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);

@@ -25,13 +25,11 @@ pub(crate) mod vault;
 
 use chancery_client::proto::kms::v1::{CreateKeyRequest, GetKeyRequest, Key};
 
-use super::dev_cluster::DevCluster;
-use super::step_error::{StepError, allow_existing};
+use crate::dev_cluster::{DevCluster, PARENT};
+use crate::step_error::{StepError, allow_existing};
 
 /// The key that the tour uses.
 pub(crate) const KEY: &str = "namespaces/default/keys/orders";
-/// The namespace that the tour uses.
-pub(crate) const PARENT: &str = "namespaces/default";
 /// Rotation period in seconds, short enough that the tour sees a scheduled rotation.
 const ROTATION_PERIOD_SECS: i64 = 5;
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use chancery_client::proto::kms::v1::{Key, KeyVersion, ListKeyVersionsRequest, RotationCause};
+use cli_common::input::values::from_wire_time;
 use tokio::time::sleep;
 
 use super::super::dev_cluster::DevCluster;
@@ -12,7 +13,6 @@ use super::super::report::StepOutcome;
 use super::super::step_error::StepError;
 use super::super::wait::{PollResult, poll_until};
 use super::{KEY, ROTATION_PERIOD_SECS};
-use crate::input::values::from_wire_time;
 
 /// Maximum time by which a scheduled rotation may be late. The schedule uses cluster time, which advances as the nodes
 /// report their clocks, once a second.

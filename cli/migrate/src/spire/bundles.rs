@@ -7,15 +7,14 @@ use chancery_client::proto::ca::v1::{
     Bundle, ExternalAuthorities, GetBundleRequest, GetExternalAuthoritiesRequest, SetExternalAuthoritiesRequest,
     SyncExternalAuthoritiesRequest,
 };
+use cli_common::input::values::now;
+use cli_common::output::fields::full_time;
+use cli_common::output::{counted, note};
+use cli_common::{Exit, Failure};
 use types::{Reason, Time, TrustDomain};
 
 use super::server::{self, Authorities, SpireServer};
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::now;
-use crate::output::fields::full_time;
-use crate::output::{counted, note};
+use crate::report::{Action, Item};
 
 /// How long SPIRE gets to give a new root to its workloads: three times its agents' default `sync_interval`.
 const DELIVERY_TIME: Duration = Duration::from_secs(15);

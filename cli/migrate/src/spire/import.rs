@@ -11,6 +11,15 @@ use chancery_client::proto::cluster::v1::{
     Binding, CreateNamespaceRequest, GetNamespaceRequest, ListBindingsRequest, Namespace, UpdateNamespaceRequest,
 };
 use chancery_client::{Client, Error};
+use cli_common::apply::entries::validate_and_apply;
+use cli_common::apply::spire_entries::{ItemView, destination, import};
+use cli_common::input::manifest::OWNER_LABEL;
+use cli_common::input::manifest::entries::Step;
+use cli_common::input::manifest::entries::spire::{self, Destination, LIVE_OWNER, MappedEntry, Mapping, SpireEntry};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{now, short_name};
+use cli_common::lists::{fetch_entries_of, fetch_namespaces, fetch_relationships};
+use cli_common::{Exit, Failure};
 use prost_types::FieldMask;
 use types::limits::{DNS_NAMES_MAX, GROUP_MEMBERS_MAX};
 use types::{NamespaceName, Reason, Time};
@@ -18,17 +27,7 @@ use types::{NamespaceName, Reason, Time};
 use super::fleet::{Fleet, Replacement};
 use super::server::SpireServer;
 use super::{Options, bundles};
-use crate::commands::entry::import::{ItemView, destination, fetch_namespaces, import};
-use crate::commands::entry::{apply, fetch_entries_of};
-use crate::commands::federation::fetch_relationships;
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::manifest::OWNER_LABEL;
-use crate::input::manifest::entries::Step;
-use crate::input::manifest::entries::spire::{self, Destination, LIVE_OWNER, MappedEntry, Mapping, SpireEntry};
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{now, short_name};
+use crate::report::{Action, Item};
 
 /// The start of the description of a group that replaces a parent ID. No other group is changed or used.
 const GROUP_DESCRIPTION: &str = "The hosts of a parent ID in SPIRE";
@@ -560,7 +559,7 @@ impl<'a> Import<'a> {
                 }
                 self.items.push(item);
             }
-            apply::validate_and_apply(self.client, &namespace, &steps, self.options.is_dry_run).await?;
+            validate_and_apply(self.client, &namespace, &steps, self.options.is_dry_run).await?;
         }
         Ok(())
     }

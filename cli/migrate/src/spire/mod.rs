@@ -14,18 +14,16 @@ use std::time::Duration;
 use chancery_client::Client;
 use chancery_client::proto::ca::v1::DeleteExternalAuthoritiesRequest;
 use clap::{Args, Subcommand};
+use cli_common::apply::spire_entries::{collect_parents, parse_parent};
+use cli_common::input::values::now;
+use cli_common::output::{counted, note, print_item};
+use cli_common::{Context, Exit, Failure};
 use types::{NamespaceName, Reason, Time};
 
 use self::bundles::BundleSync;
 use self::fleet::Fleet;
 use self::server::SpireServer;
-use super::report::{Action, Item, Report};
-use crate::commands::entry::import::{collect_parents, parse_parent};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::now;
-use crate::output::{counted, note, print_item};
+use crate::report::{Action, Item, Report};
 
 /// How often `apply --watch` compares the bundles, and how often it imports.
 const BUNDLE_INTERVAL: Duration = Duration::from_secs(8);

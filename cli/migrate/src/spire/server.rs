@@ -4,13 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cli_common::input::manifest::entries::spire::{SpireEntry, SpireId, SpireSelector};
+use cli_common::output::printable;
+use cli_common::{Exit, Failure};
 use prost::Message;
 use tonic::transport::Channel;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::manifest::entries::spire::{SpireEntry, SpireId, SpireSelector};
-use crate::output::printable;
 
 const PAGE_SIZE: i32 = 200;
 

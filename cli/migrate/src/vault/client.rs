@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cli_common::output::{note, printable};
+use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Method, redirect};
@@ -15,10 +17,6 @@ use serde_json::Value;
 use transport::https;
 use url::{Host, Url};
 use zeroize::Zeroizing;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{note, printable};
 
 const DEFAULT_ADDRESS: &str = "https://127.0.0.1:8200";
 /// Enough for the backup of a 4,096-bit RSA key with thousands of versions.

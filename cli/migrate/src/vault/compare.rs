@@ -1,16 +1,15 @@
 //! Compares the two servers to build a plan, which changes nothing.
 
 use chancery_client::proto::compat::v1::{CreateMountRequest, ListMountsRequest, Mount, MountType, UpdateMountRequest};
+use cli_common::input::values::short_name;
+use cli_common::{Exit, Failure};
 use types::NamespaceName;
 use types::limits::MOUNT_DESCRIPTION_BYTES_MAX;
 
 use super::client::Data;
 use super::plan::{Engine, Plan, Step, action_for, mask};
 use super::{Migration, grants, logins, pki, transit};
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::short_name;
+use crate::report::{Action, Item};
 
 impl<'a> Plan<'a> {
     pub(super) async fn build(migration: &'a Migration) -> Result<Self, Failure> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use cli_common::{Exit, Failure};
 use kms::vault::MOUNT_LABEL;
 use kms::{Algorithm, Purpose};
 use types::{Labels, NamespaceName, Role, Scope};
@@ -10,9 +11,7 @@ use types::{Labels, NamespaceName, Role, Scope};
 use super::Migration;
 use super::acl::{self, ANY, Rule};
 use super::plan::{Engine, Plan};
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::report::{Action, Item};
 
 pub(super) const POLICIES_PATH: &str = "sys/policies/acl";
 

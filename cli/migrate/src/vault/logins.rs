@@ -9,6 +9,9 @@ use chancery_client::proto::access::v1::{
     LoginRole, PolicyChanges, SetIdentityProviderRequest, SetLoginRoleRequest,
 };
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest};
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::{Exit, Failure};
 use ipnet::IpNet;
 use kms::Algorithm;
 use kms::vault::unique_name;
@@ -19,11 +22,7 @@ use types::NamespaceName;
 use super::client::Data;
 use super::grants::{self, Translation};
 use super::plan::{Plan, action_for, optional};
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
+use crate::report::{Action, Item};
 
 /// The longest life of a login.
 const TOKEN_SECONDS_MAX: u64 = 730 * 86_400;
@@ -134,7 +133,7 @@ async fn plan_method(plan: &mut Plan<'_>, name: &str, kind: &str, existing: &Exi
             config => config?,
         };
         let Some(provider) = plan_provider(plan, &method, &existing.providers) else { return Ok(()) };
-        method.template.provider = provider;
+        method.template.identity_provider = provider;
     }
     for name in names {
         if let Err(failure) = plan_role(plan, &method, &name, existing).await {

@@ -26,18 +26,16 @@ use std::io::IsTerminal as _;
 
 use chancery_client::Client;
 use clap::{Args, Subcommand};
+use cli_common::output::progress::Progress;
+use cli_common::output::{counted, note, printable};
+use cli_common::{Context, Exit, Failure};
 use kms::vault::unique_name;
 use types::NamespaceName;
 
 use self::client::Vault;
 use self::plan::{Plan, Step};
 use self::selection::{Selection, SelectionArgs};
-use super::report::Report;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::progress::Progress;
-use crate::output::{counted, note, printable};
+use crate::report::Report;
 
 /// How many keys are read or verified at once.
 const CONCURRENCY: usize = 8;
@@ -79,8 +77,8 @@ struct Migration {
 /// Runs a `migrate vault` subcommand.
 pub(super) async fn run(command: VaultCommand, context: &Context) -> Result<(), Failure> {
     // Keys pass through this process's memory.
-    #[cfg(feature = "server")]
-    crate::process::private_memory::protect()?;
+    #[cfg(target_os = "linux")]
+    cli_common::process::private_memory::protect()?;
     let is_plan = matches!(command, VaultCommand::Plan(_));
     let report = match command {
         VaultCommand::Plan(args) => preview(&Migration::connect(args, context).await?).await?,

@@ -8,16 +8,15 @@ use chancery_client::proto::ca::v1::{
 };
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace, UpdateNamespaceRequest};
 use chancery_client::proto::compat::v1::Mount;
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{from_wire_duration, short_name};
+use cli_common::output::counted;
+use cli_common::{Exit, Failure};
 use vault_role::{Destination, Role, profile_name};
 
 use super::Migration;
 use super::plan::{Engine, Plan, action_for, mask, optional};
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{from_wire_duration, short_name};
-use crate::output::counted;
+use crate::report::{Action, Item};
 
 const GUIDE: &str = "docs/operate/pki.md#move-a-ca-from-vault";
 

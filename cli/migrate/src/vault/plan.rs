@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use chancery_client::proto::cluster::v1::{CreateNamespaceRequest, GetNamespaceRequest};
 use chancery_client::{Error, Reason};
+use cli_common::Failure;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use kms::Algorithm;
@@ -11,8 +12,7 @@ use prost_types::FieldMask;
 use types::{KeyName, NamespaceName};
 
 use super::Migration;
-use crate::commands::migrate::report::{Action, Item};
-use crate::failure::Failure;
+use crate::report::{Action, Item};
 
 /// The steps of a migration, in the order in which they must run.
 pub(super) struct Plan<'a> {

@@ -4,9 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use clap::Args;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
+use cli_common::{Exit, Failure};
 
 /// The arguments that every `migrate vault` command has.
 #[derive(Args, Debug)]

@@ -3,12 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chancery_client::proto::kms::v1 as api;
 use chancery_client::proto::kms::v1::{
-    self as api, CreateKeyRequest, DisableKeyRequest, EnableKeyRequest, GetKeyRequest, GetPublicKeyRequest,
-    ImportKeyRequest, ImportKeyVersionRequest, Key, KeyFormat, ListAliasesRequest, ListKeyVersionsRequest,
-    ListKeysRequest, UpdateKeyRequest, WrappedKey,
+    CreateKeyRequest, DisableKeyRequest, EnableKeyRequest, GetKeyRequest, GetPublicKeyRequest, ImportKeyRequest,
+    ImportKeyVersionRequest, Key, KeyFormat, ListAliasesRequest, ListKeyVersionsRequest, ListKeysRequest,
+    UpdateKeyRequest, WrappedKey,
 };
 use chancery_client::{Client, Error, Reason, key_wrap};
+use cli_common::input::algorithms::parse_algorithm;
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{from_wire_duration, short_name};
+use cli_common::output::note;
+use cli_common::{Exit, Failure};
 use futures::{FutureExt as _, StreamExt as _};
 use kms::Algorithm;
 use kms::vault::{Derivation, ImportedVersion, MOUNT_LABEL, encode_versions, native_name, short_hash, unique_name};
@@ -20,13 +26,7 @@ use super::backup::{self, Backup};
 use super::client::Data;
 use super::plan::{Engine, EngineKey, Plan, Step, mask, optional};
 use super::{CONCURRENCY, Migration};
-use crate::commands::migrate::report::{Action, Item};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::algorithms::parse_algorithm;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{from_wire_duration, short_name};
-use crate::output::note;
+use crate::report::{Action, Item};
 
 /// The label that tells an imported key from one that was created in the mount.
 const IMPORTED_LABEL: &str = "vault-imported";

@@ -9,6 +9,9 @@ use chancery_client::proto::kms::v1::{
     DecryptRequest, EncryptRequest, GenerateMacRequest, HashFunction, Key, SignRequest, SignatureOptions,
     UpdateKeyRequest, VerifyRequest,
 };
+use cli_common::input::values::namespace_of;
+use cli_common::output::progress::Progress;
+use cli_common::{Exit, Failure};
 use futures::StreamExt as _;
 use kms::vault::{self, CONTEXT_KEY, Derivation};
 use kms::{Algorithm, Purpose};
@@ -19,11 +22,7 @@ use super::plan::mask;
 use super::selection::is_within;
 use super::transit::{SourceKey, compare_versions, list_keys, read_keys, version_range};
 use super::{CONCURRENCY, Migration};
-use crate::commands::migrate::report::{Action, Item, Report};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::namespace_of;
-use crate::output::progress::Progress;
+use crate::report::{Action, Item, Report};
 
 /// The start of every test message and context, which makes the test signatures useless for anything else.
 const MESSAGE_PREFIX: &str = "chancery migrate vault verify ";

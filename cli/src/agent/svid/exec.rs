@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use chancery_client::workload::{X509Svid, X509SvidStream, socket_path};
 use clap::{Args, ValueEnum};
+use cli_common::output::note;
+use cli_common::process::child::Program;
+use cli_common::{Exit, Failure};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::{DEFAULT_SOCKET, filter_by_hint, open_stream, reopen_stream, write};
-use crate::commands::child::Program;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::note;
 
 /// In-memory file system for the SVID files. Used if it exists and `XDG_RUNTIME_DIR` is not available.
 const SHM_DIR: &str = "/dev/shm";

@@ -11,18 +11,17 @@ use chancery_client::workload::{
     WorkloadError, X509Svid, X509SvidStream, fetch_jwt, socket_path, validate_jwt, watch_x509,
 };
 use clap::{Args, Subcommand};
+use cli_common::context::DEFAULT_SOCKET;
+use cli_common::input::values::now;
+use cli_common::output::fields::certificates_to_pem;
+use cli_common::output::{self, Show, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use tonic::Code;
 use transport::private_file;
 use types::limits::JWT_BYTES_MAX;
 use types::{Reason, SpiffeId, Time};
 use zeroize::Zeroizing;
-
-use crate::context::{Context, DEFAULT_SOCKET};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::now;
-use crate::output::{self, Show, note};
 
 /// How long to wait for a new entry's SVID. An entry reaches its agent within milliseconds, and the certificate
 /// follows.
@@ -301,11 +300,6 @@ fn write(svid: &X509Svid, dir: &Path) -> Result<(), Failure> {
     private_file::write(&dir.join("svid.pem"), certificates_to_pem(&svid.chain).as_bytes())?;
     private_file::write(&dir.join("bundle.pem"), certificates_to_pem(&svid.bundle).as_bytes())?;
     Ok(())
-}
-
-/// Encodes DER certificates as concatenated PEM blocks.
-pub(crate) fn certificates_to_pem(ders: &[Vec<u8>]) -> String {
-    ders.iter().map(|der| crate::output::fields::certificate_pem(der)).collect()
 }
 
 /// Formats the remaining lifetime of a certificate, for example `59m`.

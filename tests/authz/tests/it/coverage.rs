@@ -37,7 +37,7 @@ fn every_mutation_has_a_cli_command() {
         TokenService.RedeemLoginLink
         TokenService.RenewAccessToken
     "#]]
-    .assert_eq(&rpcs_unused_in("cli/src/commands", is_mutation));
+    .assert_eq(&rpcs_unused_in("cli", is_mutation));
 }
 
 /// Lists the selected public RPCs whose request message is not named by the code in `dir`. Each RPC has its own request

@@ -17,7 +17,7 @@ use crate::Target;
 /// The input file of `key apply`.
 pub(super) const KEYS: Target = Target::new("cli-keys", keys, || {
     assert!(
-        ::cli::fuzzing::keys(&write_input_file(KEY_FILE.as_bytes()), PARENT, Vec::new()).is_some(),
+        cli_commands::fuzzing::keys(&write_input_file(KEY_FILE.as_bytes()), PARENT, Vec::new()).is_some(),
         "seed should parse"
     );
     text_seeds(&[KEY_FILE, "keys: {a: &a {rotation_period: none}, b: *a}", r#"{"keys":{"a":{"min_version":1}}}"#])
@@ -28,7 +28,7 @@ pub(super) const KEYS: Target = Target::new("cli-keys", keys, || {
 /// The input file of `entry apply`.
 pub(super) const ENTRIES: Target = Target::new("cli-entries", entries, || {
     assert!(
-        ::cli::fuzzing::entries(&write_input_file(ENTRY_FILE.as_bytes()), &namespace(), Vec::new()).is_some(),
+        cli_commands::fuzzing::entries(&write_input_file(ENTRY_FILE.as_bytes()), &namespace(), Vec::new()).is_some(),
         "seed should parse"
     );
     text_seeds(&[ENTRY_FILE, "entries: {a: &a {parent_agent: edge-7, svid_ttl: none, expire_time: none}, b: *a}"])
@@ -38,7 +38,7 @@ pub(super) const ENTRIES: Target = Target::new("cli-entries", entries, || {
 
 /// The input file of `entry import --from spire`.
 pub(super) const SPIRE: Target = Target::new("cli-spire", spire, || {
-    let steps = ::cli::fuzzing::spire_entries(SPIRE_FILE, &namespace(), &[]);
+    let steps = cli_commands::fuzzing::spire_entries(SPIRE_FILE, &namespace(), &[]);
     assert_eq!(steps.map(|steps| steps.len()), Some(1), "seed should be imported");
     text_seeds(&[SPIRE_FILE])
 })
@@ -117,12 +117,12 @@ fn write_input_file(input: &[u8]) -> PathBuf {
 
 fn keys(input: &[u8]) {
     let path = write_input_file(input);
-    let Some(steps) = ::cli::fuzzing::keys(&path, PARENT, Vec::new()) else { return };
+    let Some(steps) = cli_commands::fuzzing::keys(&path, PARENT, Vec::new()) else { return };
     let mut existing: Vec<Key> =
         steps.into_iter().map(|step| key_from_request(step.expect("every step should be a create"))).collect();
     // Add an unowned key under a name that no file can declare.
     existing.push(Key { name: format!("{PARENT}/keys/no name"), ..Key::default() });
-    let second_plan = ::cli::fuzzing::keys(&path, PARENT, existing).expect("file should parse a second time");
+    let second_plan = cli_commands::fuzzing::keys(&path, PARENT, existing).expect("file should parse a second time");
     assert!(second_plan.is_empty(), "applying the file twice is not idempotent");
 }
 
@@ -148,17 +148,18 @@ fn key_from_request(request: CreateKeyRequest) -> Key {
 
 fn entries(input: &[u8]) {
     let path = write_input_file(input);
-    let Some(steps) = ::cli::fuzzing::entries(&path, &namespace(), Vec::new()) else { return };
+    let Some(steps) = cli_commands::fuzzing::entries(&path, &namespace(), Vec::new()) else { return };
     let mut existing: Vec<Entry> =
         steps.into_iter().map(|step| entry_from_request(step.expect("every step should be a create"))).collect();
     existing.push(Entry { name: format!("{PARENT}/entries/no name"), ..Entry::default() });
-    let second_plan = ::cli::fuzzing::entries(&path, &namespace(), existing).expect("file should parse a second time");
+    let second_plan =
+        cli_commands::fuzzing::entries(&path, &namespace(), existing).expect("file should parse a second time");
     assert!(second_plan.is_empty(), "applying the file twice is not idempotent");
 }
 
 fn spire(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else { return };
-    let Some(steps) = ::cli::fuzzing::spire_entries(text, &namespace(), &[]) else { return };
+    let Some(steps) = cli_commands::fuzzing::spire_entries(text, &namespace(), &[]) else { return };
     let created: Vec<Entry> =
         steps.into_iter().map(|step| entry_from_request(step.expect("every step should be a create"))).collect();
     for Entry { path, parent_agent, selectors, .. } in &created {
@@ -167,7 +168,8 @@ fn spire(input: &[u8]) {
         assert!(!selectors.is_empty() && !selectors.iter().any(|selector| selector.starts_with("unix:gid:")));
         assert!(!selectors.iter().chain([path]).any(|text| text.contains('{')), "an entry became a template");
     }
-    let second_plan = ::cli::fuzzing::spire_entries(text, &namespace(), &created).expect("file should parse again");
+    let second_plan =
+        cli_commands::fuzzing::spire_entries(text, &namespace(), &created).expect("file should parse again");
     assert!(second_plan.is_empty(), "importing the file twice is not idempotent");
 }
 

@@ -22,13 +22,13 @@ const REPLACEMENT: &str = "\",\n";
 fn data_set(input: &[u8]) {
     for is_csv in [true, false] {
         let (mut replaced, mut found) = (0_usize, 0_usize);
-        let output = ::cli::fuzzing::data_set(input, is_csv, |_| {
+        let output = cli_commands::fuzzing::data_set(input, is_csv, |_| {
             replaced += 1;
             REPLACEMENT.to_owned()
         });
         // A longer output may have a row that is over the size limit.
         let Some(output) = output.filter(|output| output.len() <= 1 << 20) else { continue };
-        let again = ::cli::fuzzing::data_set(&output, is_csv, |value| {
+        let again = cli_commands::fuzzing::data_set(&output, is_csv, |value| {
             assert_eq!(value, REPLACEMENT, "a value was not replaced");
             found += 1;
             value.to_owned()

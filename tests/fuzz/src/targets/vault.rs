@@ -41,13 +41,13 @@ pub(super) const VERSIONS: Target = Target::new("kms-vault-versions", versions, 
     vec![encode_versions(&versions).expose().to_vec()]
 });
 
-const BACKUPS: &str = include_str!("../../../../cli/src/commands/migrate/vault/backup/testdata/backups.jsonl");
+const BACKUPS: &str = include_str!("../../../../cli/migrate/src/vault/backup/testdata/backups.jsonl");
 /// Admits the backup of a 2,048-bit RSA key.
 const BACKUP_BYTES_MAX: usize = 10_000;
 
 fn parse_backup(input: &[u8]) -> Option<(Algorithm, Vec<ImportedVersion>)> {
     let mut algorithms = Algorithm::ALL.iter().copied().filter(|algorithm| algorithm.is_vault());
-    algorithms.find_map(|algorithm| Some((algorithm, ::cli::fuzzing::vault_backup(input, algorithm)?)))
+    algorithms.find_map(|algorithm| Some((algorithm, cli_migrate::fuzzing::vault_backup(input, algorithm)?)))
 }
 
 /// An accepted backup has no gap in its versions, and only material that is valid for its algorithm.
@@ -67,7 +67,7 @@ fn backup(input: &[u8]) {
 /// No other rule can override a denial of the exact path.
 fn policy(input: &[u8]) {
     let Some(policy) = text(input) else { return };
-    let allows = |policy: &str| ::cli::fuzzing::vault_policy_allows(policy, "t/encrypt/k");
+    let allows = |policy: &str| cli_migrate::fuzzing::vault_policy_allows(policy, "t/encrypt/k");
     if allows(policy).is_some() {
         assert_ne!(allows(&format!("path \"t/encrypt/k\" {{ capabilities = [\"deny\"] }}\n{policy}")), Some(true));
     }

@@ -11,13 +11,14 @@ use audit::manifest::Manifest;
 use audit::note::NoteVerifier;
 use audit::tiles::{self, Tile, TileBuilder};
 use audit::{Chunk, Frontier, GapCause, Head, LogName};
+use cli_common::output::printable;
+use cli_common::{Exit, Failure};
 
 use super::log_check::{LogCheck, Source, expected_logs};
 use super::report::Report;
-use super::signed::{SavedHead, find_signer, open_checkpoint, open_manifest, read_file, read_note, skip_gaps};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::printable;
+use crate::shared::signed_notes::{
+    SavedHead, find_signer, open_checkpoint, open_manifest, read_file, read_note, skip_gaps,
+};
 
 /// Verifies an export, a cluster's directory in an archive, or the archive directory above it.
 ///

@@ -9,8 +9,8 @@ use tempfile::TempDir;
 use types::{Action, ClusterId, NodeId, Principal, Time};
 
 use super::super::export::LogWriter;
-use super::super::signed::read_saved;
 use super::*;
+use crate::shared::signed_notes::read_saved;
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const LOG: LogName = LogName::Node(NodeId(1));

@@ -11,15 +11,13 @@ use axum::http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::serve::{IncomingStream, Listener};
 use chancery_client::proto::access::v1::AwsCredentials;
+use cli_common::output::{note, printable};
+use cli_common::{Exit, Failure};
 use daemon::{ConnectionLimiter, ConnectionSlot, LimitedStream};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{note, printable};
 
 /// Maximum number of connections, half of macOS's default limit on open files. One more closes the oldest
 /// unauthenticated connection.

@@ -8,18 +8,17 @@ use std::path::{Path, PathBuf};
 
 use chancery_client::proto::access::v1::{AwsCredentials, CreateAwsCredentialsRequest};
 use clap::Subcommand;
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::fields::rfc3339;
+use cli_common::output::{self, Format};
+use cli_common::process::child::{self, Program};
+use cli_common::{Context, Failure};
 use futures::FutureExt as _;
 use serde_json::{Value, json};
 use transport::private_file;
 use types::Millis;
 
 use self::endpoint::Endpoint;
-use super::child::{self, Program};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::fields::rfc3339;
-use crate::output::{self, Format};
 
 /// The variables that AWS's SDKs prefer to those that `exec` sets.
 const OVERRIDING_VARIABLES: [&str; 15] = [

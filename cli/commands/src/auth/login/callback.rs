@@ -4,13 +4,11 @@ use std::net::Ipv4Addr;
 
 use axum::Router;
 use axum::http::{StatusCode, Uri};
+use cli_common::output::printable;
+use cli_common::{Exit, Failure};
 use crypto::hash::sha256;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::printable;
 
 const PATH: &str = "/callback";
 

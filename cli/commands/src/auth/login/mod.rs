@@ -7,18 +7,16 @@ use chancery_client::proto::access::v1::{GetLoginOptionsRequest, LoginOption, Lo
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use chancery_client::{BearerToken, Client, Config, Credentials, Error};
 use clap::Args;
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{format_fields, or_dash, rfc3339, table_time};
+use cli_common::output::{note, printable};
+use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use transport::credentials::{CredentialsDir, Profile};
 use types::{IdentityProviderName, Reason};
 use zeroize::Zeroizing;
 
 use self::oidc::Provider;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::short_name;
-use crate::output::fields::{format_fields, or_dash, rfc3339, table_time};
-use crate::output::{note, printable};
 
 /// Arguments of `login`.
 #[derive(Args, Debug)]

@@ -7,6 +7,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::proto::access::v1::{LoginOption, LoginRequest};
+use cli_common::output::{note, printable};
+use cli_common::{Exit, Failure};
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
 };
@@ -25,10 +27,7 @@ use types::SpkiHash;
 use url::Url;
 
 use super::callback::Callback;
-use crate::commands::browser;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{note, printable};
+use crate::shared::browser;
 
 /// How long the user has to log in with the browser.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(600);

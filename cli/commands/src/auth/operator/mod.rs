@@ -13,6 +13,15 @@ use chancery_client::proto::cluster::v1::{
 };
 use chancery_client::{Client, Config};
 use clap::{Args, Subcommand};
+use cli_common::enrollment::{KeyProtectionArgs, public_key};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::passphrase;
+use cli_common::input::values::{
+    from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
+};
+use cli_common::output::fields::{cluster_key_hash, full_time, table_date};
+use cli_common::output::{Format, Show, note};
+use cli_common::{Context, Exit, Failure};
 use crypto::password::Params;
 use crypto::sign::P256Signer;
 use serde::Serialize;
@@ -21,19 +30,8 @@ use transport::credentials::{CredentialsDir, Profile, Protection};
 use transport::tls::Identity;
 use types::{ClusterId, Millis, OperatorName, Reason, Role, SpkiHash};
 
-use super::init::KeyProtectionArgs;
 use super::operator::recover::RecoverArgs;
-use super::role::{binding, parse_role, role_scope};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::passphrase;
-use crate::input::values::{
-    decode_base64, from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
-};
-use crate::output::fields::{cluster_key_hash, full_time, table_date};
-use crate::output::{Format, Show, note};
+use crate::shared::roles::{binding, parse_role, role_scope};
 
 /// Subcommands of `operator`.
 #[derive(Subcommand, Debug)]
@@ -380,21 +378,6 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         &operator,
         &format!("renewed {} until {}", operator.name, table_date(operator.expire_time.as_ref())),
     )
-}
-
-/// Reads an operator's public key from a file or stdin, and returns its DER SubjectPublicKeyInfo.
-pub(super) fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
-    let file = transport::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
-    let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
-        Some(file.parse(crypto::pki_file::public_key)?)
-    } else {
-        file.text().ok().and_then(|text| decode_base64(&text))
-    };
-    let der = der.filter(|der| crypto::sign::point_from_spki(der).is_some());
-    der.ok_or_else(|| {
-        Failure::new(Exit::Invalid, "the input is not a valid operator public key")
-            .hint("chancery auth operator key create")
-    })
 }
 
 fn operator_name(text: &str) -> Result<String, Failure> {

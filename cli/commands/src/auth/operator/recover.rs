@@ -7,19 +7,17 @@ use std::path::PathBuf;
 use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{RecoverOperatorRequest, SealServiceGetStatusRequest, SealStatus};
 use clap::Args;
+use cli_common::admin_socket::admin_channel;
+use cli_common::enrollment::{Enrollment, KeyProtectionArgs, save_profile};
+use cli_common::input::passphrase;
+use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::output::fields::table_date;
+use cli_common::output::note;
+use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use proto::rpc::RpcChannel as _;
 use transport::credentials::CredentialsDir;
 use types::{Millis, OperatorName, Reason};
-
-use crate::commands::init::{Enrollment, KeyProtectionArgs, admin_channel, save_profile};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::passphrase;
-use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::fields::table_date;
-use crate::output::note;
 
 /// Arguments of `auth operator recover`.
 #[derive(Args, Debug)]

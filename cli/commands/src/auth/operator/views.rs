@@ -1,12 +1,9 @@
 //! Text output of an operator.
 
-use std::collections::BTreeMap;
-
 use chancery_client::proto::cluster::v1 as cluster;
-
-use crate::input::values::short_name;
-use crate::output::fields::{NodeName, full_time, rfc3339, table_date};
-use crate::output::{Table, counted};
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{recovery_summary, rfc3339, table_date};
+use cli_common::output::{Table, counted};
 
 pub(super) fn operator_table(operators: &[cluster::Operator]) -> Table {
     Table::of(["NAME", "STATE", "EXPIRES", "KEY SHA-256"], operators, |operator| {
@@ -75,14 +72,6 @@ pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
     }
     notes.push(format!("note: for its other calls, such as key exports, run {search}"));
     notes
-}
-
-/// Describes which seal authorized a break-glass recovery, and when.
-pub(crate) fn recovery_summary(recovery: &cluster::Recovery) -> String {
-    let cluster::Recovery { recover_time, node, slot, unseal_method, granted_by } = recovery;
-    let grantor =
-        if granted_by.is_empty() { String::new() } else { format!("{granted_by}, an admin recovered through ") };
-    format!("{grantor}seal {slot} of {} ({unseal_method}) at {}", NodeName(*node), full_time(recover_time.as_ref()))
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use chancery_client::Client;
 use chancery_client::envelope::{AssociatedData, CiphertextKind, rewrap_value};
 use chancery_client::proto::kms::v1::{GetKeyRequest, Key};
+use cli_common::output::progress::{Progress, Spinner};
+use cli_common::{Context, Exit, Failure};
 use futures::StreamExt as _;
 use rustix::fs::OFlags;
 use types::Reason;
@@ -17,14 +19,9 @@ use types::Reason;
 use super::locked_file::{LockedFile, decode, parse_header, read_header};
 use super::report::Report;
 use super::tree::{Link, scan};
-use crate::commands::crypto::encrypt::explain_vault_format;
-use crate::commands::key::identify::find_key_in_namespace;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::DECRYPT_HINT;
-use crate::input::{armor, vault_text};
-use crate::output::progress::{Progress, Spinner};
+use crate::shared::encryption_context::DECRYPT_HINT;
+use crate::shared::keys::{explain_vault_format, find_key_in_namespace};
+use crate::shared::{armor, vault_text};
 
 /// How many files are in progress at once. A file spends most of its time waiting for a node or the disk.
 const CONCURRENCY: usize = 16;
@@ -47,7 +44,7 @@ pub(super) async fn run(
     let mut report = Report::default();
     report.dry_run = context.dry_run();
     let files = {
-        let spinner = Spinner::new();
+        let spinner = Spinner::start();
         spinner.set_message("listing files".to_owned());
         scan(paths, &mut report)?
     };

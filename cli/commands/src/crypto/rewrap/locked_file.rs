@@ -14,8 +14,8 @@ use rustix::fs::{AtFlags, Mode, OFlags, XattrFlags};
 use rustix::io::Errno;
 
 use super::tree::{Link, TEMPORARY_PREFIX, file_id};
-use crate::commands::crypto::decrypt::UNARY_BYTES_MAX;
-use crate::input::armor;
+use crate::shared::armor;
+use crate::shared::ciphertext::UNARY_BYTES_MAX;
 
 /// The smallest sector size. A disk writes a sector completely or not at all.
 const SECTOR_BYTES: usize = 512;

@@ -12,17 +12,16 @@ use chancery_client::envelope::{
     AssociatedData, CiphertextKind, ENVELOPE_HEADER_BYTES, HEADER_BYTES, RewrapSummary, rewrap, rewrap_to_file,
 };
 use clap::Args;
+use cli_common::input::values::{parse_key_or_alias, short_name};
+use cli_common::output::progress::Progress;
+use cli_common::{Context, Exit, Failure};
 use types::Reason;
 use types::limits::SEGMENT_BYTES;
 
-use super::ciphertext::{Ciphertext, explain, write_text};
-use super::encrypt::{CipherResultView, InlineData, IoArgs, explain_vault_format, stdout_or_buffer};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::EncryptionContextArgs;
-use crate::input::values::{parse_key_or_alias, short_name};
-use crate::output::progress::Progress;
+use crate::shared::ciphertext::{Ciphertext, explain, write_text};
+use crate::shared::data_io::{CipherResultView, InlineData, IoArgs, stdout_or_buffer};
+use crate::shared::encryption_context::EncryptionContextArgs;
+use crate::shared::keys::explain_vault_format;
 
 /// Length of the tag of a unary ciphertext or a segment (docs/spec/ciphertext.md).
 const TAG_BYTES: u64 = 16;

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cli_common::Failure;
+use cli_common::input::values::short_name;
+use cli_common::output::{Show, counted, printable};
 use serde::Serialize;
-
-use crate::failure::Failure;
-use crate::input::values::short_name;
-use crate::output::{Show, counted, printable};
 
 /// How many skipped paths, and how many failed ones, the table format lists.
 const LISTED_MAX: usize = 10;

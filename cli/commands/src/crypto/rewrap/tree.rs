@@ -8,10 +8,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cli_common::Failure;
 use rustix::fs::{Mode, OFlags};
 
 use super::report::Report;
-use crate::failure::Failure;
 
 /// Start of the name of a temporary file. The scan ignores such files.
 pub(super) const TEMPORARY_PREFIX: &str = ".chancery-rewrap-";

@@ -7,22 +7,20 @@ use chancery_client::Client;
 use chancery_client::batch::ItemResult as _;
 use chancery_client::envelope::AssociatedData;
 use chancery_client::proto::kms::v1::{BatchReEncryptRequest, ReEncryptItem};
+use cli_common::input::values::short_name;
+use cli_common::output::progress::Progress;
+use cli_common::output::{Format, Show, counted};
+use cli_common::{Context, Exit, Failure};
 use prost::Message as _;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use types::Reason;
 use types::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 
-use crate::commands::crypto::encrypt::{InlineData, IoArgs, read_failure};
-use crate::commands::masking::output::Output;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::EncryptionContextArgs;
-use crate::input::values::short_name;
-use crate::input::vault_text;
-use crate::output::progress::Progress;
-use crate::output::{Format, Show, counted};
+use crate::shared::data_io::{InlineData, IoArgs, read_failure};
+use crate::shared::encryption_context::EncryptionContextArgs;
+use crate::shared::staged_output::Output;
+use crate::shared::vault_text;
 
 /// The most bytes of items in one batch, which leaves room for the names, framing and checksums.
 const ITEM_BYTES_MAX: usize = BATCH_BYTES_MAX - 16 * 1_024;

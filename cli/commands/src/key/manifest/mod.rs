@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 
 use chancery_client::proto::kms::v1::{Algorithm, CreateKeyRequest, Derivation, Key, UpdateKeyRequest, UsageLimits};
+use cli_common::input::algorithms::{DerivationArg, algorithm_name, parse_algorithm};
+use cli_common::input::manifest::{Change, Changes, DeclaredDuration, check_owner, desired_labels, is_owned_by};
+use cli_common::input::usage_limits;
+use cli_common::input::values::{from_wire_duration, short_name, to_wire_duration};
 use prost_types::FieldMask;
-use serde::{Deserialize, Deserializer, de::Error as _};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 use types::{KeyName, Millis};
 
-use super::{Change, Changes, DeclaredDuration, check_owner, desired_labels, is_owned_by};
-use crate::input::algorithms::{DerivationArg, algorithm_name, parse_algorithm};
-use crate::input::budget::BudgetArg;
-use crate::input::masking_settings::MaskingSettingsArgs;
-use crate::input::usage_limits;
-use crate::input::values::{from_wire_duration, short_name, to_wire_duration};
+use super::masking_settings::MaskingSettingsArgs;
+use crate::shared::budget::BudgetArg;
 
 /// The contents of a `key apply` file.
 #[derive(Deserialize, Debug)]
@@ -223,8 +224,8 @@ impl DeclaredKey {
         let duration = |wire: Option<&prost_types::Duration>| wire.map_or(Millis::ZERO, from_wire_duration);
         changes.diff_duration("rotation_period", duration(current.rotation_period.as_ref()), self.rotation_period);
         changes.diff_duration("rotation_jitter", duration(current.rotation_jitter.as_ref()), self.rotation_jitter);
-        changes.diff_limits("rotate_after", current.rotate_after, &self.rotate_after);
-        changes.diff_limits("usage_limit", current.usage_limit, &self.usage_limit);
+        diff_limits(&mut changes, "rotate_after", current.rotate_after, &self.rotate_after);
+        diff_limits(&mut changes, "usage_limit", current.usage_limit, &self.usage_limit);
         changes.diff_value("budget", BudgetArg::from_wire(current.budget), self.budget);
         changes.diff_duration("waiting_period", duration(current.waiting_period.as_ref()), self.waiting_period);
         changes.diff_value("deletion_protection", current.deletion_protection, self.deletion_protection);
@@ -278,21 +279,13 @@ impl Limits {
     }
 }
 
-impl Changes {
-    fn diff_value<T: Copy + PartialEq + ToString>(&mut self, field: &str, from: T, to: Option<T>) {
+fn diff_limits(changes: &mut Changes, field: &str, current: Option<UsageLimits>, declared: &Limits) {
+    let current = current.unwrap_or_default();
+    let display = |limit: u64| if limit == 0 { "none".to_owned() } else { limit.to_string() };
+    for (name, from, to) in [("uses", current.uses, declared.uses), ("bytes", current.bytes, declared.bytes)] {
         if let Some(to) = to.filter(|to| *to != from) {
-            self.add(field, field, from.to_string(), to.to_string());
-        }
-    }
-
-    fn diff_limits(&mut self, field: &str, current: Option<UsageLimits>, declared: &Limits) {
-        let current = current.unwrap_or_default();
-        let display = |limit: u64| if limit == 0 { "none".to_owned() } else { limit.to_string() };
-        for (name, from, to) in [("uses", current.uses, declared.uses), ("bytes", current.bytes, declared.bytes)] {
-            if let Some(to) = to.filter(|to| *to != from) {
-                let path = format!("{field}.{name}");
-                self.add(&path, &path, display(from), display(to));
-            }
+            let path = format!("{field}.{name}");
+            changes.add(&path, &path, display(from), display(to));
         }
     }
 }

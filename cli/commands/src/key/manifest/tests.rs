@@ -1,7 +1,8 @@
 //! Tests for parsing key manifests and planning their changes.
 
+use cli_common::input::manifest::OWNER_LABEL;
+
 use super::*;
-use crate::input::manifest::OWNER_LABEL;
 
 const PARENT: &str = "namespaces/default";
 

@@ -6,14 +6,13 @@ use std::time::Duration;
 use chancery_client::batch::masking_value;
 use chancery_client::proto::kms::v1::{MaskRequest, MaskingResult, RemaskRequest, UnmaskRequest, UnmaskView};
 use chancery_client::{Client, Error};
+use cli_common::output::printable;
+use cli_common::{Exit, Failure};
 use types::Reason;
 use types::limits::{BATCH_BYTES_MAX, MASKING_VALUES_MAX};
 
 use super::reader::{Row, Syntax};
 use super::rules::{PinnedKey, Rule, Rules};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::printable;
 
 /// A longer value is not sent. Nodes refuse it anyway, but it could make a whole call too large.
 const VALUE_BYTES_MAX: usize = 16 * 1_024;

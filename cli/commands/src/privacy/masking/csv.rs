@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use cli_common::output::printable;
+
 use super::reader::Cell;
 use super::rules::Rules;
-use crate::output::printable;
 
 /// Parses the rows of one CSV file, starting with its header.
 pub(super) struct CsvParser<'a> {

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_common::output::printable;
 use serde::de::IgnoredAny;
 
 use super::reader::Cell;
 use super::rules::Rules;
-use crate::output::printable;
 
 /// Maximum nesting of objects and arrays along a path.
 const DEPTH_MAX: usize = 64;

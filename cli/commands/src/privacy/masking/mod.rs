@@ -6,9 +6,8 @@
 mod convert;
 mod csv;
 mod json_lines;
-pub(super) mod output;
-pub(super) mod reader;
-pub(super) mod rules;
+pub(crate) mod reader;
+pub(crate) mod rules;
 
 #[cfg(test)]
 mod tests;
@@ -19,21 +18,19 @@ use std::path::{Path, PathBuf};
 use chancery_client::Client;
 use chancery_client::proto::kms::v1::{Algorithm, GetKeyRequest};
 use clap::{ArgGroup, Args, ValueEnum};
+use cli_common::input::text_file::read_manifest;
+use cli_common::output::progress::Progress;
+use cli_common::output::{Format, Show, counted, note, printable};
+use cli_common::{Context, Exit, Failure};
 use futures::TryStreamExt as _;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::convert::{Conversion, Converter};
-use self::output::Output;
 use self::reader::{Reader, Syntax};
 use self::rules::{PinnedKey, Rule, Rules};
-use super::apply::read_manifest;
-use super::crypto::encrypt::IoArgs;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::progress::Progress;
-use crate::output::{Format, Show, counted, note, printable};
+use crate::shared::data_io::IoArgs;
+use crate::shared::staged_output::Output;
 
 /// Number of chunks of rows that are converted at the same time.
 const CHUNKS_IN_FLIGHT: usize = 8;

@@ -3,14 +3,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use cli_common::{Exit, Failure};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use types::limits::MASKING_VALUES_MAX;
 
 use super::csv::{self, CsvParser};
 use super::json_lines::JsonParser;
 use super::rules::Rules;
-use crate::exit::Exit;
-use crate::failure::Failure;
 
 /// Maximum size of a row, including its line ending.
 pub(super) const ROW_BYTES_MAX: usize = 1_024 * 1_024;

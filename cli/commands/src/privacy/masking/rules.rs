@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_common::output::printable;
+use cli_common::{Exit, Failure};
 use serde::Deserialize;
-
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::printable;
 
 /// The rules as written in the YAML file.
 #[derive(Deserialize, Debug)]

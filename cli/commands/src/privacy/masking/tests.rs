@@ -1,11 +1,12 @@
 //! Tests the parsing and rewriting of data sets, and the parts of conversion that need no cluster.
 
+use cli_common::Failure;
+
 use super::convert::{Conversion, batch_length, plan_remask, redact};
-use super::output::Output;
 use super::reader::{ROW_BYTES_MAX, Reader, Syntax};
 use super::rules::Rules;
-use crate::commands::fuzzing::rewrite;
-use crate::failure::Failure;
+use crate::fuzzing::rewrite;
+use crate::shared::staged_output::Output;
 
 const CSV: Syntax = Syntax::Csv { delimiter: b',' };
 const JSON: Syntax = Syntax::JsonLines;

@@ -4,21 +4,18 @@ use chancery_client::proto::kms::v1::{
     DecryptForSubjectRequest, EncryptForSubjectRequest, ItemError, SubjectCiphertext, SubjectPlaintext,
 };
 use clap::Args;
+use cli_common::input::values::format_size;
+use cli_common::output::Show;
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::ids::IdArgs;
-use crate::commands::crypto::ciphertext::read_bytes_or_base64;
-use crate::commands::crypto::decrypt::UNARY_BYTES_MAX;
-use crate::commands::crypto::encrypt::{InlineData, IoArgs};
-use crate::commands::crypto::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::encryption_context::EncryptionContextArgs;
-use crate::input::values::format_size;
-use crate::output::Show;
+use crate::shared::ciphertext::{UNARY_BYTES_MAX, read_bytes_or_base64};
+use crate::shared::data_io::{InlineData, IoArgs};
+use crate::shared::encryption_context::EncryptionContextArgs;
+use crate::shared::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 
 /// Arguments of `privacy subject encrypt`, which `privacy subject decrypt` also takes.
 #[derive(Args, Debug)]

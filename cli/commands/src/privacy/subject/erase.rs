@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 use chancery_client::api::Subjects;
 use chancery_client::proto::kms::v1::{EraseSubjectsRequest, GetErasureReceiptRequest, Subject};
 use clap::Args;
+use cli_common::input::values::{parse_duration, short_name};
+use cli_common::output::{counted, note};
+use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::private_file;
 use types::Millis;
@@ -14,11 +17,6 @@ use types::limits::BATCH_ITEMS_MAX;
 
 use super::ids::{IdArgs, lookup};
 use super::subject_table;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{parse_duration, short_name};
-use crate::output::{counted, note};
 
 /// Delay between requests for a receipt that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use chancery_client::api::Subjects;
 use chancery_client::proto::kms::v1::{LookupSubjectsRequest, Subject};
 use clap::Args;
+use cli_common::{Exit, Failure};
 use types::limits::BATCH_ITEMS_MAX;
 
-use crate::commands::crypto::encrypt::read_failure;
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::shared::data_io::read_failure;
 
 /// The subject IDs of a command.
 #[derive(Args, Debug)]

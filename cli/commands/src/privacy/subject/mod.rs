@@ -8,16 +8,15 @@ mod receipt;
 
 use chancery_client::proto::kms::v1::{CreateSubjectsRequest, ListSubjectsRequest, PurgeSubjectsRequest, Subject};
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{format_fields, full_time, or_dash};
+use cli_common::output::{Table, counted};
+use cli_common::{Context, Failure};
 use types::Reason;
 use types::limits::BATCH_ITEMS_MAX;
 
 use self::ids::{IdArgs, lookup};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::short_name;
-use crate::output::fields::{format_fields, full_time, or_dash};
-use crate::output::{Table, counted};
 
 /// Subcommands of `subject`.
 #[derive(Subcommand, Debug)]

@@ -4,13 +4,11 @@ use std::path::PathBuf;
 
 use audit::receipt::{LogPosition, Receipt};
 use clap::Args;
+use cli_common::{Context, Exit, Failure};
 use serde_json::{Value, json};
 use types::Time;
 
-use crate::commands::audit::signed::{read_key, read_note};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::shared::signed_notes::{read_key, read_note};
 
 /// Arguments of `privacy subject verify`.
 #[derive(Args, Debug)]

@@ -2,14 +2,11 @@
 
 use chancery_client::proto::compliance::v1::{CheckResult, ComplianceStatus, GetComplianceStatusRequest};
 use clap::Args;
+use cli_common::input::values::short_name;
+use cli_common::output::fields::rfc3339;
+use cli_common::output::{Table, counted, printable};
+use cli_common::{Context, Exit, Failure};
 use serde_json::{Value, json};
-
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::short_name;
-use crate::output::fields::rfc3339;
-use crate::output::{Table, counted, printable};
 
 /// How many resources are printed for each failure, unless checks are selected with `--check`.
 const EVIDENCE_SHOWN: usize = 5;

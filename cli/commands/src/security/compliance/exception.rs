@@ -4,14 +4,12 @@ use chancery_client::proto::compliance::v1::{
     CreateExceptionRequest, DeleteExceptionRequest, Exception, ListExceptionsRequest,
 };
 use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use cli_common::output::Table;
+use cli_common::output::fields::full_time;
+use cli_common::{Context, Failure};
 use types::{ExceptionName, Millis, Reason};
-
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::Table;
-use crate::output::fields::full_time;
 
 /// Subcommands of `security compliance exception`.
 #[derive(Subcommand, Debug)]

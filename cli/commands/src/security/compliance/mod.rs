@@ -7,9 +7,7 @@ mod report;
 mod verify;
 
 use clap::Subcommand;
-
-use crate::context::Context;
-use crate::failure::Failure;
+use cli_common::{Context, Failure};
 
 /// Subcommands of `compliance`.
 #[derive(Subcommand, Debug)]

@@ -4,18 +4,16 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use ::audit::note::NoteVerifier;
-use ::compliance::report::{FILE_NAMES, MANIFEST_NAME};
+use audit::note::NoteVerifier;
 use chancery_client::Client;
 use chancery_client::proto::compliance::v1::GenerateComplianceReportRequest;
 use clap::Args;
+use cli_common::output::progress::Progress;
+use cli_common::{Context, Exit, Failure};
+use compliance::report::{FILE_NAMES, MANIFEST_NAME};
 
 use super::verify::{ReportView, verify_dir};
-use crate::commands::audit::export::{publish, resolve_target};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::progress::Progress;
+use crate::shared::staged_directory::{publish, resolve_target};
 
 /// Arguments of `security compliance report`.
 #[derive(Args, Debug)]

@@ -5,17 +5,15 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use ::audit::note::NoteVerifier;
-use ::compliance::report::{FILE_NAMES, MANIFEST_NAME, Manifest};
-use ::crypto::hash::Sha256;
+use audit::note::NoteVerifier;
 use clap::Args;
+use cli_common::output::{Show, printable};
+use cli_common::{Context, Exit, Failure};
+use compliance::report::{FILE_NAMES, MANIFEST_NAME, Manifest};
+use crypto::hash::Sha256;
 use serde::Serialize;
 
-use crate::commands::audit::signed::{read_key, read_note};
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::{Show, printable};
+use crate::shared::signed_notes::{read_key, read_note};
 
 /// Arguments of `security compliance verify`.
 #[derive(Args, Debug)]

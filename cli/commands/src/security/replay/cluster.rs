@@ -8,6 +8,11 @@ use chancery_client::Client;
 use chancery_client::proto::ca::v1::GetBundleRequest;
 use chancery_client::proto::cluster::v1::ListBindingsRequest;
 use chancery_client::proto::security::v1 as wire;
+use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::values::{from_wire_duration, from_wire_time, now, short_name};
+use cli_common::lists::fetch_namespaces;
+use cli_common::output::{counted, note, printable};
+use cli_common::{Exit, Failure};
 use detect::{Config, Event, Replay};
 use prost_types::Timestamp;
 use state::SimulatedCluster;
@@ -18,14 +23,7 @@ use types::{IndicatorListName, NamespaceName, OperatorName, RuleName, Time, Trus
 
 use super::Setup;
 use super::report::Collector;
-use crate::commands::audit::signed::{Heads, read_leaves, skip_gaps};
-use crate::commands::audit::warn_unreachable;
-use crate::commands::entry::import::fetch_namespaces;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{from_wire_duration, from_wire_time, now, short_name};
-use crate::output::{counted, note, printable};
+use crate::shared::signed_notes::{Heads, read_leaves, skip_gaps, warn_unreachable};
 
 /// The unread part of one audit log.
 struct LogReader {

@@ -9,6 +9,9 @@ use std::io::{BufRead, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use cli_common::input::values::{now, parse_duration, parse_past_time};
+use cli_common::output::{counted, note, printable};
+use cli_common::{Context, Exit, Failure};
 use detect::{Config, Replay};
 use state::SimulatedCluster;
 use types::detection::Window;
@@ -17,11 +20,6 @@ use types::{IndicatorListName, Millis, Time, TrustDomain, WindowName};
 use self::report::Collector;
 use super::read_text;
 use super::validate::read_rules;
-use crate::context::Context;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::input::values::{now, parse_duration, parse_past_time};
-use crate::output::{counted, note, printable};
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Number of malformed lines that are explained.

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_common::input::values::short_name;
+use cli_common::output::fields::or_dash;
+use cli_common::output::{Show, Table, counted};
 use detect::{Event, LineCounts, Outcome, ReplayOutput};
 use serde::Serialize;
 use state::rows::{Finding, Response, ResponseState};
@@ -9,10 +12,7 @@ use state::{FindingId, ResponseSimulator, SimulatedCluster};
 use types::detection::{Alert, ResponseStep, Severity, Window};
 use types::{Time, WindowName};
 
-use crate::commands::response::format_steps;
-use crate::input::values::short_name;
-use crate::output::fields::or_dash;
-use crate::output::{Show, Table, counted};
+use crate::security::response::format_steps;
 
 /// What no replay can know. docs/operate/response.md explains each.
 const ASSUMPTIONS: [&str; 3] = [

@@ -1,6 +1,6 @@
 //! Parses the manifest of `entry apply` and plans the changes that it requires.
 
-pub(crate) mod spire;
+pub mod spire;
 
 use std::collections::BTreeMap;
 
@@ -22,20 +22,20 @@ use crate::input::values::{
 /// The contents of an `entry apply` file.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// Value of the owner label put on every entry. Entries that have this owner but are no longer declared can be
     /// pruned.
-    pub(crate) owner: Option<String>,
+    pub owner: Option<String>,
     /// Default parent agent for entries that do not set one.
     parent_agent: Option<String>,
     /// The entries, by name.
-    pub(crate) entries: BTreeMap<String, Option<DeclaredEntry>>,
+    pub entries: BTreeMap<String, Option<DeclaredEntry>>,
 }
 
 /// The declared fields of one entry, named as in `entry describe -o yaml`.
 #[derive(Deserialize, Debug, Default)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct DeclaredEntry {
+pub struct DeclaredEntry {
     /// Path of the SPIFFE ID. Defaults to /ns/NAMESPACE/NAME for a new entry.
     path: Option<String>,
     parent_agent: Option<String>,
@@ -64,8 +64,10 @@ fn deserialize_expiry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opti
 
 /// A planned change to one entry.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub enum Step {
+    /// Create a declared entry that does not exist.
     Create(Box<CreateEntryRequest>),
+    /// Update the listed fields of an entry.
     Update(Box<UpdateEntryRequest>, Vec<Change>),
     /// Delete a registration entry that the manifest no longer declares, or that no agent serves.
     Delete(DeleteEntryRequest),
@@ -73,7 +75,7 @@ pub(crate) enum Step {
 
 impl Step {
     /// Returns a step that deletes the entry only if its etag is unchanged.
-    pub(crate) fn delete(Entry { name, etag, .. }: Entry) -> Self {
+    pub fn delete(Entry { name, etag, .. }: Entry) -> Self {
         Self::Delete(DeleteEntryRequest { name, etag, ..DeleteEntryRequest::default() })
     }
 }
@@ -82,7 +84,7 @@ impl Step {
 ///
 /// # Errors
 /// Returns one message for each declared entry that cannot be applied.
-pub(crate) fn plan(
+pub fn plan(
     manifest: &Manifest,
     namespace: &NamespaceName,
     current: Vec<Entry>,
@@ -116,7 +118,7 @@ const AUDIT_PUNCTUATION_BYTES: usize = 4;
 ///
 /// The cluster limits the size of a batch as encoded in the Raft log. This function measures the protobuf encoding,
 /// which is larger, so a batch never exceeds that limit.
-pub(crate) fn batches(namespace: &NamespaceName, steps: &[Step]) -> Vec<BatchWriteEntriesRequest> {
+pub fn batches(namespace: &NamespaceName, steps: &[Step]) -> Vec<BatchWriteEntriesRequest> {
     let empty = || BatchWriteEntriesRequest { parent: format!("namespaces/{namespace}"), ..Default::default() };
     let (mut requests, mut batch, mut count, mut bytes, mut audit_bytes) = (Vec::new(), empty(), 0, 0, 0);
     for step in steps {

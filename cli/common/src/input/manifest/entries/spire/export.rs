@@ -9,8 +9,9 @@ use serde_json::Value;
 /// A list of SPIRE's registration entries.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Export {
-    pub(crate) entries: Vec<SpireEntry>,
+pub struct Export {
+    /// The entries, in the order of the file.
+    pub entries: Vec<SpireEntry>,
     #[serde(default)]
     next_page_token: String,
 }
@@ -20,7 +21,7 @@ impl Export {
     ///
     /// # Errors
     /// Fails if the text is not a complete list of entries.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let export: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if export.next_page_token.is_empty() { Ok(export) } else { Err("it is one page of a longer list".to_owned()) }
     }
@@ -29,40 +30,55 @@ impl Export {
 /// The message `spire.api.types.Entry`. TTLs are in seconds, and zero means the server's default.
 #[derive(Deserialize, Clone, Default, Debug)]
 #[serde(default)]
-pub(crate) struct SpireEntry {
-    pub(crate) id: String,
-    pub(crate) spiffe_id: SpireId,
-    pub(crate) parent_id: SpireId,
-    pub(crate) selectors: Vec<SpireSelector>,
-    pub(crate) x509_svid_ttl: u32,
-    pub(crate) jwt_svid_ttl: u32,
-    pub(crate) federates_with: Vec<String>,
-    pub(crate) dns_names: Vec<String>,
-    pub(crate) hint: String,
+pub struct SpireEntry {
+    /// SPIRE's ID of the entry.
+    pub id: String,
+    /// The identity that the entry issues.
+    pub spiffe_id: SpireId,
+    /// The agent or node alias that may deliver it.
+    pub parent_id: SpireId,
+    /// The selectors that a workload must all match.
+    pub selectors: Vec<SpireSelector>,
+    /// The lifetime of X.509-SVIDs.
+    pub x509_svid_ttl: u32,
+    /// The lifetime of JWT-SVIDs.
+    pub jwt_svid_ttl: u32,
+    /// The trust domains whose bundles the workload receives.
+    pub federates_with: Vec<String>,
+    /// The DNS names of X.509-SVIDs.
+    pub dns_names: Vec<String>,
+    /// Tells apart the SVIDs of one workload.
+    pub hint: String,
     /// Seconds since the Unix epoch, or zero if the entry does not expire.
     #[serde(deserialize_with = "deserialize_seconds")]
-    pub(crate) expires_at: u64,
-    pub(crate) admin: bool,
-    pub(crate) downstream: bool,
-    pub(crate) store_svid: bool,
-    pub(crate) additional_attributes: BTreeMap<String, Value>,
+    pub expires_at: u64,
+    /// Whether the workload may manage SPIRE.
+    pub admin: bool,
+    /// Whether the workload is a downstream SPIRE server.
+    pub downstream: bool,
+    /// Whether SPIRE stores the SVID with a plugin.
+    pub store_svid: bool,
+    /// Attributes that newer versions of SPIRE add.
+    pub additional_attributes: BTreeMap<String, Value>,
+    /// The fields that this struct does not know.
     #[serde(flatten)]
-    pub(crate) other: BTreeMap<String, Value>,
+    pub other: BTreeMap<String, Value>,
 }
 
 impl SpireEntry {
     /// Returns the names of the fields that have a value and are not members of this struct.
-    pub(crate) fn other_fields(&self) -> impl Iterator<Item = &str> {
+    pub fn other_fields(&self) -> impl Iterator<Item = &str> {
         let fields = self.other.iter().chain(&self.additional_attributes);
         fields.filter(|(_, value)| !is_default(value)).map(|(name, _)| name.as_str())
     }
 
-    pub(crate) fn has_expired(&self, now: types::Time) -> bool {
+    /// Returns whether the entry has expired at `now`.
+    pub fn has_expired(&self, now: types::Time) -> bool {
         (1..=now.as_unix_seconds()).contains(&self.expires_at)
     }
 
     /// Returns whether the entry names agents instead of workloads. `token generate -spiffeID` creates the second kind.
-    pub(crate) fn is_node_alias(&self) -> bool {
+    pub fn is_node_alias(&self) -> bool {
         self.parent_id.path == "/spire/server" || self.selectors.iter().any(|selector| selector.plugin == "spiffe_id")
     }
 }
@@ -70,11 +86,13 @@ impl SpireEntry {
 /// A SPIFFE ID that has not been validated.
 #[derive(Deserialize, Clone, prost::Message)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct SpireId {
+pub struct SpireId {
+    /// The trust domain, without a scheme.
     #[prost(string, tag = 1)]
-    pub(crate) trust_domain: String,
+    pub trust_domain: String,
+    /// The path, with its leading slash.
     #[prost(string, tag = 2)]
-    pub(crate) path: String,
+    pub path: String,
 }
 
 impl std::fmt::Display for SpireId {
@@ -86,12 +104,14 @@ impl std::fmt::Display for SpireId {
 /// A selector, such as the value `uid:1000` of the plugin `unix`.
 #[derive(Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SpireSelector {
+pub struct SpireSelector {
+    /// The selector's type, such as `unix`.
     #[serde(rename = "type")]
     #[prost(string, tag = 1)]
-    pub(crate) plugin: String,
+    pub plugin: String,
+    /// The rest of the selector, such as `uid:1000`.
     #[prost(string, tag = 2)]
-    pub(crate) value: String,
+    pub value: String,
 }
 
 /// Reads a 64-bit integer, which the JSON mapping writes as a string and also accepts as a number.

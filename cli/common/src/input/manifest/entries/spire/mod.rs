@@ -15,7 +15,7 @@ use types::limits::{JWT_SVID_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX, SVID_TTL_MIN}
 use types::path_prefixes::{check_prefix, is_reserved, overlap};
 use types::{EntryName, Millis, NamespaceName, PathPrefixes, SpiffeId, Time, TrustDomain};
 
-pub(crate) use self::export::{Export, SpireEntry, SpireId, SpireSelector};
+pub use self::export::{Export, SpireEntry, SpireId, SpireSelector};
 use super::{DeclaredEntry, Manifest, Step};
 use crate::input::manifest::{DeclaredDuration, OWNER_LABEL};
 use crate::input::values::to_wire_time;
@@ -23,30 +23,32 @@ use crate::input::values::to_wire_time;
 /// The value of the owner label of imported entries.
 const OWNER: &str = "spire-import";
 /// Its value for the entries of a running server, which may be pruned.
-pub(crate) const LIVE_OWNER: &str = "spire-migration";
+pub const LIVE_OWNER: &str = "spire-migration";
 
 /// The cluster that entries are mapped for.
 #[derive(Debug)]
-pub(crate) struct Destination {
-    pub(crate) trust_domain: TrustDomain,
+pub struct Destination {
+    /// The cluster's trust domain.
+    pub trust_domain: TrustDomain,
     /// The namespaces that may receive entries.
-    pub(crate) namespaces: BTreeSet<NamespaceName>,
+    pub namespaces: BTreeSet<NamespaceName>,
     /// Whether `namespaces` lists all of the cluster's.
-    pub(crate) has_all_namespaces: bool,
+    pub has_all_namespaces: bool,
     /// The path prefixes of `namespaces`, without removed ones.
-    pub(crate) prefixes: PathPrefixes,
+    pub prefixes: PathPrefixes,
     /// The resource name of the agent that replaces each of SPIRE's parent IDs.
-    pub(crate) parents: BTreeMap<String, String>,
+    pub parents: BTreeMap<String, String>,
     /// The ID of the group of agents that replaces each of the other parent IDs.
-    pub(crate) groups: BTreeMap<String, String>,
+    pub groups: BTreeMap<String, String>,
     /// Whether the entries come from a running server instead of a file.
-    pub(crate) is_live: bool,
-    pub(crate) now: Time,
+    pub is_live: bool,
+    /// The time against which expiry is checked.
+    pub now: Time,
 }
 
 impl Destination {
     /// Gives an entry's SPIFFE ID an owner if it has none: the namespace in its path, or else `fallback`.
-    pub(crate) fn claim(&mut self, entry: &SpireEntry, fallback: &NamespaceName) {
+    pub fn claim(&mut self, entry: &SpireEntry, fallback: &NamespaceName) {
         let Ok(id) = self.trust_domain.workload(&entry.spiffe_id.path) else { return };
         if let Some(owner) = self.prefixes.owner(&id) {
             self.namespaces.insert(owner);
@@ -63,56 +65,66 @@ impl Destination {
 
 /// One of SPIRE's entries, and what becomes of it.
 #[derive(Debug)]
-pub(crate) struct Item {
-    pub(crate) spire_id: String,
-    pub(crate) spiffe_id: String,
-    pub(crate) parent_id: String,
-    pub(crate) mapping: Mapping,
+pub struct Item {
+    /// SPIRE's ID of the entry.
+    pub spire_id: String,
+    /// The SPIFFE ID that the entry issues.
+    pub spiffe_id: String,
+    /// The SPIFFE ID of its parent in SPIRE.
+    pub parent_id: String,
+    /// What becomes of the entry.
+    pub mapping: Mapping,
 }
 
 impl Item {
     /// Returns the namespace that the entry is mapped to.
-    pub(crate) fn namespace(&self) -> Option<&NamespaceName> {
+    pub fn namespace(&self) -> Option<&NamespaceName> {
         if let Mapping::Entry(entry) = &self.mapping { Some(&entry.namespace) } else { None }
     }
 }
 
 /// The result of mapping an entry.
 #[derive(Debug)]
-pub(crate) enum Mapping {
+pub enum Mapping {
+    /// An entry to import.
     Entry(MappedEntry),
     /// A node alias that [`Destination::parents`] replaces.
     ReplacedAlias,
+    /// An entry that cannot be imported, with the reasons.
     Skipped(Vec<Problem>),
 }
 
 /// An entry to import.
 #[derive(Debug)]
-pub(crate) struct MappedEntry {
-    pub(crate) namespace: NamespaceName,
+pub struct MappedEntry {
+    /// The namespace that owns the entry's SPIFFE ID.
+    pub namespace: NamespaceName,
     /// Unique within an export.
-    pub(crate) name: String,
+    pub name: String,
     /// The differences from SPIRE's entry.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     declared: DeclaredEntry,
     owner: &'static str,
 }
 
 impl MappedEntry {
-    pub(crate) fn path(&self) -> &str {
+    /// Returns the path of the entry's SPIFFE ID.
+    pub fn path(&self) -> &str {
         self.declared.path.as_deref().unwrap_or_default()
     }
 
     /// Returns the resource name of the parent agent.
-    pub(crate) fn parent(&self) -> &str {
+    pub fn parent(&self) -> &str {
         self.declared.parent_agent.as_deref().unwrap_or_default()
     }
 
-    pub(crate) fn federates_with(&self) -> impl Iterator<Item = &String> {
+    /// Returns the trust domains that the entry federates with.
+    pub fn federates_with(&self) -> impl Iterator<Item = &String> {
         self.declared.federates_with.iter().flatten()
     }
 
-    pub(crate) fn dns_names(&self) -> impl Iterator<Item = DnsName> {
+    /// Returns the entry's valid DNS names.
+    pub fn dns_names(&self) -> impl Iterator<Item = DnsName> {
         self.declared.dns_names.iter().flatten().filter_map(|name| DnsName::parse(name).ok())
     }
 
@@ -120,7 +132,7 @@ impl MappedEntry {
     ///
     /// # Errors
     /// Fails if a manifest manages `current`.
-    pub(crate) fn plan(&self, current: Option<Entry>) -> Result<Option<Step>, String> {
+    pub fn plan(&self, current: Option<Entry>) -> Result<Option<Step>, String> {
         let manifest = Manifest { owner: Some(self.owner.to_owned()), parent_agent: None, entries: BTreeMap::new() };
         match current {
             None => self.declared.create(&manifest, &self.namespace, &self.name).map(Some),
@@ -135,10 +147,11 @@ impl MappedEntry {
 
 /// Why an entry is not imported.
 #[derive(Serialize, Clone, Debug)]
-pub(crate) struct Problem {
-    pub(crate) reason: String,
+pub struct Problem {
+    /// Why the entry cannot be imported.
+    pub reason: String,
     /// `None` if the reason says what to do.
-    pub(crate) fix: Option<String>,
+    pub fix: Option<String>,
 }
 
 impl Problem {
@@ -148,7 +161,7 @@ impl Problem {
 }
 
 /// Maps entries, in order.
-pub(crate) fn map(entries: &[SpireEntry], destination: &Destination) -> Vec<Item> {
+pub fn map(entries: &[SpireEntry], destination: &Destination) -> Vec<Item> {
     let mut name_counts = BTreeMap::<String, usize>::new();
     let mut hint_counts = BTreeMap::<_, usize>::new();
     let hint_key = |entry: &SpireEntry| {
@@ -183,12 +196,12 @@ pub(crate) fn map(entries: &[SpireEntry], destination: &Destination) -> Vec<Item
 }
 
 /// Returns whether one of an entry's selectors has no equivalent.
-pub(crate) fn has_unknown_selector(entry: &SpireEntry) -> bool {
+pub fn has_unknown_selector(entry: &SpireEntry) -> bool {
     entry.selectors.iter().any(|selector| selectors::translate(selector).is_err())
 }
 
 /// Derives a name from SPIRE's entry ID. If the ID has to be altered, a hash of it keeps the names distinct.
-pub(crate) fn entry_name(id: &str) -> String {
+pub fn entry_name(id: &str) -> String {
     let name = format!("spire-{id}");
     if EntryName::parse(&name).is_ok() {
         return name;
@@ -197,12 +210,12 @@ pub(crate) fn entry_name(id: &str) -> String {
 }
 
 /// Returns the first 40 characters of a text in lowercase, with a hyphen for each that a name cannot have.
-pub(crate) fn plain_name(text: &str) -> String {
+pub fn plain_name(text: &str) -> String {
     text.chars().take(40).map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect()
 }
 
 /// Returns 16 hexadecimal digits of the SHA-256 of a text.
-pub(crate) fn short_hash(text: &str) -> String {
+pub fn short_hash(text: &str) -> String {
     format!("{:.16}", hex::encode(crypto::hash::sha256(text.as_bytes())))
 }
 

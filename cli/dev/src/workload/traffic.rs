@@ -10,15 +10,15 @@ use chancery_client::proto::kms::v1::{DecryptRequest, EncryptRequest};
 use chancery_client::workload::X509Svid;
 use chancery_client::{Address, Client, mtls};
 use clap::Args;
+use cli_common::output::note;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use types::SpiffeId;
 
-use super::step_error::StepError;
-use super::steps::PARENT;
-use super::workload::{ask_agent, connect, fetch};
-use crate::output::note;
+use super::{ask_agent, connect, fetch};
+use crate::dev_cluster::PARENT;
+use crate::step_error::StepError;
 
 /// Pause before each round. A round has two key operations and at most one call to the peer.
 const PAUSE: Duration = Duration::from_secs(2);

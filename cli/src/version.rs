@@ -1,9 +1,7 @@
 //! `chancery version`: prints the version of this program.
 
+use cli_common::{Context, Failure};
 use serde_json::json;
-
-use crate::context::Context;
-use crate::failure::Failure;
 
 /// Prints the version.
 pub(crate) fn run(context: &Context) -> Result<(), Failure> {

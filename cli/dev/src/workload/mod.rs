@@ -2,6 +2,8 @@
 //!
 //! A workload knows only the agent's socket and its peer. It gets its SVID from the agent.
 
+mod traffic;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +13,8 @@ use chancery_client::proto::kms::v1::{DecryptRequest, EncryptRequest};
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
 use chancery_client::{Address, Client, Config, Credentials, Error, SpkiHash};
 use clap::{Args, Subcommand};
+use cli_common::process::stdin_closed;
+use cli_common::{Exit, Failure};
 use proto::envoy_auth;
 use proto::rpc::RpcChannel as _;
 use serde::{Deserialize, Serialize};
@@ -18,14 +22,11 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use types::{Reason, SpiffeId};
 
-use super::report::print_line;
-use super::step_error::StepError;
-use super::steps::PARENT;
-use super::traffic_workload::{self, TrafficArgs};
-use super::wait::{PollResult, poll_until};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::process::stdin_closed;
+use self::traffic::TrafficArgs;
+use crate::dev_cluster::PARENT;
+use crate::report::print_line;
+use crate::step_error::StepError;
+use crate::wait::{PollResult, poll_until};
 
 /// Maximum wait for the first SVID. A new registration entry normally reaches the agent within milliseconds.
 const SVID_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +37,7 @@ const MESSAGE_BYTES_MAX: u64 = 4_096;
 
 /// Arguments of `dev-workload`.
 #[derive(Args, Debug)]
-pub(crate) struct WorkloadArgs {
+pub struct WorkloadArgs {
     /// Path of the agent's socket
     #[arg(long, value_name = "PATH")]
     socket: PathBuf,
@@ -140,7 +141,7 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
             let client = connect(&args.socket, id, vec![address], &cluster_key_hash).await?;
             attack(&client, decrypt_request(&ciphertext)?, key).await
         }
-        WorkloadCommand::Traffic(traffic) => traffic_workload::run(&args.socket, id, &traffic).await,
+        WorkloadCommand::Traffic(traffic) => traffic::run(&args.socket, id, &traffic).await,
         WorkloadCommand::Call { peer, address } => {
             let svid = wait_for_svid(&args.socket, id).await?;
             let tcp = TcpStream::connect(address).await?;

@@ -1,0 +1,40 @@
+//! Reads manifests and other text files, or stdin, up to a size limit.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Maximum size of a manifest file, enough for tens of thousands of keys.
+const FILE_BYTES_MAX: u64 = 16 * 1_024 * 1_024;
+
+/// Reads a YAML or JSON manifest. The path `-` means stdin.
+pub fn read_manifest<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
+    serde_saphyr::from_str(&read_text(path)?).map_err(|error| unreadable(path, &error.to_string()))
+}
+
+/// Reads a text file of limited size. The path `-` means stdin.
+pub fn read_text(path: &Path) -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    let source: std::io::Result<Box<dyn std::io::Read>> = match path.to_str() {
+        Some("-") => Ok(Box::new(std::io::stdin())),
+        _ => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn std::io::Read>),
+    };
+    let read_result = source.and_then(|reader| reader.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let failed = |reason: String| unreadable(path, &reason);
+    match read_result {
+        Err(error) => Err(failed(error.to_string())),
+        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(failed("the file is larger than 16 MiB".to_owned())),
+        Ok(_) => {
+            let text = crypto::pki_file::to_utf8(&bytes);
+            str::from_utf8(text.expose()).map(str::to_owned).map_err(|error| failed(error.to_string()))
+        }
+    }
+}
+
+fn unreadable(path: &Path, reason: &str) -> Failure {
+    Failure::new(Exit::Invalid, format!("cannot read `{}`: {reason}", path.display()))
+}

@@ -1,0 +1,39 @@
+//! What the crates of the `chancery` command line share: options, the client, input, output and errors.
+//!
+//! Results go to stdout and everything else to stderr. Secrets are read from files, prompts or stdin, never from
+//! arguments.
+//!
+//! Each module uses only those above it:
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `exit`, `failure` | Exit codes; error messages and hints |
+//! | `input`, `process` | Parses values, passphrases and manifests; runs child programs, disables core dumps |
+//! | `output` | Tables, JSON and YAML |
+//! | `context` | Turns global options and named contexts into credentials and a client |
+//! | `admin_socket`, `enrollment`, `lists` | Calls that commands in several crates make |
+//! | `apply` | Applies manifests and SPIRE's entries |
+//!
+//! To print an API message, list it in `output::api_json` and write a function for its text or table. Write a view
+//! struct only if the output adds to a message or hides a part of it.
+
+pub mod admin_socket;
+pub mod apply;
+pub mod context;
+pub mod enrollment;
+mod exit;
+pub mod failure;
+pub mod input;
+pub mod lists;
+pub mod output;
+pub mod process;
+
+use std::pin::Pin;
+
+pub use crate::context::Context;
+pub use crate::exit::Exit;
+pub use crate::failure::Failure;
+
+/// A running command. An `async fn` is compiled in the crate that polls it, so a crate boxes its commands to compile
+/// them itself, in parallel with the others.
+pub type CommandFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>>;

@@ -1,0 +1,13 @@
+//! Code that several of this crate's commands use.
+
+#[cfg(feature = "server")]
+pub(crate) mod backups;
+#[cfg(feature = "server")]
+pub(crate) mod join_token;
+#[cfg(feature = "server")]
+pub(crate) mod logging;
+#[cfg(feature = "server")]
+pub(crate) mod node_args;
+pub(crate) mod shares;
+#[cfg(feature = "server")]
+pub(crate) mod stop_signal;

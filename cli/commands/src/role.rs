@@ -2,7 +2,7 @@
 
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest, RevokeRoleRequest};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::fields::table_time;
 use cli_common::output::{Table, note};
@@ -154,12 +154,8 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let operators = context.client().await?.operators();
     let parent = context.explicit_parent();
-    let fetch = async |page_token| {
-        let (filter, parent) = (args.filter.clone(), parent.clone());
-        let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter, parent };
-        operators.list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
-    };
-    let bindings = fetch_all_pages(fetch).await.map_err(|error| match context.explicit_namespace() {
+    let request = ListBindingsRequest { filter: args.filter, parent, ..Default::default() };
+    let bindings = fetch_all(request, &operators).await.map_err(|error| match context.explicit_namespace() {
         None => Failure::from(error).or_hint_for(Reason::PermissionDenied, "chancery role list --namespace NAME"),
         Some(_) => Failure::from(error),
     })?;

@@ -8,7 +8,7 @@ use chancery_client::proto::ca::v1::{
     TokenIssuer, X509PopRoots,
 };
 use clap::{ArgGroup, Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status, rfc3339};
 use cli_common::output::{Table, note};
@@ -167,12 +167,11 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
     match command {
         AttestorCommand::Set(args) => set(args, context).await,
         AttestorCommand::List(args) => {
-            let fetch = async |page_token| {
-                let request = ListAttestorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-                agents.list_attestors(request).await.map(|page| (page.attestors, page.next_page_token))
-            };
-            context
-                .print_list(fetch_all_pages(fetch).await?.into_iter().map(AttestorView::from).collect(), attestor_table)
+            let request = ListAttestorsRequest { filter: args.filter, ..Default::default() };
+            context.print_list(
+                fetch_all(request, &agents).await?.into_iter().map(AttestorView::from).collect(),
+                attestor_table,
+            )
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");

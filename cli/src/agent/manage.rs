@@ -2,7 +2,7 @@
 
 use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
 use clap::Subcommand;
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::{Context, Failure};
 use types::Reason;
 
@@ -33,11 +33,9 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
     let agents = context.client().await?.agents();
     match command {
         ManageCommand::List(args) => {
-            let fetch = async |page_token| {
-                let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-                agents.list(request).await.map(|page| (page.agents, page.next_page_token))
-            };
-            context.print_list(fetch_all_pages(fetch).await?.into_iter().map(AgentView::from).collect(), agent_table)
+            let request = ListAgentsRequest { filter: args.filter, ..Default::default() };
+            context
+                .print_list(fetch_all(request, &agents).await?.into_iter().map(AgentView::from).collect(), agent_table)
         }
         ManageCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;

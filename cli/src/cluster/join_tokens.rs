@@ -6,7 +6,7 @@ use chancery_client::proto::cluster::v1::{
     CreateJoinTokenRequest, JoinToken, JoinTokenKind, ListJoinTokensRequest, RevokeJoinTokenRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
 use cli_common::output::fields::{NodeName, or_dash, rfc3339, table_time};
 use cli_common::output::{Show, Table};
@@ -104,13 +104,9 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
     match command {
         TokenCommand::Create(args) => create(args, context).await,
         TokenCommand::List(FilterArgs { filter }) => {
-            let (client, filter) = (&context.client().await?, &filter);
-            let tokens = fetch_all_pages(|page_token| async move {
-                let request = ListJoinTokensRequest { page_size: PAGE_SIZE, page_token, filter: filter.clone() };
-                let page = client.cluster().list_join_tokens(request).await?;
-                Ok((page.join_tokens, page.next_page_token))
-            });
-            context.print_messages(tokens.await?, token_table)
+            let cluster = context.client().await?.cluster();
+            let request = ListJoinTokensRequest { filter, ..Default::default() };
+            context.print_messages(fetch_all(request, &cluster).await?, token_table)
         }
         TokenCommand::Revoke { id } => {
             let name = format!("tokens/{}", id.strip_prefix("tokens/").unwrap_or(&id));

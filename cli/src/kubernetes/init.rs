@@ -12,7 +12,7 @@ use chancery_client::proto::cluster::v1::{
 };
 use chancery_client::{Client, Config};
 use clap::Args;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::{Show, counted, note};
 use cli_common::{Context, Exit, Failure};
@@ -218,11 +218,7 @@ async fn wait_for_node(pod: &str, client: &Client, wait: Millis) -> Result<(), F
 /// Creates the agents' attestor and returns true. Keeps an existing one, because an admin may have changed it.
 async fn create_attestor(client: &Client, kubectl: &Kubectl, context: &Context) -> Result<bool, Failure> {
     let agents = client.agents();
-    let fetch = async |page_token| {
-        let request = ListAttestorsRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
-        agents.list_attestors(request).await.map(|page| (page.attestors, page.next_page_token))
-    };
-    if fetch_all_pages(fetch).await?.iter().any(|attestor| attestor.name == ATTESTOR) {
+    if fetch_all(ListAttestorsRequest::default(), &agents).await?.iter().any(|attestor| attestor.name == ATTESTOR) {
         return Ok(false);
     }
     let attestor = Attestor {

@@ -10,7 +10,7 @@ use chancery_client::proto::cluster::v1::{
     ListApprovalsRequest, SetApprovalRulesRequest, Signature,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
 use cli_common::output::{Format, Show, Table, note, print_line};
@@ -227,11 +227,8 @@ pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let approvals = context.client().await?.approvals();
-    let fetch = async |page_token| {
-        let request = ListApprovalsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        approvals.list(request).await.map(|page| (page.approvals, page.next_page_token))
-    };
-    let views: Result<Vec<_>, _> = fetch_all_pages(fetch).await?.into_iter().map(to_view).collect();
+    let request = ListApprovalsRequest { filter: args.filter, ..Default::default() };
+    let views: Result<Vec<_>, _> = fetch_all(request, &approvals).await?.into_iter().map(to_view).collect();
     context.print_list(views?, approval_table)
 }
 

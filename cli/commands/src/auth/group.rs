@@ -4,7 +4,7 @@ use chancery_client::proto::access::v1::{
     CreateGroupRequest, DeleteGroupRequest, GetGroupRequest, Group, ListGroupsRequest, UpdateGroupRequest,
 };
 use clap::{ArgGroup, Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, short_name};
 use cli_common::output::fields::{format_fields, or_dash, table_time};
 use cli_common::output::{Table, counted, note};
@@ -146,11 +146,8 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let groups = context.client().await?.groups();
-    let fetch = async |page_token| {
-        let request = ListGroupsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        groups.list(request).await.map(|page| (page.groups, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, group_table)
+    let request = ListGroupsRequest { filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &groups).await?, group_table)
 }
 
 async fn describe(name: String, context: &Context) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use chancery_client::proto::access::v1::{
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
 use cli_common::input::jwks_file;
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{
     cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
@@ -370,11 +370,8 @@ async fn set(client: &Client, provider: IdentityProvider, verb: &str, context: &
 
 async fn list(client: &Client, filter: &str) -> Result<Vec<IdentityProvider>, Error> {
     let providers = client.identity_providers();
-    let fetch = async |page_token| {
-        let request = ListIdentityProvidersRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        providers.list(request).await.map(|page| (page.identity_providers, page.next_page_token))
-    };
-    fetch_all_pages(fetch).await
+    let request = ListIdentityProvidersRequest { filter: filter.to_owned(), ..Default::default() };
+    fetch_all(request, &providers).await
 }
 
 async fn get(client: &Client, name: &str) -> Result<IdentityProvider, Failure> {

@@ -6,7 +6,7 @@ use chancery_client::proto::access::v1::{
     CreateLoginSecretRequest, DeleteLoginRoleRequest, ListLoginRolesRequest, LoginRole, SetLoginRoleRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::passphrase;
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::Table;
@@ -170,11 +170,8 @@ fn login_role_text(role: &LoginRole) -> String {
 pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<(), Failure> {
     let (roles, validate_only) = (context.client().await?.login_roles(), context.dry_run());
     let list = async |filter: String| {
-        let fetch = async |page_token| {
-            let request = ListLoginRolesRequest { page_size: PAGE_SIZE, page_token, filter: filter.clone() };
-            roles.list(request).await.map(|page| (page.login_roles, page.next_page_token))
-        };
-        fetch_all_pages(fetch).await
+        let request = ListLoginRolesRequest { filter, ..Default::default() };
+        fetch_all(request, &roles).await
     };
     let find = async |name: &str| list(format!("name=\"{name}\"")).await.map(|found| found.into_iter().next());
     let get = async |name: &str| {

@@ -4,7 +4,7 @@ use chancery_client::proto::access::v1::{
     AccessToken, CreateAccessTokenRequest, ListAccessTokensRequest, RevokeAccessTokensRequest,
 };
 use clap::Subcommand;
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{or_dash, rfc3339, table_time, yes_no};
 use cli_common::output::{Format, Table, counted, note};
@@ -72,11 +72,8 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
             print_created(&created.name, created.token, created.expire_time.as_ref(), context)
         }
         TokenCommand::List(args) => {
-            let fetch = async |page_token| {
-                let request = ListAccessTokensRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-                tokens.list(request).await.map(|page| (page.access_tokens, page.next_page_token))
-            };
-            context.print_messages(fetch_all_pages(fetch).await?, token_table)
+            let request = ListAccessTokensRequest { filter: args.filter, ..Default::default() };
+            context.print_messages(fetch_all(request, &tokens).await?, token_table)
         }
         TokenCommand::Revoke { id, principal } => {
             let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));

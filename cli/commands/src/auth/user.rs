@@ -2,7 +2,7 @@
 
 use chancery_client::proto::access::v1::{ListUsersRequest, ScimUser};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::output::Table;
 use cli_common::output::fields::or_dash;
 use cli_common::{Context, Failure};
@@ -43,12 +43,8 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
     let scim = context.client().await?.scim();
     let parent =
         format!("identityProviders/{}", args.identity_provider.as_ref().map_or("-", IdentityProviderName::as_str));
-    let fetch = async |page_token| {
-        let request =
-            ListUsersRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
-        scim.list_users(request).await.map(|page| (page.users, page.next_page_token))
-    };
-    let mut users = fetch_all_pages(fetch).await?;
+    let request = ListUsersRequest { parent, ..Default::default() };
+    let mut users = fetch_all(request, &scim).await?;
     users.iter_mut().for_each(|user| user.groups.sort());
     users.sort_by(|a, b| a.principal.cmp(&b.principal));
     context.print_messages(users, user_table)

@@ -4,7 +4,7 @@ use chancery_client::proto::kms::v1::{
     Alias, CreateAliasRequest, DeleteAliasRequest, GetAliasRequest, ListAliasesRequest, UpdateAliasRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{key_display_name, short_name};
 use cli_common::output::Table;
 use cli_common::output::fields::{format_fields, table_time};
@@ -114,16 +114,8 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let keys = context.client().await?.keys();
-    let fetch = async |page_token| {
-        let request = ListAliasesRequest {
-            parent: context.parent(),
-            page_size: PAGE_SIZE,
-            page_token,
-            filter: args.filter.clone(),
-        };
-        keys.list_aliases(request).await.map(|page| (page.aliases, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, alias_table)
+    let request = ListAliasesRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &keys).await?, alias_table)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace};
 use chancery_client::proto::kms::v1::{Algorithm, Key, KeyVersion, ListKeyVersionsRequest, VersionState};
 use clap::Args;
 use cli_common::input::algorithms::algorithm_name;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::output::Show;
 use cli_common::output::fields::format_fields;
 use cli_common::{Context, Exit, Failure};
@@ -74,12 +74,9 @@ pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Fai
 
 async fn version(client: &Client, key: &str, number: u32) -> Result<Option<KeyVersion>, Failure> {
     let keys = client.keys();
-    let fetch = async |page_token| {
-        let (parent, filter) = (key.to_owned(), format!("version = {number}"));
-        let request = ListKeyVersionsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        keys.list_versions(request).await.map(|page| (page.versions, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?.into_iter().next())
+    let request =
+        ListKeyVersionsRequest { parent: key.to_owned(), filter: format!("version = {number}"), ..Default::default() };
+    Ok(fetch_all(request, &keys).await?.into_iter().next())
 }
 
 /// Returns the reason why this version cannot decrypt now, or `None` if it can.

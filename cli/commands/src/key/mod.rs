@@ -23,7 +23,7 @@ use chancery_client::proto::kms::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::algorithms::{DerivationArg, algorithm_parser, is_rsa, parse_algorithm};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::usage_limits::UsageArgs;
 use cli_common::input::values::{
     format_minute, from_wire_time, parse_duration, parse_on_off, parse_version, short_name, to_wire_duration,
@@ -365,12 +365,8 @@ async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
 
 pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {
     let keys = context.client().await?.keys();
-    let fetch = async |page_token| {
-        let request =
-            ListKeysRequest { parent: context.parent(), page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        keys.list(request).await.map(|page| (page.keys, page.next_page_token))
-    };
-    let keys = fetch_all_pages(fetch).await?;
+    let request = ListKeysRequest { parent: context.parent(), filter: args.filter.clone(), ..Default::default() };
+    let keys = fetch_all(request, &keys).await?;
     if keys.is_empty() && args.filter.is_empty() {
         context.warn_if_namespace_missing().await?;
     }
@@ -384,17 +380,9 @@ async fn describe(key: &str, context: &Context) -> Result<(), Failure> {
 
 async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
     let (parent, keys) = (context.key_name(key)?, context.client().await?.keys());
-    let fetch = async |page_token| {
-        let request = ListKeyVersionsRequest {
-            parent: parent.clone(),
-            page_size: PAGE_SIZE,
-            page_token,
-            ..ListKeyVersionsRequest::default()
-        };
-        keys.list_versions(request).await.map(|page| (page.versions, page.next_page_token))
-    };
+    let request = ListKeyVersionsRequest { parent: parent.clone(), ..Default::default() };
     let key = keys.get(GetKeyRequest { name: parent.clone() }).await?;
-    let versions = fetch_all_pages(fetch).await?.into_iter().map(|version| VersionView::new(version, &key));
+    let versions = fetch_all(request, &keys).await?.into_iter().map(|version| VersionView::new(version, &key));
     context.print_list(versions.collect(), views::version_table)
 }
 

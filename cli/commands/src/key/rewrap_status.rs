@@ -6,7 +6,7 @@ use chancery_client::proto::kms::v1::{
     GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, Purpose, VersionActivity, VersionState,
 };
 use clap::Args;
-use cli_common::input::pagination::{KeyFilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{KeyFilterArgs, fetch_all};
 use cli_common::input::values::{format_minute, from_wire_time, parse_duration, short_name};
 use cli_common::output::Table;
 use cli_common::output::fields::{or_dash, rfc3339};
@@ -78,17 +78,9 @@ pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(),
 }
 
 async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageView>, Error> {
-    let fetch = async |page_token| {
-        let request = ListKeyVersionsRequest {
-            parent: key.name.clone(),
-            page_size: PAGE_SIZE,
-            page_token,
-            ..ListKeyVersionsRequest::default()
-        };
-        keys.list_versions(request).await.map(|page| (page.versions, page.next_page_token))
-    };
+    let request = ListKeyVersionsRequest { parent: key.name.clone(), ..Default::default() };
     let versions =
-        fetch_all_pages(fetch).await?.into_iter().filter(|version| version.state() != VersionState::Destroyed);
+        fetch_all(request, keys).await?.into_iter().filter(|version| version.state() != VersionState::Destroyed);
     Ok(versions.map(|version| VersionUsageView::new(&version, &key)).collect())
 }
 

@@ -10,7 +10,7 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::usage_limits::parse_mib;
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::counted;
@@ -346,11 +346,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let namespaces = context.client().await?.namespaces();
-    let fetch = async |page_token| {
-        let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, views::namespace_table)
+    let request = ListNamespacesRequest { filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &namespaces).await?, views::namespace_table)
 }
 
 async fn describe(name: &NamespaceName, context: &Context) -> Result<(), Failure> {

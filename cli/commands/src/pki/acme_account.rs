@@ -2,7 +2,7 @@
 
 use chancery_client::proto::ca::v1::{AcmeAccount, DeactivateAcmeAccountRequest, ListAcmeAccountsRequest};
 use clap::Subcommand;
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::Table;
 use cli_common::output::fields::{full_time, or_dash};
@@ -33,12 +33,8 @@ pub(crate) async fn run(command: AcmeAccountCommand, context: &Context) -> Resul
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let acme = context.client().await?.acme();
-    let fetch = async |page_token| {
-        let (parent, filter) = (context.parent(), args.filter.clone());
-        let request = ListAcmeAccountsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        acme.list_accounts(request).await.map(|page| (page.accounts, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, account_table)
+    let request = ListAcmeAccountsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &acme).await?, account_table)
 }
 
 async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {

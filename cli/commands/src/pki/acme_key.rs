@@ -3,7 +3,7 @@
 use chancery_client::Address;
 use chancery_client::proto::ca::v1::{AcmeKey, CreateAcmeKeyRequest, DeleteAcmeKeyRequest, ListAcmeKeysRequest};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_dns_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339};
 use cli_common::output::{Table, api_json};
@@ -93,12 +93,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let acme = context.client().await?.acme();
-    let fetch = async |page_token| {
-        let (parent, filter) = (context.parent(), args.filter.clone());
-        let request = ListAcmeKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        acme.list_keys(request).await.map(|page| (page.keys, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, key_table)
+    let request = ListAcmeKeysRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &acme).await?, key_table)
 }
 
 async fn delete(id: &str, context: &Context) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use chancery_client::proto::ca::v1::{
     Certificate, GetCertificateRequest, ListCertificatesRequest, RevocationReason, RevokeCertificateRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::{note, printable};
 use cli_common::{Context, Failure};
@@ -80,18 +80,14 @@ pub(super) async fn run(command: CertificateCommand, context: &Context) -> Resul
     match command {
         CertificateCommand::Issue(args) => issue::run(args, &pki, context).await,
         CertificateCommand::List { expires_within, filter } => {
-            let fetch = async |page_token| {
-                let request = ListCertificatesRequest {
-                    parent: context.parent(),
-                    page_size: PAGE_SIZE,
-                    page_token,
-                    filter: filter.filter.clone(),
-                    expires_within: expires_within.map(to_wire_duration),
-                };
-                pki.list_certificates(request).await.map(|page| (page.certificates, page.next_page_token))
+            let request = ListCertificatesRequest {
+                parent: context.parent(),
+                filter: filter.filter,
+                expires_within: expires_within.map(to_wire_duration),
+                ..Default::default()
             };
             context.print_list(
-                fetch_all_pages(fetch).await?.into_iter().map(CertificateView::from).collect(),
+                fetch_all(request, &pki).await?.into_iter().map(CertificateView::from).collect(),
                 certificate_table,
             )
         }

@@ -10,7 +10,7 @@ use chancery_client::proto::ca::v1::{
     UpdateCertificateIssuerRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, parse_issuer, short_name, to_wire_duration};
 use cli_common::output::fields::table_date;
 use cli_common::output::{note, printable};
@@ -316,11 +316,8 @@ async fn print_chain(args: ExportArgs, pki: &Pki, context: &Context) -> Result<(
 }
 
 async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
-    let fetch = async |page_token| {
-        let request = ListCertificateIssuersRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        pki.list_issuers(request).await.map(|page| (page.issuers, page.next_page_token))
-    };
-    let issuers = fetch_all_pages(fetch).await?;
+    let request = ListCertificateIssuersRequest { filter: args.filter.clone(), ..Default::default() };
+    let issuers = fetch_all(request, pki).await?;
     let warnings: Vec<String> = issuers.iter().filter_map(warning).collect();
     context.print_list(issuers.into_iter().map(CertificateIssuerView::from).collect(), issuer_table)?;
     warnings.iter().for_each(|warning| note(warning));

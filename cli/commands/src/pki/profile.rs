@@ -6,7 +6,7 @@ use chancery_client::proto::ca::v1::{
     ListCertificateProfilesRequest, PkiProfile, SetCertificateProfileRequest,
 };
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{
     parse_dns_name, parse_duration, parse_issuer, parse_lowercase, short_name, to_wire_duration,
 };
@@ -183,12 +183,9 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
             set("updated", args.apply(current)?, &pki, context).await
         }
         ProfileCommand::List(args) => {
-            let fetch = async |page_token| {
-                let (parent, filter) = (context.parent(), args.filter.clone());
-                let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-                pki.list_profiles(request).await.map(|page| (page.profiles, page.next_page_token))
-            };
-            context.print_messages(fetch_all_pages(fetch).await?, profile_table)
+            let request =
+                ListCertificateProfilesRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+            context.print_messages(fetch_all(request, &pki).await?, profile_table)
         }
         ProfileCommand::Describe { name } => context.print_message(&get(&name, &pki, context).await?, profile_text),
         ProfileCommand::Delete { name } => {

@@ -6,7 +6,7 @@ use chancery_client::Client;
 use chancery_client::proto::access::v1::Policy;
 use chancery_client::proto::cluster::v1::ListBindingsRequest;
 use clap::Args;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::{format_date, from_wire_time, namespace_of, now, parse_rfc3339};
 use cli_common::output::{Show, printable};
 use cli_common::{Context, Failure};
@@ -107,12 +107,8 @@ pub(super) async fn run(args: AdviseArgs, context: &Context) -> Result<(), Failu
 
 async fn list_grants(client: &Client, parent: &Scope) -> Result<Vec<Grant>, Failure> {
     let operators = client.operators();
-    let fetch = async |page_token| {
-        let request =
-            ListBindingsRequest { parent: parent.to_string(), page_size: PAGE_SIZE, page_token, filter: String::new() };
-        operators.list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
-    };
-    let grants = fetch_all_pages(fetch).await?.into_iter().filter_map(|wire| {
+    let request = ListBindingsRequest { parent: parent.to_string(), ..Default::default() };
+    let grants = fetch_all(request, &operators).await?.into_iter().filter_map(|wire| {
         let (principal, role) = (Principal::parse(&wire.principal)?, Role::parse(&wire.role)?);
         Some(Grant {
             binding: Binding { principal, role, scope: Scope::parse(&wire.scope)? },

@@ -2,7 +2,7 @@
 
 use chancery_client::proto::kms::v1::{CreateHoldRequest, DeleteHoldRequest, Hold, ListHoldsRequest};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::Table;
 use cli_common::output::fields::full_time;
@@ -66,12 +66,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let subjects = context.client().await?.subjects();
-    let fetch = async |page_token| {
-        let (parent, filter) = (context.parent(), args.filter.clone());
-        let request = ListHoldsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        subjects.list_holds(request).await.map(|page| (page.holds, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, hold_table)
+    let request = ListHoldsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &subjects).await?, hold_table)
 }
 
 async fn delete(hold: &HoldName, context: &Context) -> Result<(), Failure> {

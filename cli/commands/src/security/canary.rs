@@ -3,7 +3,7 @@
 use chancery_client::proto::kms::v1::CreateKeyRequest;
 use chancery_client::proto::security::v1::{Canary, CreateCanaryRequest, DeleteCanaryRequest, ListCanariesRequest};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::Table;
 use cli_common::output::fields::full_time;
@@ -44,12 +44,9 @@ pub(super) async fn run(command: CanaryCommand, context: &Context) -> Result<(),
 
 async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     let detection = context.client().await?.detection();
-    let fetch = async |page_token| {
-        let request = ListCanariesRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        detection.list_canaries(request).await.map(|page| (page.canaries, page.next_page_token))
-    };
+    let request = ListCanariesRequest { filter: filter.to_owned(), ..Default::default() };
     let prefix = context.explicit_namespace().map(|name| format!("namespaces/{name}/")).unwrap_or_default();
-    let canaries = fetch_all_pages(fetch).await?.into_iter().filter(|canary| canary.key.starts_with(&prefix));
+    let canaries = fetch_all(request, &detection).await?.into_iter().filter(|canary| canary.key.starts_with(&prefix));
     context.print_messages(canaries.collect(), canary_table)
 }
 

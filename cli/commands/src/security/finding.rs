@@ -5,7 +5,7 @@ use chancery_client::proto::security::v1::{
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{from_wire_time, now, short_name};
 use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
 use cli_common::output::{Table, counted, printable};
@@ -84,12 +84,8 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
     let findings = context.client().await?.findings();
     let parent = context.explicit_parent();
     let filter = args.to_filter();
-    let fetch = async |page_token| {
-        let request =
-            ListFindingsRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, filter: filter.clone() };
-        findings.list(request).await.map(|page| (page.findings, page.next_page_token))
-    };
-    let found = fetch_all_pages(fetch).await.map_err(|error| match parent.is_empty() {
+    let request = ListFindingsRequest { parent: parent.clone(), filter, ..Default::default() };
+    let found = fetch_all(request, &findings).await.map_err(|error| match parent.is_empty() {
         true => {
             Failure::from(error).hint_for(Reason::PermissionDenied, "chancery security finding list --namespace NAME")
         }

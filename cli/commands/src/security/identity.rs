@@ -5,7 +5,7 @@ use chancery_client::proto::ca::v1::{
     Revocation, RevokeSvidsRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::output::fields::table_time;
 use cli_common::output::{Table, note};
 use cli_common::{Context, Exit, Failure};
@@ -83,12 +83,8 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
     let (action, response) = match command {
         IdentityCommand::List(args) => {
             let identities = client.identities();
-            let fetch = async |page_token| {
-                let (parent, filter) = (parent.clone(), args.filter.clone());
-                let request = ListRevocationsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-                identities.list(request).await.map(|page| (page.revocations, page.next_page_token))
-            };
-            return context.print_messages(fetch_all_pages(fetch).await?, revocation_table);
+            let request = ListRevocationsRequest { parent, filter: args.filter, ..Default::default() };
+            return context.print_messages(fetch_all(request, &identities).await?, revocation_table);
         }
         IdentityCommand::Quarantine(IdentityArgs { spiffe_id: identity, entry, reason }) => {
             let spiffe_id = spiffe_id(identity, entry, context).await?;

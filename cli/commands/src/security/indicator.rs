@@ -6,7 +6,7 @@ use chancery_client::proto::security::v1::{
     DeleteIndicatorListRequest, IndicatorList, ListIndicatorListsRequest, SetIndicatorListRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, short_name};
 use cli_common::output::fields::full_time;
 use cli_common::output::{Table, counted};
@@ -63,11 +63,8 @@ pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<
 
 async fn list(filter: &str, context: &Context) -> Result<Vec<IndicatorList>, Failure> {
     let detection = context.client().await?.detection();
-    let fetch = async |page_token| {
-        let request = ListIndicatorListsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        detection.list_indicator_lists(request).await.map(|page| (page.indicator_lists, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?)
+    let request = ListIndicatorListsRequest { filter: filter.to_owned(), ..Default::default() };
+    Ok(fetch_all(request, &detection).await?)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {

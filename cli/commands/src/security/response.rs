@@ -5,7 +5,7 @@ use chancery_client::proto::security::v1::{
     UpdateSecuritySettingsRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
 use cli_common::output::{Table, printable};
@@ -77,12 +77,8 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
         ResponseCommand::List(ListArgs { all, filter: FilterArgs { filter } }) => {
             let responses = client.responses();
             let parent = context.explicit_parent();
-            let fetch = async |page_token| {
-                let (parent, filter) = (parent.clone(), filter.clone());
-                let request = ListResponsesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-                responses.list(request).await.map(|page| (page.responses, page.next_page_token))
-            };
-            let (rows, now) = (fetch_all_pages(fetch).await?, now());
+            let request = ListResponsesRequest { parent, filter: filter.clone(), ..Default::default() };
+            let (rows, now) = (fetch_all(request, &responses).await?, now());
             let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
             context.print_messages(shown.collect(), response_table)
         }

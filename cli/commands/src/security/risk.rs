@@ -2,7 +2,7 @@
 
 use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, SignalRecord};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::output::fields::{table_time, yes_no};
 use cli_common::output::{Table, note};
 use cli_common::{Context, Failure};
@@ -61,11 +61,8 @@ pub(crate) async fn run(command: RiskCommand, context: &Context) -> Result<(), F
             context.print_message(&record, risk_text)
         }
         RiskCommand::List(args) => {
-            let fetch = async |page_token| {
-                let request = ListSignalsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-                signals.list(request).await.map(|page| (page.signals, page.next_page_token))
-            };
-            context.print_messages(fetch_all_pages(fetch).await?, risk_table)
+            let request = ListSignalsRequest { filter: args.filter, ..Default::default() };
+            context.print_messages(fetch_all(request, &signals).await?, risk_table)
         }
     }
 }

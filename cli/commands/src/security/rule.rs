@@ -6,7 +6,7 @@ use chancery_client::proto::security::v1::{
     DeleteRuleRequest, ListRulesRequest, Rule, SetRuleRequest, UpdateSecuritySettingsRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{format_fields, or_dash};
 use cli_common::output::{Table, counted, note, printable};
@@ -71,11 +71,8 @@ pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), F
 
 async fn list(filter: &str, context: &Context) -> Result<Vec<Rule>, Failure> {
     let detection = context.client().await?.detection();
-    let fetch = async |page_token| {
-        let request = ListRulesRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        detection.list_rules(request).await.map(|page| (page.rules, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?)
+    let request = ListRulesRequest { filter: filter.to_owned(), ..Default::default() };
+    Ok(fetch_all(request, &detection).await?)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {

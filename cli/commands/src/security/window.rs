@@ -2,7 +2,7 @@
 
 use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequest, ListWindowsRequest, Window};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{
     parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
 };
@@ -77,11 +77,8 @@ pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(),
 
 async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     let detection = context.client().await?.detection();
-    let fetch = async |page_token| {
-        let request = ListWindowsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        detection.list_windows(request).await.map(|page| (page.windows, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, window_table)
+    let request = ListWindowsRequest { filter: filter.to_owned(), ..Default::default() };
+    context.print_messages(fetch_all(request, &detection).await?, window_table)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {

@@ -4,7 +4,7 @@ use chancery_client::Client;
 use chancery_client::proto::cluster::v1::ListNamespacesRequest;
 use chancery_client::proto::kms::v1::{Algorithm, Key, ListKeysRequest, PublicKey};
 use cli_common::input::algorithms::algorithm_name;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::is_alias;
 use cli_common::{Exit, Failure};
 use types::Reason;
@@ -35,11 +35,7 @@ pub(crate) async fn find_key(client: &Client, current_namespace: String, id: &st
         return Ok(Some(key));
     }
     let namespaces = client.namespaces();
-    let fetch = async |page_token| {
-        let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, ..ListNamespacesRequest::default() };
-        namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
-    };
-    let others = match fetch_all_pages(fetch).await {
+    let others = match fetch_all(ListNamespacesRequest::default(), &namespaces).await {
         // A caller that cannot list namespaces has to pass `--namespace`.
         Err(error) if matches!(error.reason(), Some(Reason::NotFound | Reason::PermissionDenied)) => return Ok(None),
         result => result?,
@@ -55,12 +51,8 @@ pub(crate) async fn find_key(client: &Client, current_namespace: String, id: &st
 /// Finds a key by its ID in hexadecimal. `parent` is `namespaces/{ns}`.
 pub(crate) async fn find_key_in_namespace(client: &Client, parent: &str, id: &str) -> Result<Option<Key>, Failure> {
     let keys = client.keys();
-    let fetch = async |page_token| {
-        let (parent, filter) = (parent.to_owned(), format!("key_id = {id}"));
-        let request = ListKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        keys.list(request).await.map(|page| (page.keys, page.next_page_token))
-    };
-    Ok(fetch_all_pages(fetch).await?.into_iter().next())
+    let request = ListKeysRequest { parent: parent.to_owned(), filter: format!("key_id = {id}"), ..Default::default() };
+    Ok(fetch_all(request, &keys).await?.into_iter().next())
 }
 
 /// Checks that `key` is a wrapping key. With an ordinary RSA key, any caller allowed to decrypt could read the imported

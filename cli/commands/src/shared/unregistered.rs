@@ -2,7 +2,7 @@
 
 use chancery_client::proto::cluster::v1::ListNamespacesRequest;
 use chancery_client::{Client, Error};
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::lists::fetch_entries_of;
 use types::path_prefixes::is_under;
 use types::{NamespaceName, SpiffeId};
@@ -46,11 +46,7 @@ pub(crate) async fn owner(client: &Client, id: &SpiffeId) -> Result<Option<Names
         return Ok(Some(namespace));
     }
     let namespaces = client.namespaces();
-    let fetch = async |page_token| {
-        let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
-        namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
-    };
-    let mut all = fetch_all_pages(fetch).await?.into_iter();
+    let mut all = fetch_all(ListNamespacesRequest::default(), &namespaces).await?.into_iter();
     let found = all.find(|namespace| namespace.path_prefixes.iter().any(|prefix| is_under(id.path(), prefix)));
     Ok(found.and_then(|found| NamespaceName::parse(found.name.strip_prefix("namespaces/")?).ok()))
 }

@@ -16,7 +16,7 @@ use cli_common::apply::spire_entries::{ItemView, destination, import};
 use cli_common::input::manifest::OWNER_LABEL;
 use cli_common::input::manifest::entries::Step;
 use cli_common::input::manifest::entries::spire::{self, Destination, LIVE_OWNER, MappedEntry, Mapping, SpireEntry};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{now, short_name};
 use cli_common::lists::{fetch_entries_of, fetch_namespaces, fetch_relationships};
 use cli_common::{Exit, Failure};
@@ -117,28 +117,19 @@ pub(super) async fn run(spire: &SpireServer, client: &Client, options: &Options)
 
 /// Returns the enrolled agents by resource name.
 async fn fetch_agents(client: &Client) -> Result<BTreeMap<String, Agent>, Failure> {
-    let fetch = async |page_token| {
-        let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
-        client.agents().list(request).await.map(|page| (page.agents, page.next_page_token))
-    };
-    let agents = fetch_all_pages(fetch).await?.into_iter().filter(|agent| !agent.revoked);
+    let agents =
+        fetch_all(ListAgentsRequest::default(), &client.agents()).await?.into_iter().filter(|agent| !agent.revoked);
     Ok(agents.map(|agent| (agent.name.clone(), agent)).collect())
 }
 
 impl<'a> Import<'a> {
     async fn new(client: &'a Client, options: &'a Options, namespaces: Vec<Namespace>) -> Result<Self, Failure> {
-        let groups = fetch_all_pages(async |page_token| {
-            let request = ListGroupsRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
-            client.groups().list(request).await.map(|page| (page.groups, page.next_page_token))
-        });
-        let groups: BTreeMap<_, _> = groups.await?.into_iter().map(|group| (group.name.clone(), group)).collect();
-        let bindings = fetch_all_pages(async |page_token| {
-            let filter = "role = deliverer".to_owned();
-            let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter, parent: String::new() };
-            client.operators().list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
-        });
+        let groups = fetch_all(ListGroupsRequest::default(), &client.groups()).await?;
+        let groups: BTreeMap<_, _> = groups.into_iter().map(|group| (group.name.clone(), group)).collect();
+        let request = ListBindingsRequest { filter: "role = deliverer".to_owned(), ..Default::default() };
+        let bindings = fetch_all(request, &client.operators()).await?;
         let mut deliverers = BTreeMap::<String, BTreeSet<String>>::new();
-        for Binding { principal, scope, .. } in bindings.await? {
+        for Binding { principal, scope, .. } in bindings {
             for holder in groups.get(&principal).map_or_else(|| vec![principal], |group| group.members.clone()) {
                 deliverers.entry(holder).or_default().insert(scope.clone());
             }

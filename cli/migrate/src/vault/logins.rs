@@ -9,7 +9,7 @@ use chancery_client::proto::access::v1::{
     LoginRole, PolicyChanges, SetIdentityProviderRequest, SetLoginRoleRequest,
 };
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest};
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::short_name;
 use cli_common::{Exit, Failure};
 use ipnet::IpNet;
@@ -94,18 +94,9 @@ pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
 impl Existing {
     async fn read(plan: &Plan<'_>) -> Result<Self, Failure> {
         let client = &plan.migration.client;
-        let roles = fetch_all_pages(async |page_token| {
-            let request = ListLoginRolesRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
-            client.login_roles().list(request).await.map(|page| (page.login_roles, page.next_page_token))
-        });
-        let providers = fetch_all_pages(async |page_token| {
-            let request = ListIdentityProvidersRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
-            client.identity_providers().list(request).await.map(|page| (page.identity_providers, page.next_page_token))
-        });
-        let bindings = fetch_all_pages(async |page_token| {
-            let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
-            client.operators().list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
-        });
+        let roles = fetch_all(ListLoginRolesRequest::default(), &client.login_roles()).await?;
+        let providers = fetch_all(ListIdentityProvidersRequest::default(), &client.identity_providers()).await?;
+        let bindings = fetch_all(ListBindingsRequest::default(), &client.operators()).await?;
         let mut policies = BTreeMap::new();
         for namespace in plan.engines.iter().map(|engine| &engine.namespace).collect::<BTreeSet<_>>() {
             let request = ListPoliciesRequest { parent: format!("namespaces/{namespace}") };
@@ -113,7 +104,7 @@ impl Existing {
             let texts = stored.into_iter().map(|policy| (short_name(&policy.name).to_owned(), policy.text));
             policies.insert(namespace.clone(), texts.collect());
         }
-        Ok(Self { roles: roles.await?, providers: providers.await?, bindings: bindings.await?, policies })
+        Ok(Self { roles, providers, bindings, policies })
     }
 }
 

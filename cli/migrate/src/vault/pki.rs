@@ -8,7 +8,7 @@ use chancery_client::proto::ca::v1::{
 };
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace, UpdateNamespaceRequest};
 use chancery_client::proto::compat::v1::Mount;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::{from_wire_duration, short_name};
 use cli_common::output::counted;
 use cli_common::{Exit, Failure};
@@ -28,12 +28,8 @@ pub(super) async fn plan(
     is_selected: bool,
 ) -> Result<(), Failure> {
     let (migration, path) = (plan.migration, engine.path.clone());
-    let fetch = async |page_token| {
-        let parent = mount.namespace.clone();
-        let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, ..Default::default() };
-        migration.client.pki().list_profiles(request).await.map(|page| (page.profiles, page.next_page_token))
-    };
-    let profiles = optional(fetch_all_pages(fetch).await)?.unwrap_or_default();
+    let request = ListCertificateProfilesRequest { parent: mount.namespace.clone(), ..Default::default() };
+    let profiles = optional(fetch_all(request, &migration.client.pki()).await)?.unwrap_or_default();
     for profile in profiles.iter().filter(|it| it.issuer == mount.certificate_issuer && !it.vault_settings.is_empty()) {
         let name = short_name(&profile.name);
         let role = if profile.vault_name.is_empty() { name } else { &profile.vault_name };

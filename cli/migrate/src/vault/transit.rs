@@ -11,7 +11,7 @@ use chancery_client::proto::kms::v1::{
 };
 use chancery_client::{Client, Error, Reason, key_wrap};
 use cli_common::input::algorithms::parse_algorithm;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::{from_wire_duration, short_name};
 use cli_common::output::note;
 use cli_common::{Exit, Failure};
@@ -62,12 +62,8 @@ pub(super) async fn read_keys(
 
 /// Returns the keys of a namespace, which need not exist.
 pub(super) async fn list_keys(client: &Client, parent: &str) -> Result<Vec<Key>, Failure> {
-    let fetch = async |page_token| {
-        let request =
-            ListKeysRequest { parent: parent.to_owned(), page_size: PAGE_SIZE, page_token, filter: String::new() };
-        client.keys().list(request).await.map(|page| (page.keys, page.next_page_token))
-    };
-    Ok(optional(fetch_all_pages(fetch).await)?.unwrap_or_default())
+    let request = ListKeysRequest { parent: parent.to_owned(), ..Default::default() };
+    Ok(optional(fetch_all(request, &client.keys()).await)?.unwrap_or_default())
 }
 
 /// Adds a mount's keys to `engine`, and plans to move those that are selected.
@@ -88,12 +84,8 @@ pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: 
         return Ok(());
     }
     plan.key_namespaces.insert(engine.namespace.clone());
-    let fetch = async |page_token| {
-        let request =
-            ListAliasesRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
-        migration.client.keys().list_aliases(request).await.map(|page| (page.aliases, page.next_page_token))
-    };
-    let aliases = optional(fetch_all_pages(fetch).await)?.unwrap_or_default();
+    let request = ListAliasesRequest { parent: parent.clone(), ..Default::default() };
+    let aliases = optional(fetch_all(request, &migration.client.keys()).await)?.unwrap_or_default();
     let by_id: BTreeMap<&str, &Key> = keys.iter().map(|key| (short_name(&key.name), key)).collect();
     for (name, source) in read_keys(migration, &engine.path).await? {
         let (path, existing) = (format!("{}/{name}", engine.path), by_vault_name.get(name.as_str()).copied());
@@ -263,12 +255,8 @@ impl SourceKey {
 
 /// Checks that every version which both servers have is the same, and that there is one.
 pub(super) async fn compare_versions(client: &Client, key: &Key, backup: &Backup) -> Result<(), Failure> {
-    let fetch = async |page_token| {
-        let request =
-            ListKeyVersionsRequest { parent: key.name.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
-        client.keys().list_versions(request).await.map(|page| (page.versions, page.next_page_token))
-    };
-    let mut versions = fetch_all_pages(fetch).await?;
+    let request = ListKeyVersionsRequest { parent: key.name.clone(), ..Default::default() };
+    let mut versions = fetch_all(request, &client.keys()).await?;
     versions.retain(|version| !version.check_value.is_empty() && backup.check_values.contains_key(&version.version));
     let (same, different): (Vec<_>, Vec<_>) =
         versions.iter().partition(|version| backup.check_values.get(&version.version) == Some(&version.check_value));

@@ -14,7 +14,7 @@ use chancery_client::proto::cluster::v1::{
 use chancery_client::{Client, Config};
 use clap::{Args, Subcommand};
 use cli_common::enrollment::{KeyProtectionArgs, public_key};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::passphrase;
 use cli_common::input::values::{
     from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
@@ -311,11 +311,8 @@ async fn find_existing_enrollment(
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let operators = context.client().await?.operators();
-    let fetch = async |page_token| {
-        let request = ListOperatorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        operators.list(request).await.map(|page| (page.operators, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, views::operator_table)
+    let request = ListOperatorsRequest { filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &operators).await?, views::operator_table)
 }
 
 async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Result<(), Failure> {

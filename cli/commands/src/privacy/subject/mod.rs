@@ -8,7 +8,7 @@ mod receipt;
 
 use chancery_client::proto::kms::v1::{CreateSubjectsRequest, ListSubjectsRequest, PurgeSubjectsRequest, Subject};
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{format_fields, full_time, or_dash};
 use cli_common::output::{Table, counted};
@@ -102,12 +102,8 @@ async fn describe(args: &IdArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let subjects = context.client().await?.subjects();
-    let fetch = async |page_token| {
-        let (parent, filter) = (context.parent(), args.filter.clone());
-        let request = ListSubjectsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        subjects.list(request).await.map(|page| (page.subjects, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, subject_table)
+    let request = ListSubjectsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &subjects).await?, subject_table)
 }
 
 async fn purge(context: &Context) -> Result<(), Failure> {

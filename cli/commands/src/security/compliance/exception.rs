@@ -4,7 +4,7 @@ use chancery_client::proto::compliance::v1::{
     CreateExceptionRequest, DeleteExceptionRequest, Exception, ListExceptionsRequest,
 };
 use clap::{Args, Subcommand};
-use cli_common::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::Table;
 use cli_common::output::fields::full_time;
@@ -65,11 +65,8 @@ pub(super) async fn run(command: ExceptionCommand, context: &Context) -> Result<
 
 async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     let service = context.client().await?.compliance();
-    let fetch = async |page_token| {
-        let request = ListExceptionsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
-        service.list_exceptions(request).await.map(|page| (page.exceptions, page.next_page_token))
-    };
-    context.print_messages(fetch_all_pages(fetch).await?, exception_table)
+    let request = ListExceptionsRequest { filter: filter.to_owned(), ..Default::default() };
+    context.print_messages(fetch_all(request, &service).await?, exception_table)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {

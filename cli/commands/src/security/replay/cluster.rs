@@ -8,7 +8,7 @@ use chancery_client::Client;
 use chancery_client::proto::ca::v1::GetBundleRequest;
 use chancery_client::proto::cluster::v1::ListBindingsRequest;
 use chancery_client::proto::security::v1 as wire;
-use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::{from_wire_duration, from_wire_time, now, short_name};
 use cli_common::lists::fetch_namespaces;
 use cli_common::output::{counted, note, printable};
@@ -36,30 +36,17 @@ struct LogReader {
 
 /// Returns the cluster's current rules, canaries, indicators, windows, settings and break-glass admins.
 pub(super) async fn fetch_setup(client: &Client) -> Result<Setup, Failure> {
-    let (detection, page_size) = (client.detection(), PAGE_SIZE);
-    let canaries = fetch_all_pages(async |page_token| {
-        let request = wire::ListCanariesRequest { page_size, page_token, filter: String::new() };
-        detection.list_canaries(request).await.map(|page| (page.canaries, page.next_page_token))
-    });
+    let detection = client.detection();
+    let canaries = fetch_all(wire::ListCanariesRequest::default(), &detection).await?;
     let since = |canary: wire::Canary| (canary.key, time(canary.update_time).before(CANARY_SKEW));
-    let canary_since: BTreeMap<String, Time> = canaries.await?.into_iter().map(since).collect();
-    let rules = fetch_all_pages(async |page_token| {
-        let request = wire::ListRulesRequest { page_size, page_token, filter: String::new() };
-        detection.list_rules(request).await.map(|page| (page.rules, page.next_page_token))
-    });
-    let rules = rules.await?.into_iter().filter(|rule| !rule.shipped);
+    let canary_since: BTreeMap<String, Time> = canaries.into_iter().map(since).collect();
+    let rules = fetch_all(wire::ListRulesRequest::default(), &detection).await?;
+    let rules = rules.into_iter().filter(|rule| !rule.shipped);
     let rules = rules.map(|rule| Ok((parse_name(&rule.name, RuleName::parse)?, rule.text)));
-    let lists = fetch_all_pages(async |page_token| {
-        let request = wire::ListIndicatorListsRequest { page_size, page_token, filter: String::new() };
-        detection.list_indicator_lists(request).await.map(|page| (page.indicator_lists, page.next_page_token))
-    });
-    let lists = lists.await?.into_iter();
-    let lists = lists.map(|list| Ok((parse_name(&list.name, IndicatorListName::parse)?, list.indicators)));
-    let windows = fetch_all_pages(async |page_token| {
-        let request = wire::ListWindowsRequest { page_size, page_token, filter: String::new() };
-        detection.list_windows(request).await.map(|page| (page.windows, page.next_page_token))
-    });
-    let windows = windows.await?.into_iter().map(parse_window).collect::<Result<_, _>>()?;
+    let lists = fetch_all(wire::ListIndicatorListsRequest::default(), &detection).await?;
+    let lists = lists.into_iter().map(|list| Ok((parse_name(&list.name, IndicatorListName::parse)?, list.indicators)));
+    let windows = fetch_all(wire::ListWindowsRequest::default(), &detection).await?;
+    let windows = windows.into_iter().map(parse_window).collect::<Result<_, _>>()?;
     let cluster = fetch_cluster(client).await?;
     let config = Config {
         rules: rules.collect::<Result<_, Failure>>()?,
@@ -144,12 +131,8 @@ async fn find_start(client: &Client, head: &Head, gaps: &[Gap], since: Time) -> 
 async fn fetch_cluster(client: &Client) -> Result<SimulatedCluster, Failure> {
     let settings = client.security().settings(wire::GetSecuritySettingsRequest {}).await?;
     let disabled_rules = settings.disabled_rules.iter().map(|rule| parse_name(rule, RuleName::parse));
-    let bindings = fetch_all_pages(async |page_token| {
-        let filter = "role = admin AND scope = cluster".to_owned();
-        let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter, parent: String::new() };
-        client.operators().list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
-    });
-    let bindings = bindings.await?;
+    let request = ListBindingsRequest { filter: "role = admin AND scope = cluster".to_owned(), ..Default::default() };
+    let bindings = fetch_all(request, &client.operators()).await?;
     let admins = bindings.iter().filter_map(|binding| binding.principal.strip_prefix("operators/"));
     let mut prefixes = BTreeMap::new();
     for namespace in fetch_namespaces(client, None).await? {

@@ -40,7 +40,7 @@ pub(crate) struct DecryptArgs {
 pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
     let recipient = args.recipient.load()?;
     if let (Some(key), Some(version)) = (&args.key, args.version) {
-        return decrypt_asymmetric((key.as_str(), version), &recipient, &args.files, context).await;
+        return decrypt_asymmetric(key, version, &recipient, &args.files, context).await;
     }
     let binding = args.binding.to_binding(context.namespace().clone())?;
     if let Some(key) = &args.key {
@@ -90,7 +90,8 @@ const RSA_BYTES_MAX: usize = 512;
 
 /// Decrypts an RSA ciphertext that was encrypted to the public key of `version`.
 async fn decrypt_asymmetric(
-    (key, version): (&str, u32),
+    key: &str,
+    version: u32,
     recipient: &Recipient,
     files: &IoArgs,
     context: &Context,
@@ -114,7 +115,7 @@ async fn decrypt_asymmetric(
         )
     })?;
     let output = recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
-    write_response((name, version), recipient, output.expose(), files, context)
+    write_response(name, version, recipient, output.expose(), files, context)
 }
 
 /// Decrypts one `vault:vN:` text with `key`.
@@ -135,7 +136,7 @@ async fn decrypt_vault_text(
     let ciphertext = vault_text::to_ciphertext(&text)
         .ok_or_else(|| Failure::new(Exit::Invalid, "the input must be one ciphertext of the form vault:vN:BASE64"))?;
     let namespace = namespace_of(&name).unwrap_or_else(|| context.namespace().clone());
-    decrypt_on_node((name, ciphertext), AssociatedData { namespace, ..binding }, recipient, files, context).await
+    decrypt_on_node(name, ciphertext, AssociatedData { namespace, ..binding }, recipient, files, context).await
 }
 
 /// Has a node decrypt a ciphertext and encrypt the plaintext to a recipient whose private key is elsewhere.
@@ -153,12 +154,13 @@ async fn decrypt_for_other(
             .hint("the recipient can decrypt an envelope file with `chancery decrypt --recipient-key PRIVATE_KEY`"));
     }
     let ciphertext = input.read_up_to(UNARY_BYTES_MAX + 1, files.input.as_deref()).await?;
-    decrypt_on_node((String::new(), ciphertext), binding, recipient, files, context).await
+    decrypt_on_node(String::new(), ciphertext, binding, recipient, files, context).await
 }
 
 /// Decrypts a single message. `name` is its key, or empty if the ciphertext identifies that.
 async fn decrypt_on_node(
-    (name, ciphertext): (String, Vec<u8>),
+    name: String,
+    ciphertext: Vec<u8>,
     binding: AssociatedData,
     recipient: &Recipient,
     files: &IoArgs,
@@ -176,12 +178,13 @@ async fn decrypt_on_node(
     let response = context.client().await?.crypto().decrypt(request).await;
     let response = response.map_err(|error| Failure::from(error).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT))?;
     let output = recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
-    write_response((response.key, response.version), recipient, output.expose(), files, context)
+    write_response(response.key, response.version, recipient, output.expose(), files, context)
 }
 
 /// Writes the plaintext of a single message, or its encryption to another recipient, and prints the result.
 fn write_response(
-    (key, version): (String, u32),
+    key: String,
+    version: u32,
     recipient: &Recipient,
     output: &[u8],
     files: &IoArgs,

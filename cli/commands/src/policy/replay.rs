@@ -30,7 +30,8 @@ pub(super) async fn replay<'a>(
     let template = EvaluatePoliciesRequest { parent: parent.to_string(), requests: Vec::new(), changes };
     let newest = history.calls.iter().map(|(call, times)| {
         let newest = times.last_key_value().map(|((_, login), (time, _))| (*time, *login));
-        request(call, newest.unwrap_or_default())
+        let (time, login) = newest.unwrap_or_default();
+        request(call, time, login)
     });
     let evaluations = evaluate(client, &template, newest.collect()).await?;
     let (mut replayed, mut timed, mut timed_requests) = (Vec::new(), Vec::new(), Vec::new());
@@ -38,7 +39,7 @@ pub(super) async fn replay<'a>(
         if evaluation.context_read.iter().any(|name| name == "now" || name == "login_age") {
             for ((_, login), (time, count)) in times {
                 timed.push((call, *count));
-                timed_requests.push(request(call, (*time, *login)));
+                timed_requests.push(request(call, *time, *login));
             }
         } else {
             let count = times.values().fold(0, |total: u64, (_, count)| total.saturating_add(*count));
@@ -54,7 +55,7 @@ pub(super) async fn replay<'a>(
     Ok(replayed)
 }
 
-fn request(call: &Call, (time, login): (Time, Option<Time>)) -> HypotheticalRequest {
+fn request(call: &Call, time: Time, login: Option<Time>) -> HypotheticalRequest {
     let login_age = login.map(|login| ("login_age".to_owned(), format!("{}ms", time.since(login).0)));
     let context = call.context.iter().cloned().chain(login_age);
     HypotheticalRequest {

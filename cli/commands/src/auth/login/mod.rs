@@ -58,8 +58,8 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let request = if args.device {
         provider.device_flow(!args.no_browser).await?
     } else {
-        let redirect = (if args.localhost { "localhost" } else { "127.0.0.1" }, args.port.unwrap_or(0));
-        provider.code_flow(config.cluster_key_hash, redirect, !args.no_browser, args.reauthenticate).await?
+        let (host, port) = (if args.localhost { "localhost" } else { "127.0.0.1" }, args.port.unwrap_or(0));
+        provider.code_flow(config.cluster_key_hash, host, port, !args.no_browser, args.reauthenticate).await?
     };
     let login = anonymous.tokens().login(request).await;
     let hint = "`chancery auth login --reauthenticate`, or ask an admin whether your account is deactivated";

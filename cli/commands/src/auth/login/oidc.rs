@@ -97,7 +97,8 @@ impl Provider {
     pub(super) async fn code_flow(
         &self,
         cluster_key: SpkiHash,
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         use_browser: bool,
         reauthenticate: bool,
     ) -> Result<LoginRequest, Failure> {

@@ -126,10 +126,7 @@ pub(crate) fn plan(
         let key = key.as_ref().unwrap_or(&empty);
         let step = match current.remove(name) {
             None => key.create(parent, name, labels_for(key, BTreeMap::new())).map(Some),
-            Some(current) => {
-                let old_labels = current.labels.clone();
-                key.update(&current, (&old_labels, labels_for(key, old_labels.clone())), owner)
-            }
+            Some(current) => key.update(&current, labels_for(key, current.labels.clone()), owner),
         };
         match step {
             Ok(step) => steps.extend(step),
@@ -195,7 +192,7 @@ impl DeclaredKey {
     fn update(
         &self,
         current: &Key,
-        (old_labels, labels): (&BTreeMap<String, String>, BTreeMap<String, String>),
+        labels: BTreeMap<String, String>,
         owner: Option<&str>,
     ) -> Result<Option<Step>, String> {
         if current.destroy_time.is_some() || current.scheduled_destroy_time.is_some() {
@@ -234,7 +231,7 @@ impl DeclaredKey {
         changes.diff_value("vault_name", current.vault_name.as_str(), self.vault_name.as_deref());
         changes.diff_value("rotation_paused", current.rotation_paused, self.rotation_paused);
         changes.diff_value("description", current.description.as_str(), self.description.as_deref());
-        changes.diff_labels(old_labels, &labels);
+        changes.diff_labels(&current.labels, &labels);
         if changes.list.is_empty() {
             return Ok(None);
         }

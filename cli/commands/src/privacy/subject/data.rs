@@ -69,7 +69,7 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
             "if the person has returned, `chancery privacy subject create ID --recreate`",
         )
     })?;
-    args.write(context, &result.ciphertext, InlineData::Ciphertext, (bytes, "encrypted"))
+    args.write(context, &result.ciphertext, InlineData::Ciphertext, bytes, "encrypted")
 }
 
 /// Runs `privacy subject decrypt`.
@@ -92,11 +92,11 @@ pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), 
     })?;
     let output = recipient.output(result.plaintext, result.ciphertext_for_recipient)?;
     if matches!(recipient, Recipient::Other(_)) {
-        let summary =
-            (output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES), "decrypted, and encrypted to the recipient");
-        return args.write(context, output.expose(), InlineData::CiphertextForRecipient, summary);
+        let bytes = output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES);
+        let verb = "decrypted, and encrypted to the recipient";
+        return args.write(context, output.expose(), InlineData::CiphertextForRecipient, bytes, verb);
     }
-    args.write(context, output.expose(), InlineData::Plaintext, (output.len(), "decrypted"))
+    args.write(context, output.expose(), InlineData::Plaintext, output.len(), "decrypted")
 }
 
 impl DataArgs {
@@ -123,7 +123,8 @@ impl DataArgs {
         context: &Context,
         result: &[u8],
         field: fn(String) -> InlineData,
-        (plaintext_bytes, verb): (usize, &'static str),
+        plaintext_bytes: usize,
+        verb: &'static str,
     ) -> Result<(), Failure> {
         self.files.write(context, result)?;
         let data = self.files.inline_base64(context, result).map(field);

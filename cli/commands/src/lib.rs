@@ -115,6 +115,3 @@ impl ClientCommand {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -10,10 +10,9 @@ use chancery_client::proto::ca::v1::{
 use clap::{ArgGroup, Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
-use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status, rfc3339};
+use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status};
 use cli_common::output::{Table, note};
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
 use transport::pki_file::PkiFile;
 use types::{AttestorName, NamespaceName, Reason};
 
@@ -67,89 +66,15 @@ pub(crate) struct SetArgs {
     allowed_namespaces: Vec<NamespaceName>,
 }
 
-/// Output form of an `Attestor`.
-#[derive(Serialize)]
-pub(crate) struct AttestorView {
-    name: String,
-    status: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    fetch_error: String,
-    issuer: Option<IssuerView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kubernetes: Option<KubernetesView>,
-    /// Number of trusted root certificates.
-    roots: usize,
-    /// Number of AWS's certificates.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    aws_certificates: Option<usize>,
-    conditions: Vec<String>,
-    agent_id: String,
-    allowed_namespaces: Vec<String>,
-    update_time: Option<String>,
-    etag: String,
-}
-
-/// Output form of a `TokenIssuer`, without its keys.
-#[derive(Serialize)]
-struct IssuerView {
-    issuer: String,
-    audience: String,
-    use_discovery: bool,
-}
-
-/// Output form of `KubernetesTokens`.
-#[derive(Serialize)]
-struct KubernetesView {
-    audience: String,
-}
-
-impl From<TokenIssuer> for IssuerView {
-    fn from(TokenIssuer { issuer, audience, jwks: _, use_discovery }: TokenIssuer) -> Self {
-        Self { issuer, audience, use_discovery }
-    }
-}
-
-impl From<Attestor> for AttestorView {
-    fn from(wire: Attestor) -> Self {
-        let status = enum_name(wire.status().as_str_name(), "ATTESTOR_STATUS_");
-        let mut aws_certificates = None;
-        let (issuer, kubernetes, roots) = match wire.trust_source {
-            Some(TrustSource::Issuer(source)) => (Some(IssuerView::from(source)), None, 0),
-            Some(TrustSource::Kubernetes(KubernetesTokens { audience })) => {
-                (None, Some(KubernetesView { audience }), 0)
-            }
-            Some(TrustSource::Roots(source)) => (None, None, source.certificates.len()),
-            Some(TrustSource::Aws(source)) => {
-                aws_certificates = Some(source.certificates.len());
-                (None, None, 0)
-            }
-            None => (None, None, 0),
-        };
-        Self {
-            name: wire.name,
-            status,
-            fetch_error: wire.fetch_error,
-            issuer,
-            kubernetes,
-            roots,
-            aws_certificates,
-            conditions: wire.conditions,
-            agent_id: wire.agent_id,
-            allowed_namespaces: wire.allowed_namespaces,
-            update_time: rfc3339(wire.update_time.as_ref()),
-            etag: wire.etag,
-        }
-    }
-}
-
-fn attestor_table(attestors: &[AttestorView]) -> Table {
+fn attestor_table(attestors: &[Attestor]) -> Table {
     Table::of(["NAME", "TRUST SOURCE", "AGENT", "NAMESPACES", "CONDITIONS", "STATUS"], attestors, |attestor| {
         let namespaces: Vec<_> = attestor.allowed_namespaces.iter().map(|name| short_name(name)).collect();
-        let trust_source = match (&attestor.issuer, &attestor.kubernetes) {
-            (Some(issuer), _) => issuer.issuer.clone(),
-            (None, Some(_)) => "Kubernetes TokenReview".to_owned(),
-            (None, None) if attestor.aws_certificates.is_some() => "AWS instance identity".to_owned(),
-            (None, None) => format!("{} root CAs", attestor.roots),
+        let trust_source = match &attestor.trust_source {
+            Some(TrustSource::Issuer(source)) => source.issuer.clone(),
+            Some(TrustSource::Kubernetes(_)) => "Kubernetes TokenReview".to_owned(),
+            Some(TrustSource::Aws(_)) => "AWS instance identity".to_owned(),
+            Some(TrustSource::Roots(roots)) => format!("{} root CAs", roots.certificates.len()),
+            None => "-".to_owned(),
         };
         [
             short_name(&attestor.name).to_owned(),
@@ -157,7 +82,7 @@ fn attestor_table(attestors: &[AttestorView]) -> Table {
             attestor.agent_id.clone(),
             namespaces.join(" "),
             attestor.conditions.join(" "),
-            fetch_status(&attestor.status, &attestor.fetch_error),
+            fetch_status(&enum_name(attestor.status().as_str_name(), "ATTESTOR_STATUS_"), &attestor.fetch_error),
         ]
     })
 }
@@ -168,10 +93,7 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
         AttestorCommand::Set(args) => set(args, context).await,
         AttestorCommand::List(args) => {
             let request = ListAttestorsRequest { filter: args.filter, ..Default::default() };
-            context.print_list(
-                fetch_all(request, &agents).await?.into_iter().map(AttestorView::from).collect(),
-                attestor_table,
-            )
+            context.print_messages(fetch_all(request, &agents).await?, attestor_table)
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");
@@ -211,8 +133,7 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     };
     let client = context.client().await?;
     let stored = client.agents().set_attestor(request).await?;
-    let view = AttestorView::from(stored);
-    context.print_as(&view, &format!("set {}", view.name))?;
+    context.print_message_as(&stored, &format!("set {}", stored.name))?;
     let trust = client.trust_document();
     // Print the nodes' advertised addresses. The addresses in `--addr` may be reachable only from this machine, for
     // example through a tunnel.

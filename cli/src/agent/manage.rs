@@ -1,12 +1,14 @@
 //! `chancery agent list`, `ban` and `evict`. Join tokens for new agents come from `cluster token create`.
 
-use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
+use chancery_client::proto::ca::v1::{Agent, DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
 use clap::Subcommand;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
+use cli_common::input::values::{from_wire_time, now, short_name};
+use cli_common::output::Table;
+use cli_common::output::fields::{or_dash, table_date};
 use cli_common::{Context, Failure};
-use types::Reason;
-
-use super::views::{AgentView, agent_table};
+use types::limits::POSTURE_AGE_MAX;
+use types::{Millis, Reason};
 
 /// Subcommands of `agent` that manage the enrolled agents through the API.
 #[derive(Subcommand, Debug)]
@@ -34,8 +36,7 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
     match command {
         ManageCommand::List(args) => {
             let request = ListAgentsRequest { filter: args.filter, ..Default::default() };
-            context
-                .print_list(fetch_all(request, &agents).await?.into_iter().map(AgentView::from).collect(), agent_table)
+            context.print_messages(fetch_all(request, &agents).await?, agent_table)
         }
         ManageCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;
@@ -57,8 +58,30 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
             let revoked = agents.revoke(request).await;
             let revoked =
                 revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery agent list"))?;
-            let view = AgentView::from(revoked);
-            context.print_as(&view, &format!("banned {}", view.name))
+            context.print_message_as(&revoked, &format!("banned {}", revoked.name))
         }
     }
+}
+
+fn agent_table(agents: &[Agent]) -> Table {
+    Table::of(["NAME", "STATE", "EXPIRES", "KEY SHA-256", "POSTURE (SELF-REPORTED)"], agents, |agent| {
+        let state = match (agent.banned, agent.revoked) {
+            (true, _) => "banned",
+            (false, true) => "evicted",
+            (false, false) => "enrolled",
+        };
+        let (name, expires) = (short_name(&agent.name).to_owned(), table_date(agent.expire_time.as_ref()));
+        [name, state.to_owned(), expires, agent.spki_sha256.clone(), posture_summary(agent)]
+    })
+}
+
+fn posture_summary(agent: &Agent) -> String {
+    let (Some(posture), Some(time)) = (&agent.posture, &agent.posture_time) else { return "-".to_owned() };
+    let age = now().since(from_wire_time(time));
+    let os = or_dash(format!("{} {}", posture.os, posture.os_version).trim());
+    let kernel = or_dash(&posture.kernel_version);
+    let disk = if posture.disk_encrypted { "disk encrypted" } else { "disk not encrypted" };
+    let boot = if posture.secure_boot { "secure boot" } else { "no secure boot" };
+    let stale = if age > POSTURE_AGE_MAX { ", stale" } else { "" };
+    format!("{os}, kernel {kernel}, {disk}, {boot} ({} ago{stale})", Millis::from_secs((age.0 / 1_000).max(1)))
 }

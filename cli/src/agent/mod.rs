@@ -7,7 +7,6 @@ pub(crate) mod manage;
 #[cfg(feature = "server")]
 mod settings;
 pub(crate) mod svid;
-pub(crate) mod views;
 
 use clap::Subcommand;
 use cli_common::{Context, Failure};

@@ -273,10 +273,10 @@ class Certificates(ConsoleTest):
         tab = self.new_tab(user)
         for control in ("Certificates", f"leaked.{DNS_SUFFIX}", "Revoke"):
             tab.click(control)
-        self.assertIsNone(describe()["revocation_reason"])
+        self.assertNotIn("revoke_time", describe())
         tab.submit("Revoke certificate", {"Reason": "key-compromise"})
         self.assert_shows(tab, f"Revoked certificate {serial}.", "key-compromise")
-        self.assertEqual(describe()["revocation_reason"], "key-compromise")
+        self.assertEqual(describe()["revocation_reason"], "REVOCATION_REASON_KEY_COMPROMISE")
         self.assert_audited(f"operators/{user}", "RevokeCertificate")
 
     def test_metrics_and_status_agree_with_the_pages(self):
@@ -834,7 +834,7 @@ class SingleSignOn(ConsoleTest):
         cluster.cli(*create)
         wait_for(
             "the provider's keys",
-            lambda: cluster.json("auth", "identity-provider", "describe", realm.name)["status"] == "ready",
+            lambda: cluster.json("auth", "identity-provider", "describe", realm.name)["status"] == "IDENTITY_PROVIDER_STATUS_READY",
         )
         principal, name = f"users/{realm.name}/alice", self.add_key("shared")
         cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")

@@ -111,7 +111,8 @@ class Chains(PkiCase):
         self.assertEqual(meanwhile.with_name("chain.pem").read_text(), short.read_text())
         renewed = self.root.sign(csr, days=(-1, 200))
         issuer = self.pki("issuer", "import", "aging", "--file", renewed, self.root.certificate)
-        self.assertEqual([version["state"] for version in issuer["versions"]], ["retired", "active"])
+        states = [version["state"].removeprefix("CERTIFICATE_ISSUER_VERSION_STATE_") for version in issuer["versions"]]
+        self.assertEqual(states, ["RETIRED", "ACTIVE"])
         self.assert_due("aging", False)
         new = self.issue("aging")
         self.assertEqual(new.with_name("chain.pem").read_text(), renewed.read_text())
@@ -134,7 +135,8 @@ class Chains(PkiCase):
     def assert_due(self, name, expected):
         """Checks every place that reports whether an issuer is due for renewal."""
         (issuer,) = (row for row in self.pki("issuer", "list") if row["name"] == f"certificateIssuers/{name}")
-        self.assertEqual((issuer["status"], bool(issuer["warning"])), ("expiring" if expected else "active", expected))
+        state = issuer["status"].removeprefix("CERTIFICATE_ISSUER_STATUS_")
+        self.assertEqual((state, bool(issuer["warning"])), ("EXPIRING" if expected else "ACTIVE", expected))
         status = wait_for("a healthy cluster", lambda: self.cluster.cli("cluster", "status", "-o", "json"))
         self.assertEqual(f"certificate issuer {name}:" in status, expected, status)
         metric = f'certificate_issuer_renewal_timestamp_seconds{{issuer="{name}"}}'

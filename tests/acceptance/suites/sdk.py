@@ -239,7 +239,7 @@ class Continuity(unittest.TestCase):
         def retired():
             self.advance()
             states = {row["id"]: row["state"] for row in self.cluster.json("ca", "status")}
-            return states.get(authority, "RETIRED") == "RETIRED"
+            return states.get(authority, "AUTHORITY_STATE_RETIRED") == "AUTHORITY_STATE_RETIRED"
 
         wait_for("the tainted authority to leave the bundle", retired, retry_on=())
         self.assertNotEqual(self.cluster.authority_of(self.svid()[0]), authority)

@@ -84,7 +84,7 @@ def setUpModule():
         settings += ["--accept-bearer-jwts", "--require-claim", f"org={ORGANIZATION}"]
         settings += ["--signals-audience", RECEIVER_CLIENT, "--ca-file", keycloak.ca_file]
         cluster.cli("auth", "identity-provider", "create", realm.name, "--url", realm.url, *settings)
-        wait_for(f"the keys of {realm.name}", lambda: describe(realm)["status"] == "ready")
+        wait_for(f"the keys of {realm.name}", lambda: describe(realm)["status"] == "IDENTITY_PROVIDER_STATUS_READY")
     audience = describe(corp)["audience"]
     SsoTest.failure = None
 

@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
-use cli_common::output::{Format, Show, Table, note, print_line};
+use cli_common::output::{Show, Table, note};
 use cli_common::{Context, Exit, Failure};
 use prost_types::Timestamp;
 use proto::descriptors::request_to_json;
@@ -181,32 +181,16 @@ fn format_policy(name: &str, text: &str) -> String {
     std::iter::once(format!("set policy {}:", name.escape_debug())).chain(lines).collect::<Vec<_>>().join("\n")
 }
 
-/// Output form of the approval rules: the threshold for each kind of operation.
-#[derive(Serialize, Debug)]
-struct RulesView {
-    enabled: bool,
-    thresholds: BTreeMap<String, u32>,
-    etag: String,
-}
-
-impl Show for RulesView {
-    fn text(&self) -> String {
-        if !self.enabled {
-            return "no approval rules are set: no operation needs approval".to_owned();
-        }
-        let describe_rule = |kind: ApprovalKind| match self.thresholds.get(kind.as_str()) {
-            Some(1) => (kind.as_str(), "1 other admin".to_owned()),
-            Some(count) => (kind.as_str(), format!("{count} other admins")),
-            None => (kind.as_str(), "denied".to_owned()),
-        };
-        format_fields(&ApprovalKind::ALL.map(describe_rule))
+fn rules_text(rules: &ApprovalRules) -> String {
+    if !rules.enabled {
+        return "no approval rules are set: no operation needs approval".to_owned();
     }
-}
-
-impl From<ApprovalRules> for RulesView {
-    fn from(ApprovalRules { enabled, thresholds, etag }: ApprovalRules) -> Self {
-        Self { enabled, thresholds, etag }
-    }
+    let describe_rule = |kind: ApprovalKind| match rules.thresholds.get(kind.as_str()) {
+        Some(1) => (kind.as_str(), "1 other admin".to_owned()),
+        Some(count) => (kind.as_str(), format!("{count} other admins")),
+        None => (kind.as_str(), "denied".to_owned()),
+    };
+    format_fields(&ApprovalKind::ALL.map(describe_rule))
 }
 
 /// Runs an `approval` subcommand.
@@ -218,7 +202,7 @@ pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(
         ApprovalCommand::Delete(args) => delete(&args, context).await,
         ApprovalCommand::Rules => {
             let rules = context.client().await?.approvals().get_rules(GetApprovalRulesRequest {}).await?;
-            context.print(&RulesView::from(rules))
+            context.print_message(&rules, rules_text)
         }
         ApprovalCommand::SetRules(args) => set_rules(args, context).await,
     };
@@ -263,15 +247,9 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
     let updated = client.approvals().approve(request).await?;
     let view =
         ApprovalView { signatures: signatures(&updated), required_approvals: updated.required_approvals, ..details };
-    if context.format() != Format::Table {
-        return context.print(&view);
-    }
-    let (requester, progress) = (&view.requester, view.progress());
-    print_line(&format!(
-        "approved {} on {}, requested by {requester}: {progress} approvals",
-        view.action,
-        view.target()
-    ))
+    let (action, target, requester) = (&view.action, view.target(), &view.requester);
+    let text = format!("approved {action} on {target}, requested by {requester}: {} approvals", view.progress());
+    context.print_as(&view, &text)
 }
 
 /// Shows the request on the terminal and asks the user to confirm it.
@@ -294,10 +272,7 @@ async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure>
     let (name, validate_only) = (details.name.clone(), context.dry_run());
     let request = DeleteApprovalRequest { name, validate_only, ..DeleteApprovalRequest::default() };
     context.client().await?.approvals().delete(request).await?;
-    match context.format() {
-        Format::Table => print_line(&format!("deleted {}: {} on {}", details.name, details.action, details.target())),
-        _ => context.print(&details),
-    }
+    context.print_as(&details, &format!("deleted {}: {} on {}", details.name, details.action, details.target()))
 }
 
 async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure> {
@@ -307,7 +282,7 @@ async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure>
     let rules = Some(ApprovalRules { enabled: !args.off, thresholds: required, ..ApprovalRules::default() });
     let request =
         SetApprovalRulesRequest { rules, validate_only: context.dry_run(), ..SetApprovalRulesRequest::default() };
-    context.print(&RulesView::from(context.client().await?.approvals().set_rules(request).await?))
+    context.print_message(&context.client().await?.approvals().set_rules(request).await?, rules_text)
 }
 
 fn parse_approval_number(ApprovalIdArgs { approval }: &ApprovalIdArgs) -> Result<Revision, Failure> {
@@ -398,6 +373,10 @@ mod tests {
     fn approval_output_fields_are_filterable() {
         let action = "KeyService.DestroyKey".to_owned();
         let view = to_view(Approval { action, ..Approval::default() }).expect("approval converts to a view");
-        crate::tests::assert_fields_filterable("chancery.cluster.v1.Approval", &view);
+        let pool = proto::descriptors::pool().expect("descriptors");
+        let message = pool.get_message_by_name("chancery.cluster.v1.Approval").expect("message type exists");
+        for field in serde_json::to_value(view).expect("JSON").as_object().expect("fields").keys() {
+            assert!(message.get_field_by_name(field).is_some(), "{field}");
+        }
     }
 }

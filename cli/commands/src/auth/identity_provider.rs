@@ -12,10 +12,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::jwks_file;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use cli_common::output::fields::{
-    cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
-};
-use cli_common::output::{Show, Table, note, printable};
+use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status, format_fields, or_dash, table_duration};
+use cli_common::output::{Show, Table, api_json, note, printable};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::pki_file::PkiFile;
@@ -125,41 +123,11 @@ pub(crate) struct SettingsArgs {
     signals_audience: Option<String>,
 }
 
-/// Output form of an identity provider, without its keys and certificates.
-#[derive(Serialize)]
-pub(crate) struct IdentityProviderView {
-    name: String,
-    url: String,
-    status: String,
-    fetch_error: String,
-    use_discovery: bool,
-    /// Number of CA certificates.
-    ca_certificates: usize,
-    username_claim: String,
-    ignore_username_case: Option<bool>,
-    require_verified_email: Option<bool>,
-    groups_claim: String,
-    required_claims: Vec<String>,
-    client_id: String,
-    public_client_secret: String,
-    scopes: Vec<String>,
-    login_ttl: Option<String>,
-    mfa_acr_values: Vec<String>,
-    accept_bearer_jwts: bool,
-    mesh_audiences: Vec<String>,
-    signals_audience: String,
-    update_time: Option<String>,
-    etag: String,
-    warnings: Vec<String>,
-    #[serde(skip)]
-    login_lifetime: String,
-}
-
 /// Output of `auth identity-provider describe`.
 #[derive(Serialize)]
 struct DescribeView {
-    #[serde(flatten)]
-    provider: IdentityProviderView,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    provider: IdentityProvider,
     audience: String,
     cluster_key_hash: String,
     addresses: Vec<String>,
@@ -167,58 +135,28 @@ struct DescribeView {
     events_url: String,
 }
 
-impl From<IdentityProvider> for IdentityProviderView {
-    fn from(wire: IdentityProvider) -> Self {
-        let status = enum_name(wire.status().as_str_name(), "IDENTITY_PROVIDER_STATUS_");
-        Self {
-            name: wire.name,
-            url: wire.url,
-            status,
-            fetch_error: wire.fetch_error,
-            use_discovery: wire.use_discovery,
-            ca_certificates: wire.ca_certificates.len(),
-            username_claim: wire.username_claim,
-            ignore_username_case: wire.ignore_username_case,
-            require_verified_email: wire.require_verified_email,
-            groups_claim: wire.groups_claim,
-            required_claims: wire.required_claims,
-            client_id: wire.client_id,
-            public_client_secret: wire.public_client_secret,
-            scopes: wire.scopes,
-            login_ttl: json_duration(wire.login_ttl.as_ref()),
-            mfa_acr_values: wire.mfa_acr_values,
-            accept_bearer_jwts: wire.accept_bearer_jwts,
-            mesh_audiences: wire.mesh_audiences,
-            signals_audience: wire.signals_audience,
-            update_time: rfc3339(wire.update_time.as_ref()),
-            etag: wire.etag,
-            warnings: wire.warnings,
-            login_lifetime: table_duration(wire.login_ttl.as_ref()),
-        }
-    }
+fn print_warnings(provider: &IdentityProvider) {
+    provider.warnings.iter().for_each(|text| note(&format!("warning: {}", printable(text))));
 }
 
-impl IdentityProviderView {
-    fn print_warnings(&self) {
-        self.warnings.iter().for_each(|text| note(&format!("warning: {}", printable(text))));
-    }
-
-    fn uses(&self) -> String {
-        let uses = [
-            ("login", !self.client_id.is_empty()),
-            ("bearer", self.accept_bearer_jwts),
-            ("mesh", !self.mesh_audiences.is_empty()),
-            ("signals", !self.signals_audience.is_empty()),
-        ];
-        let enabled: Vec<&str> = uses.into_iter().filter_map(|(name, is_enabled)| is_enabled.then_some(name)).collect();
-        or_dash(&enabled.join(" "))
-    }
+fn uses(provider: &IdentityProvider) -> String {
+    let uses = [
+        ("login", !provider.client_id.is_empty()),
+        ("bearer", provider.accept_bearer_jwts),
+        ("mesh", !provider.mesh_audiences.is_empty()),
+        ("signals", !provider.signals_audience.is_empty()),
+    ];
+    let enabled: Vec<&str> = uses.into_iter().filter_map(|(name, is_enabled)| is_enabled.then_some(name)).collect();
+    or_dash(&enabled.join(" "))
 }
 
-fn provider_table(providers: &[IdentityProviderView]) -> Table {
+fn status(provider: &IdentityProvider) -> String {
+    fetch_status(&enum_name(provider.status().as_str_name(), "IDENTITY_PROVIDER_STATUS_"), &provider.fetch_error)
+}
+
+fn provider_table(providers: &[IdentityProvider]) -> Table {
     Table::of(["NAME", "URL", "USED FOR", "STATUS"], providers, |provider| {
-        let status = fetch_status(&provider.status, &provider.fetch_error);
-        [short_name(&provider.name).to_owned(), provider.url.clone(), provider.uses(), status]
+        [short_name(&provider.name).to_owned(), provider.url.clone(), uses(provider), status(provider)]
     })
 }
 
@@ -231,10 +169,10 @@ impl Show for DescribeView {
         format_fields(&[
             ("name", provider.name.clone()),
             ("URL", provider.url.clone()),
-            ("used for", provider.uses()),
-            ("status", fetch_status(&provider.status, &provider.fetch_error)),
+            ("used for", uses(provider)),
+            ("status", status(provider)),
             ("keys", if provider.use_discovery { "fetched from the identity provider" } else { "fixed" }.to_owned()),
-            ("CA certificates", provider.ca_certificates.to_string()),
+            ("CA certificates", provider.ca_certificates.len().to_string()),
             ("username claim", provider.username_claim.clone()),
             ("username case", choice(provider.ignore_username_case, "ignored", "significant")),
             ("email_verified", choice(provider.require_verified_email, "required", "may be absent")),
@@ -243,7 +181,7 @@ impl Show for DescribeView {
             ("client ID", or_dash(&provider.client_id)),
             ("public secret", or_dash(&provider.public_client_secret)),
             ("scopes", or_dash(&provider.scopes.join(" "))),
-            ("login TTL", provider.login_lifetime.clone()),
+            ("login TTL", table_duration(provider.login_ttl.as_ref())),
             ("MFA acr values", or_dash(&provider.mfa_acr_values.join(" "))),
             ("mesh audiences", or_dash(&provider.mesh_audiences.join(" "))),
             ("signals audience", or_dash(&provider.signals_audience)),
@@ -334,18 +272,17 @@ pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> 
             set(&client, settings.apply(current)?, "updated", context).await
         }
         IdentityProviderCommand::List(args) => {
-            let views: Vec<_> =
-                list(&client, &args.filter).await?.into_iter().map(IdentityProviderView::from).collect();
-            views.iter().for_each(IdentityProviderView::print_warnings);
-            context.print_list(views, provider_table)
+            let providers = list(&client, &args.filter).await?;
+            providers.iter().for_each(print_warnings);
+            context.print_messages(providers, provider_table)
         }
         IdentityProviderCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
         IdentityProviderCommand::Delete(NameArgs { name }) => {
-            let view = IdentityProviderView::from(get(&client, &name).await?);
+            let provider = get(&client, &name).await?;
             let request =
                 DeleteIdentityProviderRequest { name, validate_only, ..DeleteIdentityProviderRequest::default() };
             providers.delete(request).await.map_err(with_hint)?;
-            context.print_as(&view, &format!("deleted {}", view.name))
+            context.print_message_as(&provider, &format!("deleted {}", provider.name))
         }
         IdentityProviderCommand::CreateScimToken { target, ttl } => {
             let (provider, ttl) = (target.name, ttl.map(to_wire_duration));
@@ -363,9 +300,9 @@ async fn set(client: &Client, provider: IdentityProvider, verb: &str, context: &
         validate_only: context.dry_run(),
         request_id: String::new(),
     };
-    let view = IdentityProviderView::from(client.identity_providers().set(request).await?);
-    view.print_warnings();
-    context.print_as(&view, &format!("{verb} {}", view.name))
+    let provider = client.identity_providers().set(request).await?;
+    print_warnings(&provider);
+    context.print_message_as(&provider, &format!("{verb} {}", provider.name))
 }
 
 async fn list(client: &Client, filter: &str) -> Result<Vec<IdentityProvider>, Error> {
@@ -380,8 +317,8 @@ async fn get(client: &Client, name: &str) -> Result<IdentityProvider, Failure> {
 }
 
 async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> {
-    let provider = IdentityProviderView::from(get(client, name).await?);
-    provider.print_warnings();
+    let provider = get(client, name).await?;
+    print_warnings(&provider);
     let trust = client.trust_document();
     // Use the advertised addresses. Those in `--addr` may be reachable only from this machine.
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();

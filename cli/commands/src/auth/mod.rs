@@ -3,7 +3,7 @@
 mod approval;
 pub(crate) mod aws;
 mod group;
-pub(crate) mod identity_provider;
+mod identity_provider;
 mod login;
 mod login_role;
 mod operator;

@@ -8,11 +8,9 @@ use chancery_client::proto::ca::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::FilterArgs;
 use cli_common::lists::fetch_relationships;
-use cli_common::output::fields::{enum_name, fetch_status, or_dash, rfc3339, table_time};
+use cli_common::output::fields::{enum_name, fetch_status, or_dash, table_time};
 use cli_common::output::{Table, note};
 use cli_common::{Context, Exit, Failure};
-use prost_types::Timestamp;
-use serde::Serialize;
 use serde_json::{Value, json};
 use types::{Reason, SpiffeId, TrustDomain};
 
@@ -57,61 +55,20 @@ pub(crate) struct SetArgs {
     bundle: Option<PathBuf>,
 }
 
-/// Output form of a `Relationship`, without the bundle.
-#[derive(Serialize)]
-pub(crate) struct RelationshipView {
-    trust_domain: String,
-    endpoint_profile: &'static str,
-    endpoint_url: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    endpoint_spiffe_id: String,
-    sequence: u64,
-    status: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    fetch_error: String,
-    update_time: Option<String>,
-    etag: String,
-    #[serde(skip)]
-    updated: Option<Timestamp>,
-}
-
-impl From<Relationship> for RelationshipView {
-    fn from(wire: Relationship) -> Self {
-        let endpoint_profile = match wire.endpoint_profile() {
+fn relationship_table(relationships: &[Relationship]) -> Table {
+    Table::of(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE UPDATED", "STATUS"], relationships, |relationship| {
+        let profile = match relationship.endpoint_profile() {
             EndpointProfile::Unspecified => "manual",
             EndpointProfile::HttpsWeb => "https_web",
             EndpointProfile::HttpsSpiffe => "https_spiffe",
         };
-        let status = enum_name(wire.status().as_str_name(), "RELATIONSHIP_STATUS_");
-        Self {
-            endpoint_profile,
-            status,
-            fetch_error: wire.fetch_error,
-            trust_domain: wire.trust_domain,
-            endpoint_url: wire.endpoint_url,
-            endpoint_spiffe_id: wire.endpoint_spiffe_id,
-            sequence: wire.sequence,
-            update_time: rfc3339(wire.update_time.as_ref()),
-            updated: wire.update_time,
-            etag: wire.etag,
-        }
-    }
-}
-
-fn relationship_table(relationships: &[RelationshipView]) -> Table {
-    Table::of(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE UPDATED", "STATUS"], relationships, |relationship| {
-        let updated = if relationship.update_time.is_none() {
-            "never".to_owned()
-        } else {
-            table_time(relationship.updated.as_ref())
-        };
-        let url = or_dash(&relationship.endpoint_url);
+        let status = enum_name(relationship.status().as_str_name(), "RELATIONSHIP_STATUS_");
         [
             relationship.trust_domain.clone(),
-            relationship.endpoint_profile.to_owned(),
-            url,
-            updated,
-            fetch_status(&relationship.status, &relationship.fetch_error),
+            profile.to_owned(),
+            or_dash(&relationship.endpoint_url),
+            relationship.update_time.map_or_else(|| "never".to_owned(), |time| table_time(Some(&time))),
+            fetch_status(&status, &relationship.fetch_error),
         ]
     })
 }
@@ -127,8 +84,8 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                 validate_only: context.dry_run(),
                 ..SetRelationshipRequest::default()
             };
-            let view = RelationshipView::from(federations.set(request).await?);
-            context.print_as(&view, &format!("federated with {}", view.trust_domain))
+            let stored = federations.set(request).await?;
+            context.print_message_as(&stored, &format!("federated with {}", stored.trust_domain))
         }
         FederationCommand::List(args) => {
             let relationships = fetch_relationships(&federations, &args).await?;
@@ -138,7 +95,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                     format!("chancery audit search --resource trust-domains/{trust_domain} --outcome fail -o json");
                 format!("the bundle of `{trust_domain}` has not been fetched yet; for the reason, run `{search}`")
             });
-            context.print_list(relationships.into_iter().map(RelationshipView::from).collect(), relationship_table)?;
+            context.print_messages(relationships, relationship_table)?;
             warning.iter().for_each(|warning| note(warning));
             Ok(())
         }

@@ -1,7 +1,7 @@
 //! `chancery ca`: manages the SPIFFE authorities, the trust bundle and federation.
 
 mod bundle;
-pub(crate) mod federation;
+mod federation;
 mod issue;
 mod root;
 
@@ -13,11 +13,10 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::values::{parse_duration, parse_node_id};
-use cli_common::output::fields::{or_dash, rfc3339, table_time};
+use cli_common::output::fields::{enum_name, or_dash, table_time};
 use cli_common::output::progress::Spinner;
 use cli_common::output::{Format, Table, print_line};
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
 use types::Millis;
 
 /// Number of characters of an authority ID that tables show. `ID_PREFIX_MIN` is the shortest prefix accepted as an
@@ -67,45 +66,13 @@ pub(crate) struct WaitArgs {
     wait: Millis,
 }
 
-#[derive(Serialize)]
-struct AuthorityView {
-    node: String,
-    id: String,
-    state: &'static str,
-    generate_time: Option<String>,
-    state_change_time: Option<String>,
-    expire_time: Option<String>,
-    blocked_reason: String,
-    pending_agent_count: u64,
-    pending_agents: Vec<String>,
-    #[serde(skip)]
-    wire: Authority,
-}
-
-impl From<Authority> for AuthorityView {
-    fn from(wire: Authority) -> Self {
-        let state = match wire.state() {
-            AuthorityState::Generated => "GENERATED",
-            AuthorityState::Published => "PUBLISHED",
-            AuthorityState::Active => "ACTIVE",
-            AuthorityState::Draining => "DRAINING",
-            AuthorityState::Retired => "RETIRED",
-            AuthorityState::Tainted => "TAINTED",
-            AuthorityState::Unspecified => "UNSPECIFIED",
-        };
-        Self {
-            node: node_name(&wire),
-            id: wire.id.clone(),
-            state,
-            generate_time: rfc3339(wire.generate_time.as_ref()),
-            state_change_time: rfc3339(wire.state_change_time.as_ref()),
-            expire_time: rfc3339(wire.expire_time.as_ref()),
-            blocked_reason: blocked_reason(&wire),
-            pending_agent_count: wire.pending_agent_count,
-            pending_agents: wire.pending_agents.clone(),
-            wire,
-        }
+/// Prints authorities, with their nodes spelled as in other commands and with what a tainted one is waiting for.
+fn print_authorities(mut authorities: Vec<Authority>, context: &Context) -> Result<(), Failure> {
+    for authority in &mut authorities {
+        authority.node = node_name(authority);
+        authority.blocked_reason = blocked_reason(authority);
     }
+    context.print_messages(authorities, authority_table)
 }
 
 /// Returns the authority's node as `node-2`. The API names it `nodes/2`.
@@ -113,13 +80,13 @@ fn node_name(authority: &Authority) -> String {
     parse_node_id(&authority.node).map_or_else(|_| authority.node.clone(), |node| node.to_string())
 }
 
-fn authority_table(authorities: &[AuthorityView]) -> Table {
+fn authority_table(authorities: &[Authority]) -> Table {
     Table::of(["NODE", "STATE", "SINCE", "EXPIRES", "ID", "WAITING FOR"], authorities, |authority| {
         [
             authority.node.clone(),
-            authority.state.to_ascii_lowercase(),
-            table_time(authority.wire.state_change_time.as_ref()),
-            table_time(authority.wire.expire_time.as_ref()),
+            enum_name(authority.state().as_str_name(), "AUTHORITY_STATE_"),
+            table_time(authority.state_change_time.as_ref()),
+            table_time(authority.expire_time.as_ref()),
             authority.id.get(..ID_DISPLAY_LEN).unwrap_or(&authority.id).to_owned(),
             or_dash(&authority.blocked_reason),
         ]
@@ -140,10 +107,7 @@ fn blocked_reason(authority: &Authority) -> String {
 pub(crate) async fn run(command: CaCommand, context: &Context) -> Result<(), Failure> {
     let authorities = async || context.client().await.map(|client| client.authorities());
     match command {
-        CaCommand::Status => {
-            let all = list_authorities(&authorities().await?).await?;
-            context.print_list(all.into_iter().map(AuthorityView::from).collect(), authority_table)
-        }
+        CaCommand::Status => print_authorities(list_authorities(&authorities().await?).await?, context),
         CaCommand::Issue(args) => issue::run(args, context).await,
         CaCommand::Root { command } => root::run(command, &authorities().await?, context).await,
         CaCommand::Rotate(wait) => rotate(&authorities().await?, wait, context).await,
@@ -271,7 +235,7 @@ async fn wait_for_completion(
         };
     }
     let tracked = latest.into_iter().filter(|candidate| affected.iter().any(|target| target.name == candidate.name));
-    context.print_list(tracked.map(AuthorityView::from).collect(), authority_table)
+    print_authorities(tracked.collect(), context)
 }
 
 #[cfg(test)]

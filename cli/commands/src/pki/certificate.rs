@@ -16,7 +16,7 @@ use types::{Millis, Reason};
 
 use super::files::{print_or_write, to_pem};
 use super::issue;
-use super::views::{CertificateView, certificate_table};
+use super::views::{certificate_table, certificate_text};
 
 /// Subcommands of `pki certificate`.
 #[derive(Subcommand, Debug)]
@@ -86,13 +86,10 @@ pub(super) async fn run(command: CertificateCommand, context: &Context) -> Resul
                 expires_within: expires_within.map(to_wire_duration),
                 ..Default::default()
             };
-            context.print_list(
-                fetch_all(request, &pki).await?.into_iter().map(CertificateView::from).collect(),
-                certificate_table,
-            )
+            context.print_messages(fetch_all(request, &pki).await?, certificate_table)
         }
         CertificateCommand::Describe { serial } => {
-            context.print(&CertificateView::from(get(&serial, &pki, context).await?))
+            context.print_message(&get(&serial, &pki, context).await?, certificate_text)
         }
         CertificateCommand::Export { serial, out } => {
             let certificate = get(&serial, &pki, context).await?;
@@ -129,7 +126,7 @@ async fn revoke(args: RevokeArgs, pki: &Pki, context: &Context) -> Result<(), Fa
         note("warning: the certificate was already revoked with another reason, which cannot be changed");
     }
     let summary = format!("revoked certificate {} ({})", revoked.serial, printable(&revoked.names.join(", ")));
-    context.print_as(&CertificateView::from(revoked), &summary)
+    context.print_message_as(&revoked, &summary)
 }
 
 /// Returns only the certificate, because the file may also hold the private key.

@@ -12,7 +12,7 @@ use chancery_client::{CertificateKey, CertificateKeyType};
 use clap::{ArgGroup, Args};
 use cli_common::input::values::{parse_dns_name, parse_duration, to_wire_duration};
 use cli_common::output::fields::table_time;
-use cli_common::output::{note, printable};
+use cli_common::output::{api_json, note, printable};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::pki_file::{self, PkiFile};
@@ -23,7 +23,6 @@ use zeroize::Zeroizing;
 use super::files::{check_output, to_pem, write_public};
 use super::issuer::KeyType;
 use super::profile::profile_name;
-use super::views::CertificateView;
 
 /// The certificate, its intermediate CAs, and both together.
 const CERTIFICATE_FILES: [&str; 3] = ["cert.pem", "chain.pem", "fullchain.pem"];
@@ -92,7 +91,7 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
     })?;
     let (names, expiry) = (printable(&issued.names.join(", ")), table_time(issued.expire_time.as_ref()));
     if context.dry_run() {
-        let view = IssuedView { certificate: issued.into(), written_to: None };
+        let view = IssuedView { certificate: issued, written_to: None };
         return context.print_as(&view, &format!("would issue for {names}, valid until {expiry}"));
     }
     let hint = if issued.name.is_empty() {
@@ -102,7 +101,7 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
     };
     write_files(dir, &issued, key.as_ref()).map_err(|failure| failure.hint(hint))?;
     let summary = format!("issued {} for {names}, valid until {expiry} → {}", issued.serial, dir.display());
-    context.print_as(&IssuedView { certificate: issued.into(), written_to: Some(dir) }, &summary)
+    context.print_as(&IssuedView { certificate: issued, written_to: Some(dir) }, &summary)
 }
 
 /// Returns a certificate and its intermediate CAs as PEM, as a TLS server sends them.
@@ -112,8 +111,8 @@ pub(super) fn full_chain(certificate: &Certificate) -> String {
 
 #[derive(Serialize)]
 struct IssuedView<'a> {
-    #[serde(flatten)]
-    certificate: CertificateView,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    certificate: Certificate,
     written_to: Option<&'a Path>,
 }
 

@@ -20,7 +20,7 @@ use types::{Millis, Reason};
 
 use super::files::{check_output, print_or_write, to_pem, write_public};
 use super::issuer_import::ImportArgs;
-use super::views::{CertificateIssuerView, issuer_table};
+use super::views::{issuer_table, issuer_text};
 
 /// Subcommands of `pki issuer`.
 #[derive(Subcommand, Debug)]
@@ -193,7 +193,7 @@ async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
     }
     let (name, expiry) = (short_name(&issuer.name), table_date(issuer.expire_time.as_ref()));
     let summary = format!("imported certificate issuer {name} with its key and its CRL: it is active until {expiry}");
-    context.print_as(&CertificateIssuerView::from(issuer), &summary)
+    context.print_message_as(&issuer, &summary)
 }
 
 async fn renew(name: String, key: &KeyArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
@@ -217,24 +217,23 @@ fn print_new_version(
     context: &Context,
 ) -> Result<(), Failure> {
     let (name, version) = (short_name(&issuer.name).to_owned(), issuer.versions.last().cloned().unwrap_or_default());
-    let view = CertificateIssuerView::from(issuer);
     let summary = format!("{verb} certificate issuer {name}: version {}", version.version);
     if version.state() != VersionState::Pending {
         let expiry = table_date(version.expire_time.as_ref());
-        return context.print_as(&view, &format!("{summary} is a self-signed root, valid until {expiry}"));
+        return context.print_message_as(&issuer, &format!("{summary} is a self-signed root, valid until {expiry}"));
     }
     let summary = format!("{summary} is pending");
     if context.dry_run() {
-        return context.print_as(&view, &summary);
+        return context.print_message_as(&issuer, &summary);
     }
     let csr = to_pem("CERTIFICATE REQUEST", [&version.csr]);
     if let Some(path) = out {
         let hint = format!("the key was generated; get its CSR with `chancery pki issuer csr {name}`");
         write_public(path, &csr).map_err(|failure| failure.hint(hint))?;
-        context.print_as(&view, &format!("{summary}, CSR → {}", path.display()))?;
+        context.print_message_as(&issuer, &format!("{summary}, CSR → {}", path.display()))?;
     } else {
         note(&summary);
-        context.print_as(&view, &csr)?;
+        context.print_message_as(&issuer, &csr)?;
     }
     note(&format!("next: have your CA sign the CSR, then run `chancery pki issuer import {name} --file CERT ROOT`"));
     Ok(())
@@ -256,7 +255,7 @@ async fn import(name: String, paths: &[PathBuf], pki: &Pki, context: &Context) -
         table_date(issuer.expire_time.as_ref())
     );
     let warnings = [still_pending_warning(&issuer), warning(&issuer)];
-    context.print_as(&CertificateIssuerView::from(issuer), &summary)?;
+    context.print_message_as(&issuer, &summary)?;
     warnings.iter().flatten().for_each(|warning| note(warning));
     Ok(())
 }
@@ -290,7 +289,7 @@ async fn update(args: UpdateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
         validate_only: context.dry_run(),
         request_id: String::new(),
     };
-    context.print_as(&CertificateIssuerView::from(pki.update_issuer(request).await?), &summary)
+    context.print_message_as(&pki.update_issuer(request).await?, &summary)
 }
 
 async fn print_csr(args: ExportArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
@@ -319,7 +318,7 @@ async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Fai
     let request = ListCertificateIssuersRequest { filter: args.filter.clone(), ..Default::default() };
     let issuers = fetch_all(request, pki).await?;
     let warnings: Vec<String> = issuers.iter().filter_map(warning).collect();
-    context.print_list(issuers.into_iter().map(CertificateIssuerView::from).collect(), issuer_table)?;
+    context.print_messages(issuers, issuer_table)?;
     warnings.iter().for_each(|warning| note(warning));
     Ok(())
 }
@@ -327,7 +326,7 @@ async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Fai
 async fn describe(name: String, pki: &Pki, context: &Context) -> Result<(), Failure> {
     let issuer = pki.get_issuer(GetCertificateIssuerRequest { name }).await?;
     let warning = warning(&issuer);
-    context.print(&CertificateIssuerView::from(issuer))?;
+    context.print_message(&issuer, issuer_text)?;
     warning.iter().for_each(|warning| note(warning));
     Ok(())
 }

@@ -1,144 +1,46 @@
-//! Output of certificate issuers, profiles and certificates. The JSON field names are those of the API.
+//! Text output of certificate issuers, profiles and certificates.
 
-use chancery_client::proto::ca::v1::{
-    Certificate, CertificateIssuer, CertificateIssuerVersion, IssuerKeyType, PkiProfile,
-};
+use chancery_client::proto::ca::v1::{Certificate, CertificateIssuer, PkiProfile};
 use cli_common::input::values::short_name;
-use cli_common::output::fields::{
-    enum_name, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time, yes_no,
-};
-use cli_common::output::{Show, Table};
-use prost_types::{Duration, Timestamp};
-use serde::{Serialize, Serializer};
+use cli_common::output::Table;
+use cli_common::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
 
-use super::files::to_pem;
-
-/// Output form of a `CertificateIssuer`.
-#[derive(Serialize)]
-pub(super) struct CertificateIssuerView {
-    name: String,
-    subject: String,
-    status: String,
-    key_type: String,
-    active_version: u32,
-    expire_time: TimeField,
-    warning: String,
-    url: String,
-    crl_lifetime: DurationField,
-    versions: Vec<VersionView>,
-    create_time: TimeField,
-    etag: String,
-}
-
-/// Output form of a `Certificate`, without the certificate itself.
-#[derive(Serialize)]
-pub(super) struct CertificateView {
-    name: String,
-    serial: String,
-    names: Vec<String>,
-    state: String,
-    renewed: bool,
-    profile: String,
-    issuer: String,
-    issuer_version: u32,
-    requester: String,
-    create_time: TimeField,
-    expire_time: TimeField,
-    revoke_time: TimeField,
-    revocation_reason: Option<String>,
-}
-
-#[derive(Serialize)]
-struct VersionView {
-    version: u32,
-    state: String,
-    key_type: String,
-    subject: String,
-    root_subject: String,
-    create_time: TimeField,
-    expire_time: TimeField,
-    crl_url: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    csr: Option<String>,
-}
-
-struct TimeField(Option<Timestamp>);
-
-struct DurationField(Option<Duration>);
-
-impl From<CertificateIssuer> for CertificateIssuerView {
-    fn from(wire: CertificateIssuer) -> Self {
-        Self {
-            status: enum_name(wire.status().as_str_name(), "CERTIFICATE_ISSUER_STATUS_"),
-            key_type: key_type_name(wire.key_type()),
-            name: wire.name,
-            subject: wire.subject,
-            active_version: wire.active_version,
-            expire_time: TimeField(wire.expire_time),
-            warning: wire.warning,
-            url: wire.url,
-            crl_lifetime: DurationField(wire.crl_lifetime),
-            versions: wire.versions.into_iter().map(VersionView::from).collect(),
-            create_time: TimeField(wire.create_time),
-            etag: wire.etag,
-        }
-    }
-}
-
-impl From<CertificateIssuerVersion> for VersionView {
-    fn from(wire: CertificateIssuerVersion) -> Self {
-        Self {
-            state: enum_name(wire.state().as_str_name(), "CERTIFICATE_ISSUER_VERSION_STATE_"),
-            key_type: key_type_name(wire.key_type()),
-            csr: (!wire.csr.is_empty()).then(|| to_pem("CERTIFICATE REQUEST", [&wire.csr])),
-            version: wire.version,
-            subject: wire.subject,
-            root_subject: wire.root_subject,
-            create_time: TimeField(wire.create_time),
-            expire_time: TimeField(wire.expire_time),
-            crl_url: wire.crl_url,
-        }
-    }
-}
-
-pub(super) fn issuer_table(issuers: &[CertificateIssuerView]) -> Table {
+pub(super) fn issuer_table(issuers: &[CertificateIssuer]) -> Table {
     Table::of(["NAME", "STATUS", "VERSION", "EXPIRES", "SUBJECT"], issuers, |issuer| {
         let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
         [
             short_name(&issuer.name).to_owned(),
-            issuer.status.clone(),
+            issuer_status(issuer),
             active.map_or_else(|| "-".to_owned(), |active| active.version.to_string()),
-            issuer.expire_time.text(),
+            table_time(issuer.expire_time.as_ref()),
             active.map_or(&issuer.subject, |active| &active.subject).clone(),
         ]
     })
 }
 
-impl Show for CertificateIssuerView {
-    fn text(&self) -> String {
-        let active = self.versions.iter().find(|version| version.version == self.active_version);
-        let fields = format_fields(&[
-            ("name", self.name.clone()),
-            ("status", self.status.clone()),
-            ("subject", active.map_or(&self.subject, |active| &active.subject).clone()),
-            ("root", or_dash(active.map_or("", |active| active.root_subject.as_str()))),
-            ("expires", self.expire_time.text()),
-            ("url", or_dash(&self.url)),
-            ("CRL lifetime", self.crl_lifetime.text()),
+pub(super) fn issuer_text(issuer: &CertificateIssuer) -> String {
+    let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
+    let fields = format_fields(&[
+        ("name", issuer.name.clone()),
+        ("status", issuer_status(issuer)),
+        ("subject", active.map_or(&issuer.subject, |active| &active.subject).clone()),
+        ("root", or_dash(active.map_or("", |active| active.root_subject.as_str()))),
+        ("expires", table_time(issuer.expire_time.as_ref())),
+        ("url", or_dash(&issuer.url)),
+        ("CRL lifetime", table_duration(issuer.crl_lifetime.as_ref())),
+    ]);
+    let mut table = Table::new(["VERSION", "STATE", "KEY", "CREATED", "EXPIRES", "CRL"]);
+    for version in &issuer.versions {
+        table.row([
+            version.version.to_string(),
+            enum_name(version.state().as_str_name(), "CERTIFICATE_ISSUER_VERSION_STATE_"),
+            enum_name(version.key_type().as_str_name(), "ISSUER_KEY_TYPE_"),
+            table_time(version.create_time.as_ref()),
+            table_time(version.expire_time.as_ref()),
+            or_dash(&version.crl_url),
         ]);
-        let mut table = Table::new(["VERSION", "STATE", "KEY", "CREATED", "EXPIRES", "CRL"]);
-        for version in &self.versions {
-            table.row([
-                version.version.to_string(),
-                version.state.clone(),
-                version.key_type.clone(),
-                version.create_time.text(),
-                version.expire_time.text(),
-                or_dash(&version.crl_url),
-            ]);
-        }
-        format!("{fields}\n\n{}", table.text())
     }
+    format!("{fields}\n\n{}", table.text())
 }
 
 pub(super) fn profile_table(profiles: &[PkiProfile]) -> Table {
@@ -176,101 +78,41 @@ pub(super) fn profile_text(profile: &PkiProfile) -> String {
     ])
 }
 
-impl From<Certificate> for CertificateView {
-    fn from(wire: Certificate) -> Self {
-        let reason = enum_name(wire.revocation_reason().as_str_name(), "REVOCATION_REASON_");
-        Self {
-            state: enum_name(wire.state().as_str_name(), "CERTIFICATE_STATE_"),
-            revocation_reason: wire.revoke_time.is_some().then_some(reason),
-            name: wire.name,
-            serial: wire.serial,
-            names: wire.names,
-            renewed: wire.renewed,
-            profile: wire.profile,
-            issuer: wire.issuer,
-            issuer_version: wire.issuer_version,
-            requester: wire.requester,
-            create_time: TimeField(wire.create_time),
-            expire_time: TimeField(wire.expire_time),
-            revoke_time: TimeField(wire.revoke_time),
-        }
-    }
-}
-
-impl CertificateView {
-    fn state_text(&self) -> String {
-        if self.renewed { format!("{}, renewed", self.state) } else { self.state.clone() }
-    }
-}
-
-pub(super) fn certificate_table(certificates: &[CertificateView]) -> Table {
+pub(super) fn certificate_table(certificates: &[Certificate]) -> Table {
     Table::of(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"], certificates, |certificate| {
         [
             certificate.serial.clone(),
-            certificate.state_text(),
-            certificate.expire_time.text(),
+            certificate_state(certificate),
+            table_time(certificate.expire_time.as_ref()),
             or_dash(short_name(&certificate.profile)),
             or_dash(&certificate.names.join(", ")),
         ]
     })
 }
 
-impl Show for CertificateView {
-    fn text(&self) -> String {
-        let mut fields = vec![
-            ("serial", self.serial.clone()),
-            ("names", or_dash(&self.names.join(", "))),
-            ("state", self.state_text()),
-            ("profile", or_dash(short_name(&self.profile))),
-            ("issuer", format!("{}, version {}", short_name(&self.issuer), self.issuer_version)),
-            ("requester", or_dash(&self.requester)),
-            ("issued", self.create_time.text()),
-            ("expires", self.expire_time.text()),
-        ];
-        if let Some(reason) = &self.revocation_reason {
-            fields.push(("revoked", format!("{} ({reason})", self.revoke_time.text())));
-        }
-        format_fields(&fields)
+pub(super) fn certificate_text(certificate: &Certificate) -> String {
+    let mut fields = vec![
+        ("serial", certificate.serial.clone()),
+        ("names", or_dash(&certificate.names.join(", "))),
+        ("state", certificate_state(certificate)),
+        ("profile", or_dash(short_name(&certificate.profile))),
+        ("issuer", format!("{}, version {}", short_name(&certificate.issuer), certificate.issuer_version)),
+        ("requester", or_dash(&certificate.requester)),
+        ("issued", table_time(certificate.create_time.as_ref())),
+        ("expires", table_time(certificate.expire_time.as_ref())),
+    ];
+    if certificate.revoke_time.is_some() {
+        let reason = enum_name(certificate.revocation_reason().as_str_name(), "REVOCATION_REASON_");
+        fields.push(("revoked", format!("{} ({reason})", table_time(certificate.revoke_time.as_ref()))));
     }
+    format_fields(&fields)
 }
 
-impl TimeField {
-    fn text(&self) -> String {
-        table_time(self.0.as_ref())
-    }
+fn issuer_status(issuer: &CertificateIssuer) -> String {
+    enum_name(issuer.status().as_str_name(), "CERTIFICATE_ISSUER_STATUS_")
 }
 
-impl Serialize for TimeField {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        rfc3339(self.0.as_ref()).serialize(serializer)
-    }
-}
-
-impl DurationField {
-    fn text(&self) -> String {
-        table_duration(self.0.as_ref())
-    }
-}
-
-impl Serialize for DurationField {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        json_duration(self.0.as_ref()).serialize(serializer)
-    }
-}
-
-fn key_type_name(key_type: IssuerKeyType) -> String {
-    enum_name(key_type.as_str_name(), "ISSUER_KEY_TYPE_")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::assert_fields_filterable;
-
-    #[test]
-    fn output_fields_are_filterable() {
-        let issuer = CertificateIssuerView::from(CertificateIssuer::default());
-        assert_fields_filterable("chancery.ca.v1.CertificateIssuer", &issuer);
-        assert_fields_filterable("chancery.ca.v1.Certificate", &CertificateView::from(Certificate::default()));
-    }
+fn certificate_state(certificate: &Certificate) -> String {
+    let state = enum_name(certificate.state().as_str_name(), "CERTIFICATE_STATE_");
+    if certificate.renewed { format!("{state}, renewed") } else { state }
 }

@@ -18,9 +18,8 @@ use std::path::Path;
 use chancery_client::proto::security::v1::{GetSecuritySettingsRequest, UpdateSecuritySettingsRequest};
 use clap::{Args, Subcommand};
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use cli_common::output::fields::{format_fields, json_duration, or_dash, table_duration};
+use cli_common::output::fields::{format_fields, or_dash, table_duration};
 use cli_common::{Context, Failure};
-use serde_json::json;
 use types::{Millis, RuleName};
 
 /// Subcommands of `security`.
@@ -103,16 +102,11 @@ async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> 
             security.update_settings(request).await?
         }
     };
-    let view = json!({
-        "learning_period": json_duration(settings.learning_period.as_ref()),
-        "disabled_rules": settings.disabled_rules,
-        "etag": settings.etag,
-    });
     let text = format_fields(&[
         ("learning period", table_duration(settings.learning_period.as_ref())),
         ("disabled rules", or_dash(&short_names(&settings.disabled_rules))),
     ]);
-    context.print_as(&view, &text)
+    context.print_message_as(&settings, &text)
 }
 
 /// Parses the short or full name of a rule, and returns the full name.

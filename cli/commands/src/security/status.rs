@@ -2,9 +2,10 @@
 
 use chancery_client::proto::security::v1 as wire;
 use clap::{Args, Subcommand};
-use cli_common::output::fields::{format_fields, json_duration, rfc3339, table_duration, table_time};
+use cli_common::output::fields::{format_fields, table_duration, table_time};
 use cli_common::output::{Table, counted, note, printable};
 use cli_common::{Context, Failure};
+use serde_json::json;
 
 /// Shown in place of a metric that cannot be computed yet.
 const NO_DATA: &str = "no data";
@@ -35,7 +36,7 @@ pub(crate) async fn run(command: OverviewCommand, context: &Context) -> Result<(
     match command {
         OverviewCommand::Status => {
             let status = client.security().status(wire::GetSecurityStatusRequest {}).await?;
-            context.print_as(&status_json(&status), &status_text(&status))
+            context.print_message(&status, status_text)
         }
         OverviewCommand::Graph(GraphArgs { limit }) => {
             let parent = context.explicit_parent();
@@ -45,35 +46,12 @@ pub(crate) async fn run(command: OverviewCommand, context: &Context) -> Result<(
             if graph.total_edge_count > shown {
                 note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));
             }
-            context.print_list(graph.edges.into_iter().map(EdgeView::from).collect(), edge_table)
+            context.print_messages(graph.edges, edge_table)
         }
     }
 }
 
-/// Output form of a `ServiceEdge`.
-#[derive(Serialize, Debug)]
-struct EdgeView {
-    caller: String,
-    target: String,
-    kind: String,
-    allowed_count: u64,
-    denied_count: u64,
-    last_seen_time: Option<String>,
-    caller_contained: bool,
-    #[serde(skip)]
-    last_seen: Option<Timestamp>,
-}
-
-impl From<wire::ServiceEdge> for EdgeView {
-    fn from(edge: wire::ServiceEdge) -> Self {
-        let wire::ServiceEdge { caller, target, kind, allowed_count, denied_count, last_seen_time, caller_contained } =
-            edge;
-        let (last_seen, last_seen_time) = (last_seen_time, rfc3339(last_seen_time.as_ref()));
-        Self { caller, target, kind, allowed_count, denied_count, last_seen_time, caller_contained, last_seen }
-    }
-}
-
-fn edge_table(edges: &[EdgeView]) -> Table {
+fn edge_table(edges: &[wire::ServiceEdge]) -> Table {
     Table::of(["CALLER", "TARGET", "KIND", "ALLOWED", "DENIED", "LAST SEEN"], edges, |edge| {
         [
             format!("{}{}", edge.caller, if edge.caller_contained { " (contained)" } else { "" }),
@@ -81,58 +59,8 @@ fn edge_table(edges: &[EdgeView]) -> Table {
             edge.kind.clone(),
             edge.allowed_count.to_string(),
             edge.denied_count.to_string(),
-            table_time(edge.last_seen.as_ref()),
+            table_time(edge.last_seen_time.as_ref()),
         ]
-    })
-}
-
-/// Returns the status with the field names of the API. A metric that has no data is null.
-fn status_json(status: &wire::SecurityStatus) -> Value {
-    let latency = |latency: wire::Latency| {
-        let (median, max) = (json_duration(latency.median.as_ref()), json_duration(latency.max.as_ref()));
-        json!({ "count": latency.count, "median": median, "max": max })
-    };
-    let proportion = |share: wire::Proportion| {
-        let wire::Proportion { count, total, lower_bound, upper_bound } = share;
-        json!({ "count": count, "total": total, "lower_bound": lower_bound, "upper_bound": upper_bound })
-    };
-    let incidents = |metrics: wire::IncidentMetrics| {
-        json!({
-            "time_to_detect": metrics.time_to_detect.map(latency),
-            "time_to_detect_by_rules": metrics.time_to_detect_by_rules.map(latency),
-            "time_to_detect_by_statistics": metrics.time_to_detect_by_statistics.map(latency),
-            "time_to_detect_slow_attacks": metrics.time_to_detect_slow_attacks.map(latency),
-            "time_to_respond": metrics.time_to_respond.map(latency),
-            "automated_responses": metrics.automated_responses.map(proportion),
-            "missed_count": metrics.missed_count,
-        })
-    };
-    let detector = status.detector.as_ref().map(|detector| {
-        json!({
-            "lag_records": detector.lag_records,
-            "skipped_records": detector.skipped_records,
-            "baseline_count": detector.baseline_count,
-            "learning_count": detector.learning_count,
-            "warnings": detector.warnings,
-        })
-    });
-    let coverage = status.coverage.as_ref().map(|coverage| {
-        let uncovered = coverage.uncovered.iter().map(|item| json!({ "service": item.service, "reason": item.reason }));
-        let uncovered: Vec<Value> = uncovered.collect();
-        let wire::Coverage { covered_count, observed_count, .. } = coverage;
-        json!({ "covered_count": covered_count, "observed_count": observed_count, "uncovered": uncovered })
-    });
-    json!({
-        "mode": status.mode,
-        "detector": detector,
-        "open_finding_count": status.open_finding_count,
-        "contained_count": status.contained_count,
-        "incidents": status.incidents.map(incidents),
-        "drills": status.drills.map(incidents),
-        "events_monitored": status.events_monitored,
-        "coverage": coverage,
-        "false_positives": status.false_positives.map(proportion),
-        "access_violations": status.access_violations,
     })
 }
 
@@ -222,6 +150,8 @@ fn percentage(count: u64, total: u64, noun: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cli_common::output::api_json::ApiJson as _;
+
     use super::*;
 
     #[test]
@@ -243,7 +173,7 @@ mod tests {
             assert!(text.contains(expected), "`{expected}` is missing from: {text}");
         }
         assert!(!text.contains("DRILLS"), "{text}");
-        let json = status_json(&status);
-        assert_eq!((&json["access_violations"], &json["events_monitored"]), (&json!(0), &Value::Null));
+        let json = status.to_json().expect("JSON");
+        assert_eq!((json["access_violations"].as_u64(), json.get("events_monitored")), (Some(0), None));
     }
 }

@@ -3,7 +3,7 @@
 //! Two of the mapping's options differ from the HTTP API's responses, so that messages match `--filter`, manifests and
 //! the other commands' output: fields have their `.proto` names, and 64-bit integers are numbers. The API accepts both.
 
-use prost_reflect::SerializeOptions;
+use prost_reflect::{FieldDescriptor, SerializeOptions};
 use proto::descriptors;
 use serde::ser::Error as _;
 use serde::{Serialize as _, Serializer};
@@ -14,7 +14,7 @@ const DETAIL_FIELDS: [&str; 3] = ["destroy_scheduled_versions", "evidence", "rec
 
 /// An API message that commands print in full, or a list of such messages.
 pub trait ApiJson {
-    /// Returns the JSON form. Empty scalar and repeated fields are included, and unset messages are omitted.
+    /// Returns the JSON form. Empty scalar and repeated fields are included. Unset messages and secrets are omitted.
     fn to_json(&self) -> Result<Value, Error>;
 }
 
@@ -44,15 +44,18 @@ macro_rules! printable_messages {
     };
 }
 
-// A message that contains a secret needs a view instead. A test checks this list.
+// A message's own secret fields are omitted. A test checks that none of these has a secret in a nested message.
 printable_messages! {
-    access: AccessToken, Group, LoginRole, Policy, ScimUser, SignalRecord;
-    ca: AcmeAccount, AcmeKey, Entry, ExternalAuthorities, PkiProfile, Revocation;
-    cluster: Binding, ClockJump, ClusterLimits, JoinToken, Namespace, Operator, PendingClockJump, WhoAmIResponse;
+    access: AccessToken, Group, IdentityProvider, LoginRole, Policy, ScimUser, SignalRecord;
+    ca: AcmeAccount, AcmeKey, Agent, Attestor, Authority, Certificate, CertificateIssuer, Entry, ExternalAuthorities,
+        PkiProfile, Relationship, Revocation;
+    cluster: ApprovalRules, Binding, ClockJump, ClusterLimits, JoinToken, Namespace, Operator, PendingClockJump,
+        WhoAmIResponse;
     compat: Mount;
-    compliance: Exception;
+    compliance: ComplianceStatus, Exception;
     kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject;
-    security: BudgetSuggestion, Canary, Finding, IndicatorList, Response, Rule, Window;
+    security: BudgetSuggestion, Canary, Finding, IndicatorList, Response, Rule, SecuritySettings, SecurityStatus,
+        ServiceEdge, Window;
 }
 
 /// Serializes a message inside a view: `#[serde(serialize_with = "api_json::serialize")]`.
@@ -67,9 +70,14 @@ fn convert(name: &str, encoded: &[u8]) -> Result<Value, Error> {
         SerializeOptions::new().skip_default_fields(false).use_proto_field_name(true).stringify_64_bit_integers(false);
     let mut json = descriptors::to_json(&descriptor, encoded, &options).map_err(Error::custom)?;
     if let Value::Object(fields) = &mut json {
+        fields.retain(|name, _| !descriptor.get_field_by_name(name).is_some_and(|field| is_secret(&field)));
         fields.retain(|name, value| !(DETAIL_FIELDS.contains(&name.as_str()) && *value == Value::Array(Vec::new())));
     }
     Ok(json)
+}
+
+fn is_secret(field: &FieldDescriptor) -> bool {
+    field.options().get_field_by_name("debug_redact").and_then(|value| value.as_bool()) == Some(true)
 }
 
 #[cfg(test)]
@@ -83,21 +91,26 @@ mod tests {
         descriptors::pool().expect("descriptors").get_message_by_name(name).expect(name)
     }
 
-    fn has_secret(message: &MessageDescriptor) -> bool {
-        message.fields().any(|field| {
-            let is_secret = field.options().get_field_by_name("debug_redact").and_then(|value| value.as_bool());
-            is_secret == Some(true) || field.kind().as_message().is_some_and(has_secret)
-        })
+    fn has_nested_secret(message: &MessageDescriptor) -> bool {
+        let mut nested = message.fields().filter_map(|field| field.kind().as_message().cloned());
+        nested.any(|inner| inner.fields().any(|field| is_secret(&field)) || has_nested_secret(&inner))
     }
 
     #[test]
-    fn printable_messages_have_no_secret_fields() {
-        assert!(has_secret(&descriptor("chancery.cluster.v1.CreateJoinTokenResponse")));
+    fn printable_messages_have_no_nested_secrets() {
+        assert!(has_nested_secret(&descriptor("chancery.kms.v1.EncryptForSubjectRequest")));
         for (package, messages) in PRINTABLE {
             for message in *messages {
-                assert!(!has_secret(&descriptor(&format!("chancery.{package}.v1.{message}"))), "{message}");
+                assert!(!has_nested_secret(&descriptor(&format!("chancery.{package}.v1.{message}"))), "{message}");
             }
         }
+    }
+
+    #[test]
+    fn secret_field_is_omitted() {
+        let (serial, private_key) = ("07".to_owned(), vec![1]);
+        let json = proto::ca::v1::Certificate { serial, private_key, ..Default::default() }.to_json().expect("JSON");
+        assert_eq!((json["serial"].as_str(), json.get("private_key")), (Some("07"), None));
     }
 
     #[test]

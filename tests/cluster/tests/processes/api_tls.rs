@@ -42,7 +42,7 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
         }
         if step == "after joining" {
             wait_until("the second voter's CA", async || {
-                run_ok(&cluster, &["ca", "status", "-o", "json"]).matches("\"ACTIVE\"").count() == 2
+                run_ok(&cluster, &["ca", "status", "-o", "json"]).matches("AUTHORITY_STATE_ACTIVE").count() == 2
             })
             .await;
             run_ok(&cluster, &["ca", "taint", "nodes/1", "--force"]);

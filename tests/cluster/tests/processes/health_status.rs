@@ -163,8 +163,10 @@ async fn ca_rotation_waits_for_bundle_endpoint_consumers() {
             .find(|authority| authority["state"] == state)
             .cloned()
     };
-    wait_until("an active CA and its successor", async || authority("ACTIVE").and(authority("PUBLISHED")).is_some())
-        .await;
+    wait_until("an active CA and its successor", async || {
+        authority("AUTHORITY_STATE_ACTIVE").and(authority("AUTHORITY_STATE_PUBLISHED")).is_some()
+    })
+    .await;
 
     let output = run(&cluster, &["ca", "rotate", "--wait", "1s"], EXIT_UNAVAILABLE);
     assert!(output.contains("for other trust domains to fetch its root"), "{output}");

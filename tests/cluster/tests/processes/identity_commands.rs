@@ -48,7 +48,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
         !stderr.lines().any(|note| note.trim_end().ends_with(':')),
         "a progress note has no reason after its colon: {stderr}"
     );
-    assert_eq!(authority_states(cluster)[&first], "DRAINING");
+    assert_eq!(authority_states(cluster)[&first], "AUTHORITY_STATE_DRAINING");
 
     let (second, before) = (wait_for_active_authority(cluster).await, bundle_roots(cluster));
     let message = run_ok(cluster, &["ca", "taint", &second[..16]]);
@@ -57,7 +57,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
             && message.contains("done after"),
         "{message}"
     );
-    assert_eq!(authority_states(cluster)[&second], "RETIRED");
+    assert_eq!(authority_states(cluster)[&second], "AUTHORITY_STATE_RETIRED");
     assert_eq!(
         before.difference(&bundle_roots(cluster)).count(),
         1,
@@ -67,7 +67,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     // With `--force`, the same mutation that taints the CA also removes its root from the bundle.
     let third = wait_for_active_authority(cluster).await;
     let force_taint_args = ["ca", "taint", &third, "--force", "--wait", "0s", "-o", "json"];
-    assert_eq!(parse_json(&cluster.cli(&cluster.root, &force_taint_args))[0]["state"], "RETIRED");
+    assert_eq!(parse_json(&cluster.cli(&cluster.root, &force_taint_args))[0]["state"], "AUTHORITY_STATE_RETIRED");
     assert_eq!(
         cluster.cli(&cluster.root, &force_taint_args).status.code(),
         Some(3),
@@ -243,7 +243,7 @@ async fn wait_for_active_authority(cluster: &Cluster) -> String {
         let states = authority_states(cluster);
         let first =
             |state: &str| states.iter().find(|(_, actual_state)| *actual_state == state).map(|(id, _)| id.clone());
-        active_id = first("ACTIVE").filter(|_| first("PUBLISHED").is_some());
+        active_id = first("AUTHORITY_STATE_ACTIVE").filter(|_| first("AUTHORITY_STATE_PUBLISHED").is_some());
         active_id.is_some()
     })
     .await;

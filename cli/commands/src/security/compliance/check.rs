@@ -3,10 +3,8 @@
 use chancery_client::proto::compliance::v1::{CheckResult, ComplianceStatus, GetComplianceStatusRequest};
 use clap::Args;
 use cli_common::input::values::short_name;
-use cli_common::output::fields::rfc3339;
 use cli_common::output::{Table, counted, printable};
 use cli_common::{Context, Exit, Failure};
-use serde_json::{Value, json};
 
 /// How many resources are printed for each failure, unless checks are selected with `--check`.
 const EVIDENCE_SHOWN: usize = 5;
@@ -30,7 +28,7 @@ pub(super) async fn run(args: CheckArgs, context: &Context) -> Result<(), Failur
     let is_detailed = !args.checks.is_empty();
     let request = GetComplianceStatusRequest { framework: args.framework.unwrap_or_default(), checks: args.checks };
     let status = context.client().await?.compliance().status(request).await?;
-    context.print_as(&to_json(&status), &to_text(&status, is_detailed))?;
+    context.print_message_as(&status, &to_text(&status, is_detailed))?;
     verdict(&status.results, args.strict)
 }
 
@@ -136,33 +134,6 @@ fn details(result: &CheckResult, is_detailed: bool) -> String {
         lines.extend(format!("Fix: {}", result.fix).lines().map(str::to_owned));
     }
     lines.iter().fold(heading(result), |text, line| text + "\n  " + &printable(line))
-}
-
-fn to_json(status: &ComplianceStatus) -> Value {
-    let result = |result: &CheckResult| {
-        let evidence = result.evidence.iter();
-        let evidence =
-            evidence.map(|item| json!({"resource": item.resource, "detail": item.detail, "excepted": item.excepted}));
-        let clauses =
-            result.clauses.iter().map(|item| json!({"framework": item.framework, "id": item.id, "title": item.title}));
-        json!({
-            "check": result.check,
-            "title": result.title,
-            "status": result.status,
-            "excepted": result.excepted,
-            "summary": result.summary,
-            "evidence": evidence.collect::<Vec<_>>(),
-            "evidence_count": result.evidence_count,
-            "fix": result.fix,
-            "clauses": clauses.collect::<Vec<_>>(),
-            "exceptions": result.exceptions,
-        })
-    };
-    json!({
-        "assess_time": rfc3339(status.assess_time.as_ref()),
-        "results": status.results.iter().map(result).collect::<Vec<_>>(),
-        "disclaimer": status.disclaimer,
-    })
 }
 
 #[cfg(test)]

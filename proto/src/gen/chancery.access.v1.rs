@@ -236,9 +236,9 @@ pub struct Group {
     /// Resource name: `groups/{name}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Each is `operators/{name}`, `users/{issuer}/{name}`, `agents/{id}`, the SPIFFE ID of a workload,
-    /// `issuers/{issuer}/groups/{group}` for the users in one of an issuer's groups, or `attestors/{name}` for every agent
-    /// that an attestor admitted.
+    /// Each is `operators/{name}`, `users/{provider}/{name}`, `agents/{id}`, the SPIFFE ID of a workload,
+    /// `identityProviders/{provider}/groups/{group}` for the users in one of an identity provider's groups, or
+    /// `attestors/{name}` for every agent that an attestor admitted.
     #[prost(string, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Human-readable purpose.
@@ -375,28 +375,28 @@ crate::rpc::method!(
     Unary, "/chancery.access.v1.GroupService/ListGroups", ListGroupsRequest,
     ListGroupsResponse
 );
-/// A trusted issuer. Its users are the principals `users/{issuer}/{name}`.
+/// An identity provider. Its users are the principals `users/{provider}/{name}`.
 ///
 /// A claim is named literally, as in `<https://example.org/groups`,> or by its path, as in `realm_access/roles`. Within a
 /// path's segment, write `/` as `~1` and `~` as `~0`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct Issuer {
-    /// Resource name: `issuers/{name}`.
+pub struct IdentityProvider {
+    /// Resource name: `identityProviders/{name}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Required. Exact value of the `iss` claim. Issuers with the same URL must have different keys.
+    /// Required. Exact value of the `iss` claim. Identity providers with the same URL must have different keys.
     #[prost(string, tag = "2")]
     pub url: ::prost::alloc::string::String,
-    /// The issuer's public keys, as a JWK set in JSON. Required unless `use_discovery` is true, in which case it is output
-    /// only.
+    /// The identity provider's public keys, as a JWK set in JSON. Required unless `use_discovery` is true, in which case
+    /// it is output only.
     #[prost(string, tag = "3")]
     pub jwks: ::prost::alloc::string::String,
     /// If true, the cluster fetches the keys with OpenID Connect Discovery: immediately, every 5 minutes, and when a token
     /// names an unknown key. `url` must then use HTTPS.
     #[prost(bool, tag = "4")]
     pub use_discovery: bool,
-    /// DER-encoded CA certificates that authenticate the issuer's HTTPS server, instead of the system's CAs.
+    /// DER-encoded CA certificates that authenticate the identity provider's HTTPS server, instead of the system's CAs.
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub ca_certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     /// The claim that holds the user's name. Defaults to `sub`. Choose a claim that users cannot change.
@@ -410,7 +410,7 @@ pub struct Issuer {
     /// be present. `||` separates alternatives, as in `hd=a.example || hd=b.example`.
     #[prost(string, repeated, tag = "8")]
     pub required_claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The public OAuth 2.0 client with which people log in. If empty, the issuer allows no logins.
+    /// The public OAuth 2.0 client with which people log in. If empty, the identity provider allows no logins.
     #[prost(string, tag = "9")]
     pub client_id: ::prost::alloc::string::String,
     /// The scopes that a login requests in addition to `openid`. Needs `client_id`.
@@ -422,54 +422,54 @@ pub struct Issuer {
     /// Values of the `acr` claim that mean multi-factor authentication. The `amr` claim is always considered.
     #[prost(string, repeated, tag = "12")]
     pub mfa_acr_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If true, the issuer's JWTs with the cluster's audience are bearer credentials. Needs `required_claims`.
+    /// If true, the identity provider's JWTs with the cluster's audience are bearer credentials. Needs `required_claims`.
     #[prost(bool, tag = "13")]
     pub accept_bearer_jwts: bool,
-    /// The audiences for which agents accept the issuer's JWTs as the end user of a request between services.
+    /// The audiences for which agents accept the identity provider's JWTs as the end user of a request between services.
     #[prost(string, repeated, tag = "14")]
     pub mesh_audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The audience of the issuer's security events (CAEP). If empty, none are accepted.
+    /// The audience of the identity provider's security events (CAEP). If empty, none are accepted.
     #[prost(string, tag = "15")]
     pub signals_audience: ::prost::alloc::string::String,
-    /// Output only. Whether the issuer's tokens can be verified.
-    #[prost(enumeration = "IssuerStatus", tag = "16")]
+    /// Output only. Whether the identity provider's tokens can be verified.
+    #[prost(enumeration = "IdentityProviderStatus", tag = "16")]
     pub status: i32,
     /// Output only. Error from the last fetch of the keys. Empty if the fetch succeeded.
     #[prost(string, tag = "17")]
     pub fetch_error: ::prost::alloc::string::String,
-    /// Output only. Time when the issuer was last set.
+    /// Output only. Time when the identity provider was last set.
     #[prost(message, optional, tag = "18")]
     pub update_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Opaque value for optimistic concurrency control (AIP-154). It changes when the issuer is set, but not when its keys
-    /// are fetched.
+    /// Opaque value for optimistic concurrency control (AIP-154). It changes when the identity provider is set, but not
+    /// when its keys are fetched.
     #[prost(string, tag = "19")]
     pub etag: ::prost::alloc::string::String,
     /// If true, user names are converted to lowercase. If false, names that differ in case are different users. If unset,
-    /// an issuer keeps its setting while `username_claim` stays the same. Otherwise it is true unless that claim is `sub`.
+    /// an identity provider keeps its setting while `username_claim` stays the same. Otherwise it is true unless that
+    /// claim is `sub`.
     #[prost(bool, optional, tag = "20")]
     pub ignore_username_case: ::core::option::Option<bool>,
     /// If true, an email address counts only with the claim `email_verified: true`. If false, that claim may be absent. If
-    /// unset, an issuer keeps its setting while `username_claim` stays the same. Otherwise it is true.
+    /// unset, an identity provider keeps its setting while `username_claim` stays the same. Otherwise it is true.
     #[prost(bool, optional, tag = "21")]
     pub require_verified_email: ::core::option::Option<bool>,
-    /// Output only. What an admin has to decide about an issuer from before cluster version 4. `SetIssuer` also names a
-    /// policy that cannot match the issuer's users.
+    /// Output only. Set only by `SetIdentityProvider`: the policies that cannot match the identity provider's users.
     #[prost(string, repeated, tag = "22")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The client secret, for an issuer that requires one even from a public client. `GetLoginOptions` returns it to
-    /// anyone, so it must give no access by itself. Needs `client_id`.
+    /// The client secret, for an identity provider that requires one even from a public client. `GetLoginOptions` returns
+    /// it to anyone, so it must give no access by itself. Needs `client_id`.
     #[prost(string, tag = "23")]
     pub public_client_secret: ::prost::alloc::string::String,
 }
-/// Request for `IssuerService.SetIssuer`.
+/// Request for `IdentityProviderService.SetIdentityProvider`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct SetIssuerRequest {
-    /// Required. Issuer to create or replace. If its `etag` is set and the issuer has changed, the call fails with
-    /// PRECONDITION_FAILED.
+pub struct SetIdentityProviderRequest {
+    /// Required. Identity provider to create or replace. If its `etag` is set and the provider has changed, the call fails
+    /// with PRECONDITION_FAILED.
     #[prost(message, optional, tag = "1")]
-    pub issuer: ::core::option::Option<Issuer>,
+    pub identity_provider: ::core::option::Option<IdentityProvider>,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
@@ -477,12 +477,12 @@ pub struct SetIssuerRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
 }
-/// Request for `IssuerService.DeleteIssuer`.
+/// Request for `IdentityProviderService.DeleteIdentityProvider`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct DeleteIssuerRequest {
-    /// Resource name: `issuers/{name}`.
+pub struct DeleteIdentityProviderRequest {
+    /// Resource name: `identityProviders/{name}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -495,16 +495,16 @@ pub struct DeleteIssuerRequest {
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
 }
-/// Response for `IssuerService.DeleteIssuer`.
+/// Response for `IdentityProviderService.DeleteIdentityProvider`.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct DeleteIssuerResponse {}
-/// Request for `IssuerService.ListIssuers`.
+pub struct DeleteIdentityProviderResponse {}
+/// Request for `IdentityProviderService.ListIdentityProviders`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct ListIssuersRequest {
+pub struct ListIdentityProvidersRequest {
     /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
     #[prost(int32, tag = "1")]
     pub page_size: i32,
@@ -515,14 +515,14 @@ pub struct ListIssuersRequest {
     #[prost(string, tag = "3")]
     pub filter: ::prost::alloc::string::String,
 }
-/// Response for `IssuerService.ListIssuers`.
+/// Response for `IdentityProviderService.ListIdentityProviders`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct ListIssuersResponse {
-    /// Issuers, ordered by name.
+pub struct ListIdentityProvidersResponse {
+    /// Identity providers, ordered by name.
     #[prost(message, repeated, tag = "1")]
-    pub issuers: ::prost::alloc::vec::Vec<Issuer>,
+    pub identity_providers: ::prost::alloc::vec::Vec<IdentityProvider>,
     /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
@@ -530,14 +530,14 @@ pub struct ListIssuersResponse {
     #[prost(string, tag = "3")]
     pub audience: ::prost::alloc::string::String,
 }
-/// Request for `IssuerService.CreateScimToken`.
+/// Request for `IdentityProviderService.CreateScimToken`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateScimTokenRequest {
-    /// The issuer: `issuers/{name}`.
+    /// The identity provider: `identityProviders/{name}`.
     #[prost(string, tag = "1")]
-    pub issuer: ::prost::alloc::string::String,
+    pub identity_provider: ::prost::alloc::string::String,
     /// Lifetime of the token, at most 730 days. Defaults to 365 days.
     #[prost(message, optional, tag = "2")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
@@ -548,7 +548,7 @@ pub struct CreateScimTokenRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
-/// Response for `IssuerService.CreateScimToken`.
+/// Response for `IdentityProviderService.CreateScimToken`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateScimTokenResponse {
@@ -562,70 +562,71 @@ pub struct CreateScimTokenResponse {
     #[prost(message, optional, tag = "3")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// Whether an issuer's tokens can be verified.
+/// Whether an identity provider's tokens can be verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum IssuerStatus {
+pub enum IdentityProviderStatus {
     /// Not specified.
     Unspecified = 0,
-    /// The issuer's keys are available.
+    /// The identity provider's keys are available.
     Ready = 1,
     /// Not ready: the keys have not been fetched yet.
     Pending = 2,
     /// Not ready: the last fetch failed, and there are no usable keys from an earlier fetch.
     FetchFailed = 3,
-    /// Not ready: the issuer's JWK set has no supported signing key.
+    /// Not ready: the identity provider's JWK set has no supported signing key.
     NoUsableKey = 4,
     /// The last fetch failed. Keys from an earlier fetch are in use, so tokens signed with newer keys are rejected.
     Stale = 5,
-    /// Not ready: a restore may have undone changes to the issuer or its users, so they are rejected until the issuer
-    /// is set again.
+    /// Not ready: a restore may have undone changes to the identity provider or its users, so they are rejected until the
+    /// provider is set again.
     Quarantined = 6,
 }
-impl IssuerStatus {
+impl IdentityProviderStatus {
     /// String value of the enum field names used in the ProtoBuf definition.
     ///
     /// The values are not transformed in any way and thus are considered stable
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Unspecified => "ISSUER_STATUS_UNSPECIFIED",
-            Self::Ready => "ISSUER_STATUS_READY",
-            Self::Pending => "ISSUER_STATUS_PENDING",
-            Self::FetchFailed => "ISSUER_STATUS_FETCH_FAILED",
-            Self::NoUsableKey => "ISSUER_STATUS_NO_USABLE_KEY",
-            Self::Stale => "ISSUER_STATUS_STALE",
-            Self::Quarantined => "ISSUER_STATUS_QUARANTINED",
+            Self::Unspecified => "IDENTITY_PROVIDER_STATUS_UNSPECIFIED",
+            Self::Ready => "IDENTITY_PROVIDER_STATUS_READY",
+            Self::Pending => "IDENTITY_PROVIDER_STATUS_PENDING",
+            Self::FetchFailed => "IDENTITY_PROVIDER_STATUS_FETCH_FAILED",
+            Self::NoUsableKey => "IDENTITY_PROVIDER_STATUS_NO_USABLE_KEY",
+            Self::Stale => "IDENTITY_PROVIDER_STATUS_STALE",
+            Self::Quarantined => "IDENTITY_PROVIDER_STATUS_QUARANTINED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "ISSUER_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
-            "ISSUER_STATUS_READY" => Some(Self::Ready),
-            "ISSUER_STATUS_PENDING" => Some(Self::Pending),
-            "ISSUER_STATUS_FETCH_FAILED" => Some(Self::FetchFailed),
-            "ISSUER_STATUS_NO_USABLE_KEY" => Some(Self::NoUsableKey),
-            "ISSUER_STATUS_STALE" => Some(Self::Stale),
-            "ISSUER_STATUS_QUARANTINED" => Some(Self::Quarantined),
+            "IDENTITY_PROVIDER_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "IDENTITY_PROVIDER_STATUS_READY" => Some(Self::Ready),
+            "IDENTITY_PROVIDER_STATUS_PENDING" => Some(Self::Pending),
+            "IDENTITY_PROVIDER_STATUS_FETCH_FAILED" => Some(Self::FetchFailed),
+            "IDENTITY_PROVIDER_STATUS_NO_USABLE_KEY" => Some(Self::NoUsableKey),
+            "IDENTITY_PROVIDER_STATUS_STALE" => Some(Self::Stale),
+            "IDENTITY_PROVIDER_STATUS_QUARANTINED" => Some(Self::Quarantined),
             _ => None,
         }
     }
 }
 crate::rpc::method!(
-    Unary, "/chancery.access.v1.IssuerService/SetIssuer", SetIssuerRequest, Issuer
+    Unary, "/chancery.access.v1.IdentityProviderService/SetIdentityProvider",
+    SetIdentityProviderRequest, IdentityProvider
 );
 crate::rpc::method!(
-    Unary, "/chancery.access.v1.IssuerService/DeleteIssuer", DeleteIssuerRequest,
-    DeleteIssuerResponse
+    Unary, "/chancery.access.v1.IdentityProviderService/DeleteIdentityProvider",
+    DeleteIdentityProviderRequest, DeleteIdentityProviderResponse
 );
 crate::rpc::method!(
-    Unary, "/chancery.access.v1.IssuerService/ListIssuers", ListIssuersRequest,
-    ListIssuersResponse
+    Unary, "/chancery.access.v1.IdentityProviderService/ListIdentityProviders",
+    ListIdentityProvidersRequest, ListIdentityProvidersResponse
 );
 crate::rpc::method!(
-    Unary, "/chancery.access.v1.IssuerService/CreateScimToken", CreateScimTokenRequest,
-    CreateScimTokenResponse
+    Unary, "/chancery.access.v1.IdentityProviderService/CreateScimToken",
+    CreateScimTokenRequest, CreateScimTokenResponse
 );
 /// A login, a created access token or a SCIM token, without its secret.
 #[derive(Debug)]
@@ -646,7 +647,7 @@ pub struct AccessToken {
     /// `login` or `login-role`.
     #[prost(string, tag = "4")]
     pub credential: ::prost::alloc::string::String,
-    /// Whether the user's issuer reported multi-factor authentication.
+    /// Whether the user's identity provider reported multi-factor authentication.
     #[prost(bool, tag = "5")]
     pub mfa: bool,
     /// Time when the token was created.
@@ -666,21 +667,21 @@ pub struct GetLoginOptionsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetLoginOptionsResponse {
-    /// The issuers that allow logins, ordered by name.
+    /// The identity providers that allow logins, ordered by name.
     #[prost(message, repeated, tag = "1")]
-    pub issuers: ::prost::alloc::vec::Vec<LoginOption>,
+    pub identity_providers: ::prost::alloc::vec::Vec<LoginOption>,
     /// The audience that a bearer JWT or JWT-SVID needs for this cluster: `urn:chancery:{cluster id}`.
     #[prost(string, tag = "2")]
     pub audience: ::prost::alloc::string::String,
 }
-/// An issuer at which people can log in.
+/// An identity provider at which people can log in.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginOption {
-    /// Resource name: `issuers/{name}`.
+    /// Resource name: `identityProviders/{name}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The issuer's URL, for OpenID Connect Discovery.
+    /// The identity provider's URL, for OpenID Connect Discovery.
     #[prost(string, tag = "2")]
     pub url: ::prost::alloc::string::String,
     /// The ID of the public OAuth 2.0 client.
@@ -689,10 +690,10 @@ pub struct LoginOption {
     /// The scopes to request, starting with `openid`.
     #[prost(string, repeated, tag = "4")]
     pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// DER-encoded CA certificates that authenticate the issuer's HTTPS server. If empty, use the system's CAs.
+    /// DER-encoded CA certificates that authenticate the identity provider's HTTPS server. If empty, use the system's CAs.
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub ca_certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// The `client_secret` to send to the issuer, if it requires one.
+    /// The `client_secret` to send to the identity provider, if it requires one.
     #[prost(string, tag = "6")]
     pub public_client_secret: ::prost::alloc::string::String,
 }
@@ -700,7 +701,8 @@ pub struct LoginOption {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginRequest {
-    /// Required. The ID token. Its `iss` claim selects the issuer, and its audience must be that issuer's client ID.
+    /// Required. The ID token. Its `iss` claim selects the identity provider, and its audience must be that provider's
+    /// client ID.
     #[prost(string, tag = "1")]
     pub id_token: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same login.
@@ -710,7 +712,7 @@ pub struct LoginRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// The access token that came with the ID token. It is used only to read claims that the ID token lacks from the
-    /// issuer's UserInfo endpoint, and is not stored.
+    /// identity provider's UserInfo endpoint, and is not stored.
     #[prost(string, tag = "4")]
     pub access_token: ::prost::alloc::string::String,
 }
@@ -727,7 +729,7 @@ pub struct LoginResponse {
     /// Time when the login expires.
     #[prost(message, optional, tag = "3")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The user: `users/{issuer}/{name}`.
+    /// The user: `users/{provider}/{name}`.
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
 }
@@ -764,7 +766,7 @@ pub struct CreateAccessTokenRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// If set, the token can be renewed up to this lifetime, from `ttl` to 12 hours, which policies see as the TTL. The
-    /// caller may then be a token, unless that is a child token itself. Needs cluster version 4.
+    /// caller may then be a token, unless that is a child token itself.
     #[prost(message, optional, tag = "4")]
     pub max_ttl: ::core::option::Option<::prost_types::Duration>,
 }
@@ -1004,7 +1006,8 @@ crate::rpc::method!(
     Unary, "/chancery.access.v1.TokenService/RevokeAccessTokens",
     RevokeAccessTokensRequest, RevokeAccessTokensResponse
 );
-/// A login role. Set `role_id` for AppRole, `issuer` for JWTs, or neither for a role that has only fixed tokens.
+/// A login role. Set `role_id` for AppRole, `identity_provider` for JWTs, or neither for a role that has only fixed
+/// tokens.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -1025,10 +1028,10 @@ pub struct LoginRole {
     /// The AppRole role ID. It is not a secret, and is unique within `auth_path`.
     #[prost(string, tag = "5")]
     pub role_id: ::prost::alloc::string::String,
-    /// The trusted issuer whose JWTs log in: `issuers/{name}`. Its own required claims apply too. Needs `required_claims`
-    /// or `service_accounts`.
+    /// The identity provider whose JWTs log in: `identityProviders/{name}`. Its own required claims apply too. Needs
+    /// `required_claims` or `service_accounts`.
     #[prost(string, tag = "6")]
-    pub issuer: ::prost::alloc::string::String,
+    pub identity_provider: ::prost::alloc::string::String,
     /// The `role` that a login with a JWT names. Case is ignored, and it is unique within `auth_path`. Defaults to the
     /// role's own name.
     #[prost(string, tag = "7")]
@@ -1041,7 +1044,7 @@ pub struct LoginRole {
     #[prost(string, repeated, tag = "9")]
     pub audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Conditions that the JWT must all meet. Each is `NAME=PATTERN`, in which `*` matches any text. If the claim is a
-    /// list, one of its items must match. `||` separates alternatives. Claims are named as for an issuer.
+    /// list, one of its items must match. `||` separates alternatives. Claims are named as for an identity provider.
     #[prost(string, repeated, tag = "10")]
     pub required_claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The JWT must be a token of one of these Kubernetes service accounts. Each is `NAMESPACE/NAME`, in which `*` matches
@@ -1185,7 +1188,7 @@ pub struct LoginWithRoleRequest {
     /// A secret ID of the role.
     #[prost(string, tag = "3")]
     pub secret_id: ::prost::alloc::string::String,
-    /// A JWT of the role's issuer. It can be used until it expires.
+    /// A JWT of the role's identity provider. It can be used until it expires.
     #[prost(string, tag = "4")]
     pub jwt: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same login.
@@ -1237,9 +1240,6 @@ pub struct ReportPostureResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WatchMeshRequest {
-    /// Whether the agent understands the change `isolated`. If not, it is not sent (docs/spec/mesh.md).
-    #[prost(bool, tag = "1")]
-    pub supports_isolated: bool,
     /// The longest time between heartbeats that the agent accepts. The default is two seconds, and the minimum one.
     #[prost(message, optional, tag = "2")]
     pub max_heartbeat_interval: ::core::option::Option<::prost_types::Duration>,
@@ -1287,7 +1287,7 @@ pub struct TrafficRecord {
     /// SHA-256 of the peer's certificate.
     #[prost(bytes = "vec", tag = "4")]
     pub certificate_sha256: ::prost::alloc::vec::Vec<u8>,
-    /// The end user: `{issuer}/{name}`.
+    /// The end user: `{provider}/{name}`.
     #[prost(string, tag = "5")]
     pub user: ::prost::alloc::string::String,
     /// True for HTTP requests, and false for TCP connections.
@@ -1368,9 +1368,6 @@ pub struct ReportTrafficResponse {
     /// for their destination.
     #[prost(uint32, tag = "2")]
     pub rejected_count: u32,
-    /// Whether the cluster evaluates `TrafficRecord.period`. Only then may the agent hold back steady traffic.
-    #[prost(bool, tag = "3")]
-    pub accepts_summaries: bool,
 }
 /// Request for `MeshService.GetPolicyStatus`.
 #[derive(Debug)]
@@ -1479,16 +1476,16 @@ crate::rpc::method!(
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScimUser {
-    /// Resource name: `issuers/{issuer}/users/{id}`.
+    /// Resource name: `identityProviders/{provider}/users/{id}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The user as a principal: `users/{issuer}/{user_name}`.
+    /// The user as a principal: `users/{provider}/{user_name}`.
     #[prost(string, tag = "2")]
     pub principal: ::prost::alloc::string::String,
-    /// The value of the issuer's username claim.
+    /// The value of the identity provider's username claim.
     #[prost(string, tag = "3")]
     pub user_name: ::prost::alloc::string::String,
-    /// The issuer's own ID for the user.
+    /// The identity provider's own ID for the user.
     #[prost(string, tag = "4")]
     pub external_id: ::prost::alloc::string::String,
     /// The name to show.
@@ -1497,7 +1494,7 @@ pub struct ScimUser {
     /// Whether the user may authenticate.
     #[prost(bool, tag = "6")]
     pub active: bool,
-    /// True if the issuer removed the `active` attribute, so that SCIM responses omit it.
+    /// True if the identity provider removed the `active` attribute, so that SCIM responses omit it.
     #[prost(bool, tag = "7")]
     pub active_unassigned: bool,
     /// The display names of the user's provisioned groups.
@@ -1515,13 +1512,13 @@ pub struct ScimUser {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ScimGroup {
-    /// Resource name: `issuers/{issuer}/groups/{id}`.
+    /// Resource name: `identityProviders/{provider}/groups/{id}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The name that group mappings refer to.
     #[prost(string, tag = "2")]
     pub display_name: ::prost::alloc::string::String,
-    /// The issuer's own ID for the group.
+    /// The identity provider's own ID for the group.
     #[prost(string, tag = "3")]
     pub external_id: ::prost::alloc::string::String,
     /// The IDs of the users in the group.
@@ -1539,16 +1536,16 @@ pub struct ScimGroup {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PutUserRequest {
-    /// `issuers/{issuer}`.
+    /// `identityProviders/{provider}`.
     #[prost(string, tag = "1")]
     pub parent: ::prost::alloc::string::String,
     /// The ID of the user to change. If empty, a user is created.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
-    /// Required for a new user. Unique within the issuer, ignoring ASCII case.
+    /// Required for a new user. Unique within the identity provider, ignoring ASCII case.
     #[prost(string, optional, tag = "3")]
     pub user_name: ::core::option::Option<::prost::alloc::string::String>,
-    /// The issuer's own ID for the user.
+    /// The identity provider's own ID for the user.
     #[prost(string, optional, tag = "4")]
     pub external_id: ::core::option::Option<::prost::alloc::string::String>,
     /// The name to show.
@@ -1572,7 +1569,7 @@ pub struct PutUserRequest {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteUserRequest {
-    /// `issuers/{issuer}/users/{id}`.
+    /// `identityProviders/{provider}/users/{id}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1592,7 +1589,7 @@ pub struct DeleteUserResponse {}
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListUsersRequest {
-    /// `issuers/{issuer}`, or `issuers/-` for all issuers.
+    /// `identityProviders/{provider}`, or `identityProviders/-` for all identity providers.
     #[prost(string, tag = "1")]
     pub parent: ::prost::alloc::string::String,
     /// Maximum number of users to return. Zero selects the default.
@@ -1631,16 +1628,16 @@ pub struct ListUsersResponse {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PutScimGroupRequest {
-    /// `issuers/{issuer}`.
+    /// `identityProviders/{provider}`.
     #[prost(string, tag = "1")]
     pub parent: ::prost::alloc::string::String,
     /// The ID of the group to change. If empty, a group is created.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
-    /// Required for a new group. Unique within the issuer, ignoring ASCII case.
+    /// Required for a new group. Unique within the identity provider, ignoring ASCII case.
     #[prost(string, optional, tag = "3")]
     pub display_name: ::core::option::Option<::prost::alloc::string::String>,
-    /// The issuer's own ID for the group.
+    /// The identity provider's own ID for the group.
     #[prost(string, optional, tag = "4")]
     pub external_id: ::core::option::Option<::prost::alloc::string::String>,
     /// If true, removes all members that are not in `add_members`.
@@ -1667,7 +1664,7 @@ pub struct PutScimGroupRequest {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DeleteScimGroupRequest {
-    /// `issuers/{issuer}/groups/{id}`.
+    /// `identityProviders/{provider}/groups/{id}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1687,7 +1684,7 @@ pub struct DeleteScimGroupResponse {}
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListScimGroupsRequest {
-    /// `issuers/{issuer}`, or `issuers/-` for all issuers.
+    /// `identityProviders/{provider}`, or `identityProviders/-` for all identity providers.
     #[prost(string, tag = "1")]
     pub parent: ::prost::alloc::string::String,
     /// Maximum number of groups to return. Zero selects the default.
@@ -1743,24 +1740,26 @@ crate::rpc::method!(
     Unary, "/chancery.access.v1.ScimService/ListScimGroups", ListScimGroupsRequest,
     ListScimGroupsResponse
 );
-/// The signals stored for one principal, or for one identifier by which an issuer refers to a user or session.
+/// The signals stored for one principal, or for one identifier by which an identity provider refers to a user or
+/// session.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SignalRecord {
-    /// The principal. A user's identifier is in lowercase. `issuers/{issuer}` stands for all of that issuer's users.
+    /// The principal. A user's identifier is in lowercase. `identityProviders/{provider}` stands for all of that identity
+    /// provider's users.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
     /// `low`, `medium` or `high`.
     #[prost(string, tag = "2")]
     pub risk: ::prost::alloc::string::String,
-    /// Whether the user's device is compliant. Unset if the issuer has not reported it.
+    /// Whether the user's device is compliant. Unset if the identity provider has not reported it.
     #[prost(bool, optional, tag = "3")]
     pub device_compliant: ::core::option::Option<bool>,
     /// Credentials from an authentication before this time are rejected.
     #[prost(message, optional, tag = "4")]
     pub sessions_revoke_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// True if the issuer has deactivated, deleted or renamed the user through SCIM.
+    /// True if the identity provider has deactivated, deleted or renamed the user through SCIM.
     #[prost(bool, tag = "5")]
     pub deactivated: bool,
     /// When the record last changed.
@@ -1771,9 +1770,9 @@ pub struct SignalRecord {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReceiveSecurityEventRequest {
-    /// `issuers/{issuer}`.
+    /// `identityProviders/{provider}`.
     #[prost(string, tag = "1")]
-    pub issuer: ::prost::alloc::string::String,
+    pub identity_provider: ::prost::alloc::string::String,
     /// The Security Event Token, in compact form.
     #[prost(string, tag = "2")]
     pub token: ::prost::alloc::string::String,
@@ -1846,9 +1845,9 @@ crate::rpc::method!(
     ListSignalsResponse
 );
 /// Redacts fields marked `debug_redact`, showing at most their length.
-impl ::core::fmt::Debug for Issuer {
+impl ::core::fmt::Debug for IdentityProvider {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-        f.debug_struct("Issuer")
+        f.debug_struct("IdentityProvider")
             .field("name", &self.name)
             .field("url", &self.url)
             .field("jwks", &self.jwks)
@@ -2019,7 +2018,7 @@ impl ::core::fmt::Debug for LoginWithRoleRequest {
 impl ::core::fmt::Debug for ReceiveSecurityEventRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("ReceiveSecurityEventRequest")
-            .field("issuer", &self.issuer)
+            .field("identity_provider", &self.identity_provider)
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("request_id", &self.request_id)
             .field("validate_only", &self.validate_only)

@@ -398,9 +398,6 @@ pub struct Agent {
     /// Time of the last posture report. Policies ignore a report that is more than an hour old.
     #[prost(message, optional, tag = "13")]
     pub posture_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Whether the agent is too old to give its workloads the external authorities in the bundle that it acknowledged.
-    #[prost(bool, tag = "14")]
-    pub lacks_external_authorities: bool,
 }
 /// The state of a host (docs/operate/mesh.md). Each text has at most 64 ASCII characters, and is empty if unknown.
 #[derive(Debug)]
@@ -468,11 +465,10 @@ pub mod attestor {
         /// Accepts proof of possession of an existing X.509 machine certificate.
         #[prost(message, tag = "3")]
         Roots(super::X509PopRoots),
-        /// Accepts Kubernetes service account tokens that the API server confirms with a TokenReview. Needs cluster
-        /// version 2.
+        /// Accepts Kubernetes service account tokens that the API server confirms with a TokenReview.
         #[prost(message, tag = "11")]
         Kubernetes(super::KubernetesTokens),
-        /// Accepts the identity documents of Amazon EC2 instances, each once. Needs cluster version 5.
+        /// Accepts the identity documents of Amazon EC2 instances, each once.
         #[prost(message, tag = "12")]
         Aws(super::AwsSigners),
     }
@@ -715,12 +711,7 @@ pub struct DeleteAgentResponse {}
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct WatchRequest {
-    /// Whether the agent applies `WatchResponse.path_prefixes`. If not, it cannot enforce revocations outside `/ns/`,
-    /// so it receives no entries there.
-    #[prost(bool, tag = "1")]
-    pub supports_path_prefixes: bool,
-}
+pub struct WatchRequest {}
 /// Response for `AgentService.Watch`. A large update is split over several messages.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -796,9 +787,6 @@ pub struct AckBundleRequest {
     /// it has replaced them.
     #[prost(bool, tag = "3")]
     pub replacement_pending: bool,
-    /// Whether the agent reads `Bundle.external_document`. Older agents do not.
-    #[prost(bool, tag = "4")]
-    pub supports_external_authorities: bool,
 }
 /// Response for `AgentService.AckBundle`.
 #[derive(Debug)]
@@ -1232,7 +1220,7 @@ pub enum MeshMode {
     /// Traffic that policy denies is refused.
     Enforce = 2,
     /// Like `MESH_MODE_ENFORCE`, but a path may have `%2F` and `;`. Policy must allow every way in which a server could
-    /// read such a path (docs/operate/mesh.md). Needs cluster version 4. Older agents still refuse these paths.
+    /// read such a path (docs/operate/mesh.md).
     EnforceExtendedPaths = 3,
 }
 impl MeshMode {
@@ -2296,7 +2284,7 @@ pub struct CreateCertificateIssuerRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
-    /// An existing CA that becomes the active version. Needs cluster version 4.
+    /// An existing CA that becomes the active version.
     #[prost(message, optional, tag = "6")]
     pub imported: ::core::option::Option<ImportedCa>,
 }
@@ -2513,7 +2501,7 @@ pub struct PkiProfile {
     #[prost(string, tag = "12")]
     pub subject: ::prost::alloc::string::String,
     /// If not empty, each DNS name must also match one of these. `*` matches any characters, including dots, so
-    /// `*.example.org` allows only the subdomains. This field and the next four need cluster version 4.
+    /// `*.example.org` allows only the subdomains.
     #[prost(string, repeated, tag = "13")]
     pub dns_patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Smallest accepted RSA modulus or elliptic curve, in bits. Requires `key_types` to have only RSA or only ECDSA.

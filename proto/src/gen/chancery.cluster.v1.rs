@@ -347,7 +347,7 @@ pub struct Operator {
     /// Time when the current suspension ends. Unset if the operator is not suspended.
     #[prost(message, optional, tag = "8")]
     pub suspension_end_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Set only by RevokeOperator, from cluster version 4.
+    /// Set only by RevokeOperator.
     #[prost(message, optional, tag = "9")]
     pub remaining_access: ::core::option::Option<RemainingAccess>,
 }
@@ -365,13 +365,6 @@ pub struct RemainingAccess {
         ::prost::alloc::string::String,
         u64,
     >,
-    /// Number of other items that give access and have no known creator, by kind. They predate cluster version 4, and the
-    /// operator may have created them.
-    #[prost(btree_map = "string, uint64", tag = "3")]
-    pub unknown_creator_counts: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        u64,
-    >,
     /// Number of secrets that `revoke_secrets` revoked. They are not among the items.
     #[prost(uint64, tag = "4")]
     pub revoked_secret_count: u64,
@@ -381,15 +374,15 @@ pub struct RemainingAccess {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemainingItem {
-    /// One of `operator`, `node`, `issuer`, `scim-token`, `acme-key`, `join-token`, `group-member`, `role`, `policy`,
-    /// `attestor`, `agent`, `federation`, `namespace`, `entry`, `certificate-profile`, `acme-account`, `certificate`,
-    /// `login-role`, `login-secret` and `external-authorities`.
+    /// One of `operator`, `node`, `identity-provider`, `scim-token`, `acme-key`, `join-token`, `group-member`, `role`,
+    /// `policy`, `attestor`, `agent`, `federation`, `namespace`, `entry`, `certificate-profile`, `acme-account`,
+    /// `certificate`, `login-role`, `login-secret` and `external-authorities`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Its resource name, a certificate's serial number, or a description of a group member or role binding.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The principal, attestor or ACME key that created it. Empty if it predates cluster version 4.
+    /// The principal, attestor or ACME key that created it.
     #[prost(string, tag = "3")]
     pub creator: ::prost::alloc::string::String,
     /// Whether the operator created or changed it itself, or created the join token or ACME key with which it registered.
@@ -461,7 +454,7 @@ pub struct RevokeOperatorRequest {
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
     /// If true, also revokes the SCIM tokens, secret IDs and fixed tokens, and deletes the ACME keys, that the operator
-    /// created. Needs cluster version 4.
+    /// created.
     #[prost(bool, tag = "5")]
     pub revoke_secrets: bool,
 }
@@ -554,7 +547,7 @@ pub struct ListOperatorsResponse {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Binding {
-    /// `operators/{name}`, `users/{issuer}/{name}`, `groups/{name}`, `agents/{id}` or the SPIFFE ID of a workload.
+    /// `operators/{name}`, `users/{provider}/{name}`, `groups/{name}`, `agents/{id}` or the SPIFFE ID of a workload.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
     /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-decrypter`, `key-signer`, `key-verifier`,
@@ -874,7 +867,7 @@ pub struct SetLimitsRequest {
     /// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
     #[prost(uint32, optional, tag = "4")]
     pub max_namespace_bindings: ::core::option::Option<u32>,
-    /// Maximum memory that all keys, entries and data subjects take on each node, in MiB. Needs cluster version 4.
+    /// Maximum memory that all keys, entries and data subjects take on each node, in MiB.
     #[prost(uint32, optional, tag = "7")]
     pub max_memory_mib: ::core::option::Option<u32>,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1105,8 +1098,8 @@ pub struct RemoveNodeRequest {
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
-    /// If true, taints the node's CAs, so that the SVIDs that they signed are replaced and then no longer trusted. From
-    /// cluster version 2, also starts a recovery that replaces the cluster's secrets: see `RecoveryService`.
+    /// If true, taints the node's CAs, so that the SVIDs that they signed are replaced and then no longer trusted. It
+    /// also starts a recovery that replaces the cluster's secrets: see `RecoveryService`.
     #[prost(bool, tag = "4")]
     pub compromised: bool,
     /// If true, validates the request but changes nothing (AIP-163).
@@ -1344,7 +1337,7 @@ pub struct WhoAmIResponse {
     /// Whether the caller presented an access token that was created from that credential.
     #[prost(bool, tag = "6")]
     pub is_token: bool,
-    /// Whether the user's issuer reported multi-factor authentication.
+    /// Whether the user's identity provider reported multi-factor authentication.
     #[prost(bool, tag = "7")]
     pub mfa: bool,
     /// The number of bindings that `bindings` omits.
@@ -1356,8 +1349,8 @@ pub struct WhoAmIResponse {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetTrustDocumentRequest {
-    /// SHA-256 of the cluster key that the client pins, in hexadecimal. Required after a compromise recovery.
-    /// During one, it selects the key that signs the document. The default is then the key from before the recovery.
+    /// SHA-256 of the cluster key that the client pins, in hexadecimal. During a compromise recovery, it selects the key
+    /// that signs the document. The default is the current key.
     #[prost(string, tag = "1")]
     pub cluster_key_hash: ::prost::alloc::string::String,
 }
@@ -2009,7 +2002,7 @@ pub struct Namespace {
     #[prost(string, repeated, tag = "15")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// If true, the namespace may share agents without such selectors, and without a limit on the size of its entries. It
-    /// can then give its identities to the processes of the other namespaces there. Needs cluster version 4.
+    /// can then give its identities to the processes of the other namespaces there.
     #[prost(bool, tag = "35")]
     pub trusted_on_shared_agents: bool,
     /// Credential types that cannot be issued in the namespace: `x509-svid`, `jwt-svid`, `server` or `client`.
@@ -2029,14 +2022,14 @@ pub struct Namespace {
         ::prost::alloc::string::String,
         u64,
     >,
-    /// Maximum number of data subjects, not counting erased ones. Defaults to 1,000,000. Needs cluster version 2.
+    /// Maximum number of data subjects, not counting erased ones. Defaults to 1,000,000.
     #[prost(uint32, optional, tag = "20")]
     pub max_subjects: ::core::option::Option<u32>,
     /// Output only. Current number of data subjects, counted like `max_subjects`.
     #[prost(uint64, tag = "21")]
     pub subject_count: u64,
     /// SPIFFE ID path prefixes, such as `/billing`, that the namespace owns in addition to `/ns/{ns}/`. They match whole
-    /// segments, and cannot overlap each other, `/ns`, `/chancery` or `/spire`. Needs cluster version 2.
+    /// segments, and cannot overlap each other, `/ns`, `/chancery` or `/spire`.
     #[prost(string, repeated, tag = "22")]
     pub path_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Output only. Prefixes that were removed. No SVIDs are issued under them, but the namespace's policies and
@@ -2044,7 +2037,6 @@ pub struct Namespace {
     #[prost(string, repeated, tag = "23")]
     pub removed_path_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Maximum memory that the namespace's keys, entries and data subjects take on each node, in MiB. Defaults to 256.
-    /// Needs cluster version 4.
     #[prost(uint32, optional, tag = "30")]
     pub max_memory_mib: ::core::option::Option<u32>,
     /// Output only. Current estimate of that memory, in bytes.

@@ -112,7 +112,7 @@ pub struct Key {
 }
 /// A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
 /// item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls
-/// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget. Needs cluster version 8.
+/// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -373,7 +373,7 @@ pub struct CreateKeyRequest {
     /// See `Key.rotation_paused`.
     #[prost(bool, tag = "17")]
     pub rotation_paused: bool,
-    /// Free text, at most 8,192 bytes. Needs cluster version 6.
+    /// Free text, at most 8,192 bytes.
     #[prost(string, tag = "18")]
     pub description: ::prost::alloc::string::String,
     /// See `Key.budget`. Only for keys that decrypt or unmask.
@@ -1584,8 +1584,7 @@ pub struct DecryptRequest {
     #[prost(fixed32, optional, tag = "6")]
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
     /// Optional X25519 public key, as 32 bytes or a DER SubjectPublicKeyInfo. If set, the response has
-    /// `ciphertext_for_recipient` instead of `plaintext`. Needs cluster version 2. A node of an earlier build ignores this
-    /// field and returns the plaintext, so upgrade the cluster first.
+    /// `ciphertext_for_recipient` instead of `plaintext`.
     #[prost(bytes = "vec", tag = "7")]
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
     /// Key or alias in `parent` that the ciphertext must belong to. Required for a ciphertext in Vault's format, which does

@@ -398,20 +398,20 @@ pub struct MeshAgentStatus {
     #[prost(uint64, tag = "4")]
     pub acknowledged_sequence: u64,
 }
-/// Request for `MemberService.RefreshIssuerKeys`.
+/// Request for `MemberService.RefreshIdentityProviderKeys`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct RefreshIssuerKeysRequest {
-    /// Name of the issuer, without `issuers/`.
+pub struct RefreshIdentityProviderKeysRequest {
+    /// Name of the identity provider, without `identityProviders/`.
     #[prost(string, tag = "1")]
-    pub issuer: ::prost::alloc::string::String,
+    pub provider: ::prost::alloc::string::String,
 }
-/// Response for `MemberService.RefreshIssuerKeys`.
+/// Response for `MemberService.RefreshIdentityProviderKeys`.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct RefreshIssuerKeysResponse {}
+pub struct RefreshIdentityProviderKeysResponse {}
 /// Request for `MemberService.FetchAuditLeaves`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -984,12 +984,12 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Asks the leader to fetch a trusted issuer's keys soon, because a token named an unknown key.
-        pub async fn refresh_issuer_keys(
+        /// Asks the leader to fetch an identity provider's keys soon, because a token named an unknown key.
+        pub async fn refresh_identity_provider_keys(
             &mut self,
-            request: impl tonic::IntoRequest<super::RefreshIssuerKeysRequest>,
+            request: impl tonic::IntoRequest<super::RefreshIdentityProviderKeysRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RefreshIssuerKeysResponse>,
+            tonic::Response<super::RefreshIdentityProviderKeysResponse>,
             tonic::Status,
         > {
             self.inner
@@ -1002,14 +1002,14 @@ pub mod member_service_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/chancery.member.v1.MemberService/RefreshIssuerKeys",
+                "/chancery.member.v1.MemberService/RefreshIdentityProviderKeys",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
                     GrpcMethod::new(
                         "chancery.member.v1.MemberService",
-                        "RefreshIssuerKeys",
+                        "RefreshIdentityProviderKeys",
                     ),
                 );
             self.inner.unary(req, path, codec).await
@@ -1376,12 +1376,12 @@ pub mod member_service_server {
             tonic::Response<super::ListMeshAgentsResponse>,
             tonic::Status,
         >;
-        /// Asks the leader to fetch a trusted issuer's keys soon, because a token named an unknown key.
-        async fn refresh_issuer_keys(
+        /// Asks the leader to fetch an identity provider's keys soon, because a token named an unknown key.
+        async fn refresh_identity_provider_keys(
             &self,
-            request: tonic::Request<super::RefreshIssuerKeysRequest>,
+            request: tonic::Request<super::RefreshIdentityProviderKeysRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RefreshIssuerKeysResponse>,
+            tonic::Response<super::RefreshIdentityProviderKeysResponse>,
             tonic::Status,
         >;
         /// Returns leaves of an audit log to a node that is missing them.
@@ -2034,25 +2034,31 @@ pub mod member_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/chancery.member.v1.MemberService/RefreshIssuerKeys" => {
+                "/chancery.member.v1.MemberService/RefreshIdentityProviderKeys" => {
                     #[allow(non_camel_case_types)]
-                    struct RefreshIssuerKeysSvc<T: MemberService>(pub Arc<T>);
+                    struct RefreshIdentityProviderKeysSvc<T: MemberService>(pub Arc<T>);
                     impl<
                         T: MemberService,
-                    > tonic::server::UnaryService<super::RefreshIssuerKeysRequest>
-                    for RefreshIssuerKeysSvc<T> {
-                        type Response = super::RefreshIssuerKeysResponse;
+                    > tonic::server::UnaryService<
+                        super::RefreshIdentityProviderKeysRequest,
+                    > for RefreshIdentityProviderKeysSvc<T> {
+                        type Response = super::RefreshIdentityProviderKeysResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::RefreshIssuerKeysRequest>,
+                            request: tonic::Request<
+                                super::RefreshIdentityProviderKeysRequest,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as MemberService>::refresh_issuer_keys(&inner, request)
+                                <T as MemberService>::refresh_identity_provider_keys(
+                                        &inner,
+                                        request,
+                                    )
                                     .await
                             };
                             Box::pin(fut)
@@ -2064,7 +2070,7 @@ pub mod member_service_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = RefreshIssuerKeysSvc(inner);
+                        let method = RefreshIdentityProviderKeysSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

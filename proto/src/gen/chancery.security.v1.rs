@@ -588,7 +588,7 @@ pub struct Finding {
     #[prost(string, tag = "9")]
     pub state: ::prost::alloc::string::String,
     /// The sources of the evidence: `nodes`, `unverified`, or `agents/{agent}/namespaces/{ns}` for the proxies of a
-    /// namespace at one agent (before cluster version 4, `agents/{agent}`). A namespace's reader sees others as `-`.
+    /// namespace at one agent. A namespace's reader sees others as `-`.
     #[prost(string, repeated, tag = "10")]
     pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A sample of the events, oldest first.

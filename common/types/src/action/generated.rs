@@ -161,11 +161,11 @@ actions! {
     DeleteGroup = "GroupService"."DeleteGroup", Mutate;
     GetGroup = "GroupService"."GetGroup", Read;
     ListGroups = "GroupService"."ListGroups", Read;
-    SetIssuer = "IssuerService"."SetIssuer", Mutate;
-    DeleteIssuer = "IssuerService"."DeleteIssuer", Mutate;
-    ListIssuers = "IssuerService"."ListIssuers", Read;
-    CreateScimToken = "IssuerService"."CreateScimToken", Mutate;
-    UpdateIssuerKeys = "IssuerService"."UpdateIssuerKeys", Mutate;
+    #[serde(rename = "SetIssuer")] SetIdentityProvider = "IdentityProviderService"."SetIdentityProvider", Mutate;
+    #[serde(rename = "DeleteIssuer")] DeleteIdentityProvider = "IdentityProviderService"."DeleteIdentityProvider", Mutate;
+    #[serde(rename = "ListIssuers")] ListIdentityProviders = "IdentityProviderService"."ListIdentityProviders", Read;
+    CreateScimToken = "IdentityProviderService"."CreateScimToken", Mutate;
+    #[serde(rename = "UpdateIssuerKeys")] UpdateIdentityProviderKeys = "IdentityProviderService"."UpdateIdentityProviderKeys", Mutate;
     Login = "TokenService"."Login", Mutate;
     Logout = "TokenService"."Logout", Mutate;
     CreateAccessToken = "TokenService"."CreateAccessToken", Mutate;

@@ -36,15 +36,17 @@ service! {
 
 service! {
     /// Manages the OpenID Connect providers, CI systems and Kubernetes clusters whose tokens the cluster trusts.
-    Issuers in access, from issuers;
-    /// Creates or replaces an issuer. A change to how its users are identified ends their logins and access tokens.
-    mutate set(SetIssuerRequest) -> Issuer;
-    /// Deletes an issuer with its logins, access tokens, SCIM tokens, login roles, provisioned users and group mappings.
-    mutate delete(DeleteIssuerRequest) -> DeleteIssuerResponse;
-    /// Lists issuers, ordered by name.
-    read list(ListIssuersRequest) -> ListIssuersResponse;
-    /// Creates a bearer token with which an issuer sends SCIM requests. Several can exist at once, for rotation.
-    /// `TokenService` lists and revokes them.
+    IdentityProviders in access, from identity_providers;
+    /// Creates or replaces an identity provider. A change to how its users are identified ends their logins and access
+    /// tokens.
+    mutate set(SetIdentityProviderRequest) -> IdentityProvider;
+    /// Deletes an identity provider with its logins, access tokens, SCIM tokens, login roles, provisioned users and group
+    /// mappings.
+    mutate delete(DeleteIdentityProviderRequest) -> DeleteIdentityProviderResponse;
+    /// Lists identity providers, ordered by name.
+    read list(ListIdentityProvidersRequest) -> ListIdentityProvidersResponse;
+    /// Creates a bearer token with which an identity provider sends SCIM requests. Several can exist at once, for
+    /// rotation. `TokenService` lists and revokes them.
     mutate create_scim_token(CreateScimTokenRequest) -> CreateScimTokenResponse;
 }
 
@@ -65,8 +67,7 @@ service! {
     /// Extends the renewable token that authenticates this call, up to its maximum lifetime. It never shortens it.
     mutate renew(RenewAccessTokenRequest) -> AccessToken;
     /// Creates temporary credentials with which the caller can sign requests to the AWS KMS API. They are not stored, and
-    /// stop working when the caller's credential is revoked. Policies see this call as `CreateAccessToken`. Needs cluster
-    /// version 6.
+    /// stop working when the caller's credential is revoked. Policies see this call as `CreateAccessToken`.
     read create_aws_credentials(CreateAwsCredentialsRequest) -> AwsCredentials;
     /// Creates a one-time code that logs a browser in to the console as the caller. The session is an access token, and
     /// policies see this call as `CreateAccessToken`.
@@ -83,7 +84,7 @@ service! {
 
 service! {
     /// Manages login roles. A login role lets a program act as a workload of a namespace, by presenting an AppRole secret
-    /// ID, a trusted issuer's JWT or a fixed token. Needs cluster version 4.
+    /// ID, an identity provider's JWT or a fixed token.
     LoginRoles in access, from login_roles;
     /// Creates or replaces a login role. A change that could refuse an earlier login ends the role's logins.
     mutate set(SetLoginRoleRequest) -> LoginRole;
@@ -186,7 +187,7 @@ service! {
 
 service! {
     /// Serves the trust bundle to any authenticated caller, and manages the external authorities in it: the roots and JWT
-    /// keys of another issuer in the same trust domain (docs/spec/identities.md §15). Those need cluster version 5.
+    /// keys of another issuer in the same trust domain (docs/spec/identities.md §15).
     Bundles in ca, from bundles;
     /// Returns the trust bundle of the cluster's trust domain.
     read get(GetBundleRequest) -> Bundle;
@@ -239,25 +240,25 @@ service! {
 }
 
 service! {
-    /// Stores provisioned users and groups. The SCIM endpoint `/scim/v2/{issuer}` translates to these calls. Only the issuer
-    /// itself may make changes, with its SCIM token.
+    /// Stores provisioned users and groups. The SCIM endpoint `/scim/v2/{provider}` translates to these calls. Only the
+    /// identity provider itself may make changes, with its SCIM token.
     Scim in access, from scim;
     /// Creates or changes a user. Responds once no node accepts the credentials of a deactivated user or of an old name.
     mutate put_user(PutUserRequest) -> ScimUser;
     /// Deletes a user. Responds once no node accepts the user's credentials.
     mutate delete_user(DeleteUserRequest) -> DeleteUserResponse;
-    /// Lists users, ordered by issuer and ID.
+    /// Lists users, ordered by identity provider and ID.
     read list_users(ListUsersRequest) -> ListUsersResponse;
     /// Creates or changes a group. Responds once no node uses the old members.
     mutate put_group(PutScimGroupRequest) -> ScimGroup;
     /// Deletes a group. Responds once no node uses it.
     mutate delete_group(DeleteScimGroupRequest) -> DeleteScimGroupResponse;
-    /// Lists groups, ordered by issuer and ID.
+    /// Lists groups, ordered by identity provider and ID.
     read list_groups(ListScimGroupsRequest) -> ListScimGroupsResponse;
 }
 
 service! {
-    /// Receives Shared Signals events from issuers, and manages the risk levels of principals.
+    /// Receives Shared Signals events from identity providers, and manages the risk levels of principals.
     Signals in access, from signals;
     /// Applies a Security Event Token (RFC 8417). Its signature authenticates the sender, so the call needs no other
     /// credential. Responds once every node enforces the event.
@@ -477,8 +478,8 @@ service! {
     /// Enrolls an operator's public key, or enrolls an existing operator again. Use GrantRole to give the operator
     /// permissions.
     mutate enroll(EnrollOperatorRequest) -> Operator;
-    /// Revokes an operator's credential. The key cannot be enrolled again. From cluster version 4, the response lists what
-    /// the operator leaves behind, and the call can be repeated for an operator that is already revoked.
+    /// Revokes an operator's credential. The key cannot be enrolled again. The response lists what the operator leaves
+    /// behind, and the call can be repeated for an operator that is already revoked.
     mutate revoke(RevokeOperatorRequest) -> Operator;
     /// Suspends an operator for 72 hours, and cancels the operator's unused join tokens and unseal grants. The operator
     /// keeps its key and roles.
@@ -618,7 +619,7 @@ service! {
 
 service! {
     /// Manages mounts. A mount maps a path of the Vault-compatible API to a namespace (docs/reference/vault-api.md). It
-    /// grants no access: each call is authorized as the native operation. Needs cluster version 4.
+    /// grants no access: each call is authorized as the native operation.
     Mounts in compat, from mounts;
     /// Creates a mount. Fails with ALREADY_EXISTS if its path equals, contains or is inside that of another mount.
     mutate create(CreateMountRequest) -> Mount;

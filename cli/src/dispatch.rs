@@ -4,7 +4,7 @@ use std::future::ready;
 
 use clap::CommandFactory as _;
 use cli_common::{CommandFuture, Context, Failure};
-use types::Reason;
+use types::ResourceKind;
 
 use crate::args::{Cli, Command, global_flags};
 use crate::{agent, backup, cluster, completions, init, kubernetes, version};
@@ -21,8 +21,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
     }
     let result = result.map_err(|failure| context.explain_rejection(failure));
     // If the namespace itself does not exist, suggest listing namespaces instead of listing that namespace's contents.
-    let result =
-        result.map_err(|failure| failure.hint_if_mentions(Reason::NotFound, "namespace `", "chancery namespace list"));
+    let result = result.map_err(|failure| failure.hint_if_missing(ResourceKind::Namespace, "chancery namespace list"));
     match context.explicit_namespace() {
         Some(name) => result.map_err(|failure| failure.map_text(|text| global_flags::add_namespace(text, name))),
         None => result,

@@ -7,7 +7,7 @@ use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::fields::table_time;
 use cli_common::output::{Table, note};
 use cli_common::{Context, Exit, Failure};
-use types::{Labels, Millis, Principal, Reason, Role, Scope};
+use types::{Labels, Millis, Principal, Reason, ResourceKind, Role, Scope};
 
 use crate::shared::budget::BudgetArg;
 use crate::shared::encryption_context::parse_key_value;
@@ -104,9 +104,9 @@ pub(crate) async fn run(command: RoleCommand, context: &Context) -> Result<(), F
     result.map_err(|failure| {
         failure
             .or_hint_for(Reason::NotFound, "chancery auth operator list")
-            .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
-            .hint_if_mentions(Reason::NotFound, "group `", "chancery auth group list")
-            .hint_if_mentions(Reason::NotFound, "identity provider `", "chancery auth identity-provider list")
+            .hint_if_missing(ResourceKind::Key, "chancery key list")
+            .hint_if_missing(ResourceKind::Group, "chancery auth group list")
+            .hint_if_missing(ResourceKind::IdentityProvider, "chancery auth identity-provider list")
     })
 }
 

@@ -11,7 +11,7 @@ use serde::ser::{Serialize, SerializeStruct as _, Serializer};
 use transport::credentials::{CredentialsError, KeyFileError};
 use transport::pki_file::LoadError;
 use transport::private_file::FileError;
-use types::Reason;
+use types::{Cause, Reason, ResourceKind};
 
 use crate::exit::Exit;
 
@@ -24,6 +24,7 @@ pub struct Failure {
     message: String,
     hint: Option<String>,
     reason: Option<Reason>,
+    cause: Option<Cause>,
     exit: Exit,
     /// Exit code of a child program run for the user. Nothing is printed, because the child reports its own errors.
     child_exit: Option<u8>,
@@ -32,12 +33,13 @@ pub struct Failure {
 impl Failure {
     /// Creates a failure with the given exit code and message.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { message: message.into(), hint: None, reason: None, exit, child_exit: None }
+        Self { message: message.into(), hint: None, reason: None, cause: None, exit, child_exit: None }
     }
 
     /// Converts a node's refusal of one item of a batch.
-    pub fn from_item_refusal(types::Refusal { reason, message }: types::Refusal) -> Self {
-        Self { reason: Some(reason), ..Self::new(Exit::from_reason(reason), message) }
+    pub fn from_item_refusal(refusal: types::Refusal) -> Self {
+        let (reason, cause) = (refusal.reason, refusal.cause());
+        Self { reason: Some(reason), cause, ..Self::new(Exit::from_reason(reason), refusal.message) }
     }
 
     /// Creates a failure that passes on a child program's exit code.
@@ -92,10 +94,16 @@ impl Failure {
         if self.hint.is_some() { self } else { self.hint_for(reason, hint) }
     }
 
-    /// Like [`Failure::hint_for`], but only if the message contains `subject`. One reason can have several causes.
+    /// Sets the hint if this failure is a refusal with the given cause.
     #[must_use]
-    pub fn hint_if_mentions(self, reason: Reason, subject: &str, hint: impl Into<String>) -> Self {
-        if self.message.contains(subject) { self.hint_for(reason, hint) } else { self }
+    pub fn hint_for_cause(self, cause: Cause, hint: impl Into<String>) -> Self {
+        if self.cause == Some(cause) { self.hint(hint) } else { self }
+    }
+
+    /// Sets the hint if a resource of the given kind was not found.
+    #[must_use]
+    pub fn hint_if_missing(self, kind: ResourceKind, hint: impl Into<String>) -> Self {
+        self.hint_for_cause(Cause::NotFound(kind), hint)
     }
 
     /// Appends text to the message if this failure is a refusal with the given reason.
@@ -133,6 +141,11 @@ impl Failure {
     /// Returns the reason, if this failure is a refusal.
     pub fn reason(&self) -> Option<Reason> {
         self.reason
+    }
+
+    /// Returns the cause, if this failure is a refusal that has one.
+    pub fn cause(&self) -> Option<Cause> {
+        self.cause
     }
 
     /// Returns the exit code.
@@ -182,7 +195,7 @@ pub fn node_error_message(error: &chancery_client::Error) -> String {
 
 impl From<chancery_client::Error> for Failure {
     fn from(error: chancery_client::Error) -> Self {
-        use chancery_client::Error;
+        use chancery_client::{Error, NodeFailureKind};
         let reason = error.reason();
         let exit = match (&error, reason) {
             (_, Some(reason)) => Exit::from_reason(reason),
@@ -208,13 +221,15 @@ impl From<chancery_client::Error> for Failure {
             (_, Some(Reason::PropagationPending)) => {
                 Some("wait for propagation: the change is committed; `chancery cluster status` shows unreachable nodes")
             }
-            (Error::Unreachable { failures: tried }, _) if tried.iter().any(|node| node.message == "sealed") => {
+            (Error::Unreachable { failures: tried }, _)
+                if tried.iter().any(|node| node.kind == NodeFailureKind::Sealed) =>
+            {
                 Some("`chancery seal unseal`, and start the other nodes")
             }
             // A timeout may mean that there is no quorum: a leader that has lost its followers accepts the call and
             // then waits.
             (Error::Unreachable { failures: tried }, _)
-                if tried.len() > 1 && tried.iter().any(|node| is_timeout(&node.message)) =>
+                if tried.len() > 1 && tried.iter().any(|node| node.kind == NodeFailureKind::TimedOut) =>
             {
                 Some(NO_QUORUM_HINT)
             }
@@ -236,12 +251,8 @@ impl From<chancery_client::Error> for Failure {
             Some(Reason::VersionInUse) => error.to_string().replace("`force`", "`--force`"),
             _ => error.to_string(),
         };
-        Self { message, hint: hint.map(str::to_owned), reason, exit, child_exit: None }
+        Self { message, hint: hint.map(str::to_owned), reason, cause: error.cause(), exit, child_exit: None }
     }
-}
-
-fn is_timeout(message: &str) -> bool {
-    message.contains("Timeout expired") || message.contains("no response in time")
 }
 
 impl From<clap::Error> for Failure {
@@ -261,8 +272,7 @@ impl From<EnvelopeError> for Failure {
         match error {
             EnvelopeError::Service(error) => error.into(),
             EnvelopeError::Refused(refusal) => {
-                let reason = Some(refusal.reason);
-                Self { reason, ..Self::new(Exit::from_reason(refusal.reason), refusal.to_string()) }
+                Self { message: refusal.to_string(), ..Self::from_item_refusal(refusal) }
             }
             EnvelopeError::Io { source, .. } if source.kind() == std::io::ErrorKind::BrokenPipe => {
                 Self::from_output_error(&source)
@@ -378,18 +388,32 @@ mod tests {
 
     #[test]
     fn hints_apply_only_to_matching_reason() {
-        let render = |message| {
-            refused(Reason::OutsideNamespace, message)
-                .hint_for(Reason::OutsideNamespace, "a path")
-                .hint_if_mentions(Reason::OutsideNamespace, "DNS name", "a suffix")
+        let render = |cause: Option<Cause>| {
+            Failure::from(EnvelopeError::Refused(Refusal::new(Reason::NotFound, "key `a`").with_cause(cause)))
+                .hint_for(Reason::NotFound, "aliases")
+                .hint_if_missing(ResourceKind::Key, "keys")
                 .to_string()
         };
-        assert!(render("path `/x` is not").ends_with("try: a path"));
-        assert!(render("DNS name `x` is not").ends_with("try: a suffix"));
+        assert!(render(None).ends_with("try: aliases"));
+        assert!(render(Some(Cause::NotFound(ResourceKind::Alias))).ends_with("try: aliases"));
+        assert!(render(Some(Cause::NotFound(ResourceKind::Key))).ends_with("try: keys"));
         let other = refused(Reason::KeyDisabled, "key `a` is disabled").hint_for(Reason::NotFound, "chancery key list");
         assert_eq!(other.to_string(), "error: key `a` is disabled (KEY_DISABLED)");
         assert_eq!(Failure::from(Error::Unreachable { failures: Vec::new() }).exit(), Exit::Unavailable);
         assert_eq!(Failure::from(Error::Setup("x".to_owned())).exit(), Exit::Usage);
+    }
+
+    #[test]
+    fn hint_for_unreachable_nodes_depends_on_how_they_failed() {
+        use chancery_client::{Address, NodeFailure, NodeFailureKind};
+        let hint = |kind| {
+            let address = Address::parse("127.0.0.1:1").expect("valid address");
+            let failures = vec![NodeFailure { address, kind, message: String::new() }; 2];
+            Failure::from(Error::Unreachable { failures }).hint.expect("has a hint")
+        };
+        assert!(hint(NodeFailureKind::Sealed).contains("seal unseal"));
+        assert_eq!(hint(NodeFailureKind::TimedOut), NO_QUORUM_HINT);
+        assert!(hint(NodeFailureKind::Other).contains("--addr"));
     }
 
     #[test]

@@ -175,7 +175,7 @@ async fn initialize(mut args: InitArgs, socket: &Path, context: &Context) -> Res
     if can_ask && may_need_passphrase && !has_file && result.as_ref().is_err_and(is_refused) {
         result = channel.unary(request(Some(read_passphrase()?))).await;
     }
-    let mut response = result.map_err(|status| init_failure(&status, has_file))?.into_inner();
+    let mut response = result.map_err(|status| Error::from_status(&status))?.into_inner();
     created.keep();
     let shares = std::mem::take(&mut response.seal_shares);
     save_shares(shares_dir, shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes())));
@@ -239,15 +239,5 @@ async fn wait_for_admin_socket(socket: &Path) -> Result<Channel, Failure> {
             Err(_) if is_starting() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             result => return result,
         }
-    }
-}
-
-/// Converts an init error to a failure, with a hint if a passphrase was given for a node that does not use one.
-fn init_failure(status: &tonic::Status, has_passphrase: bool) -> Failure {
-    let failure = Failure::from(Error::from_status(status));
-    if has_passphrase {
-        failure.hint_if_mentions(Reason::InvalidArgument, "file seal", "start the server with `--seal passphrase`")
-    } else {
-        failure
     }
 }

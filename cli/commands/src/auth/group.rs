@@ -9,7 +9,7 @@ use cli_common::input::values::{parse_cluster_scoped_name, short_name};
 use cli_common::output::fields::{format_fields, or_dash, table_time};
 use cli_common::output::{Table, counted, note};
 use cli_common::{Context, Failure};
-use types::{GroupName, Member, Reason};
+use types::{GroupName, Member, Reason, ResourceKind};
 
 use crate::shared::unregistered;
 
@@ -104,11 +104,11 @@ pub(crate) async fn run(command: GroupCommand, context: &Context) -> Result<(), 
     result.map_err(|failure| {
         failure
             .hint_for(Reason::NotFound, "chancery auth group list")
-            .hint_if_mentions(Reason::NotFound, "member of", "chancery auth group describe")
-            .hint_if_mentions(Reason::NotFound, "operator `", "chancery auth operator list")
-            .hint_if_mentions(Reason::NotFound, "agent `", "chancery agent list")
-            .hint_if_mentions(Reason::NotFound, "identity provider `", "chancery auth identity-provider list")
-            .hint_if_mentions(Reason::NotFound, "attestor `", "chancery agent attestor list")
+            .hint_if_missing(ResourceKind::GroupMember, "chancery auth group describe")
+            .hint_if_missing(ResourceKind::Operator, "chancery auth operator list")
+            .hint_if_missing(ResourceKind::Agent, "chancery agent list")
+            .hint_if_missing(ResourceKind::IdentityProvider, "chancery auth identity-provider list")
+            .hint_if_missing(ResourceKind::Attestor, "chancery agent attestor list")
             .hint_for(Reason::AlreadyExists, "chancery auth group update")
     })
 }

@@ -12,7 +12,7 @@ use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short
 use cli_common::output::Table;
 use cli_common::output::fields::{format_fields, or_dash, rfc3339, table_duration, table_time};
 use cli_common::{Context, Exit, Failure};
-use types::{IdentityProviderName, LoginRoleName, Millis, Reason, Refusal};
+use types::{IdentityProviderName, LoginRoleName, Millis, Reason, Refusal, ResourceKind};
 
 use super::token::print_created;
 
@@ -175,7 +175,7 @@ pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<
     };
     let find = async |name: &str| list(format!("name=\"{name}\"")).await.map(|found| found.into_iter().next());
     let get = async |name: &str| {
-        let missing = || Failure::from_item_refusal(Refusal::not_found("login role", &short_name(name)));
+        let missing = || Failure::from_item_refusal(Refusal::not_found(ResourceKind::LoginRole, &short_name(name)));
         find(name).await?.ok_or_else(|| missing().hint("chancery auth login-role list"))
     };
     let set = async |role: LoginRole, verb: &str| {

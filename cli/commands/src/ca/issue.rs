@@ -13,7 +13,7 @@ use crypto::SecretBytes;
 use serde::Serialize;
 use transport::pki_file::{self, PkiFile};
 use transport::private_file;
-use types::{Millis, Reason};
+use types::{Cause, Millis};
 use zeroize::Zeroizing;
 
 /// Intended use of the certificate.
@@ -88,7 +88,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     let issued = client.svids().issue_certificate(request).await.map_err(|error| {
         let hint =
             format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
-        Failure::from(error).hint_if_mentions(Reason::OutsideNamespace, "DNS name", hint)
+        Failure::from(error).hint_for_cause(Cause::DnsSuffixNotGranted, hint)
     })?;
     let bundle = client.bundles().get(GetBundleRequest {}).await?;
     std::fs::create_dir_all(&args.out)

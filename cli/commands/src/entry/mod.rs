@@ -21,7 +21,7 @@ use cli_common::lists::fetch_entries_of;
 use cli_common::output::{Show, api_json, note, print_item};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
-use types::{EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
+use types::{Cause, EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
 
 use crate::shared::encryption_context::parse_key_value;
 
@@ -180,8 +180,8 @@ pub(crate) async fn run(command: EntryCommand, context: &Context) -> Result<(), 
             format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
         failure
             .hint_for(Reason::NotFound, "chancery entry list")
-            .hint_if_mentions(Reason::OutsideNamespace, "is outside namespace", path_hint)
-            .hint_if_mentions(Reason::OutsideNamespace, "DNS name", suffix_hint)
+            .hint_for_cause(Cause::IdOutsideNamespace, path_hint)
+            .hint_for_cause(Cause::DnsSuffixNotGranted, suffix_hint)
     })
 }
 

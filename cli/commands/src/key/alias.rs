@@ -9,7 +9,7 @@ use cli_common::input::values::{key_display_name, short_name};
 use cli_common::output::Table;
 use cli_common::output::fields::{format_fields, table_time};
 use cli_common::{Context, Failure};
-use types::{AliasName, Reason};
+use types::{AliasName, Reason, ResourceKind};
 
 /// Subcommands of `alias`.
 #[derive(Subcommand, Debug)]
@@ -84,7 +84,7 @@ pub(crate) async fn run(command: AliasCommand, context: &Context) -> Result<(), 
     result.map_err(|failure| {
         failure
             .hint_for(Reason::NotFound, "chancery key alias list")
-            .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
+            .hint_if_missing(ResourceKind::Key, "chancery key list")
             .hint_for(Reason::AlreadyExists, "chancery key alias update")
     })
 }

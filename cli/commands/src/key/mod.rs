@@ -30,7 +30,7 @@ use cli_common::input::values::{
 };
 use cli_common::output::note;
 use cli_common::{Context, Exit, Failure};
-use types::{KeyName, Millis, Reason};
+use types::{Cause, KeyName, Millis, Reason, ResourceKind};
 
 use self::apply::ApplyArgs;
 use self::masking_settings::MaskingSettingsArgs;
@@ -460,7 +460,7 @@ async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failur
 fn failure_with_versions_hint(error: Error, key: &str) -> Failure {
     let versions = format!("chancery key versions {key}");
     let failure = Failure::from(error).hint_for(Reason::PreconditionFailed, versions.clone());
-    failure.hint_if_mentions(Reason::NotFound, "key version", versions)
+    failure.hint_if_missing(ResourceKind::KeyVersion, versions)
 }
 
 fn format_version_suffix(version: Option<u32>) -> String {
@@ -490,7 +490,7 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
     };
     let key = response.map_err(|error| {
         let hint = format!("chancery key versions {}", args.key);
-        Failure::from(error).hint_if_mentions(Reason::NotFound, "key version", hint)
+        Failure::from(error).hint_if_missing(ResourceKind::KeyVersion, hint)
     })?;
     let version_suffix = format_version_suffix(args.version);
     let primary_note = match toggle {
@@ -518,16 +518,15 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
             |version| format!("chancery key disable {} --version {version}", target.key),
         );
         Failure::from(error)
-            .hint_if_mentions(Reason::NotFound, "key version", format!("chancery key versions {}", target.key))
+            .hint_if_missing(ResourceKind::KeyVersion, format!("chancery key versions {}", target.key))
             .hint_for(Reason::PreconditionFailed, disable)
             .hint_for(Reason::VersionInUse, version_usage_hint(&target.key))
             .hint_for(
                 Reason::PropagationPending,
                 format!("chancery key describe {}; the change is committed and still propagating", target.key),
             )
-            .hint_if_mentions(
-                Reason::PreconditionFailed,
-                "deletion protection",
+            .hint_for_cause(
+                Cause::DeletionProtection,
                 format!("chancery key update {} --deletion-protection off", target.key),
             )
     })?;

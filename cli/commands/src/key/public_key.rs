@@ -10,7 +10,7 @@ use cli_common::output::{self, Format, Show};
 use cli_common::{Context, Failure};
 use serde::Serialize;
 use transport::private_file;
-use types::Reason;
+use types::{Reason, ResourceKind};
 
 use crate::shared::encryption_context::DerivationContextArgs;
 
@@ -56,7 +56,7 @@ pub(super) async fn run(args: PublicKeyArgs, context: &Context) -> Result<(), Fa
     let response = context.client().await?.keys().get_public_key(request).await.map_err(|error| {
         let versions = format!("chancery key versions {}", args.key);
         Failure::from(error)
-            .hint_if_mentions(Reason::NotFound, "key version", versions)
+            .hint_if_missing(ResourceKind::KeyVersion, versions)
             .hint_for(Reason::WrongPurpose, format!("chancery key describe {}", args.key))
     })?;
     let bytes = match args.format {

@@ -15,7 +15,7 @@ use cli_common::input::usage_limits::parse_mib;
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::counted;
 use cli_common::{Context, Exit, Failure};
-use types::{Limit, Millis, NamespaceName, Profile, Reason};
+use types::{Cause, Limit, Millis, NamespaceName, Profile, Reason};
 
 use self::views::destruction_status;
 use crate::shared::destruction_receipt::receipt_text;
@@ -388,7 +388,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let response = context.client().await?.namespaces().destroy(request).await.map_err(|error| {
         let unprotect = format!("chancery key update NAME --deletion-protection off --namespace {name}");
         Failure::from(error)
-            .hint_if_mentions(Reason::PreconditionFailed, "deletion protection", unprotect)
+            .hint_for_cause(Cause::DeletionProtection, unprotect)
             .hint_for(Reason::VersionInUse, format!("chancery key list --namespace {name}"))
     })?;
     let summary = match &response.scheduled_destroy_time {

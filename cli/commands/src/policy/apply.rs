@@ -9,7 +9,7 @@ use cli_common::input::values::short_name;
 use cli_common::{Context, Failure};
 use policy::Document;
 use serde::Serialize;
-use types::{PolicyName, Reason, Scope};
+use types::{Cause, PolicyName, Scope};
 
 use super::files::Files;
 use super::stored::{self, ParentArgs};
@@ -96,9 +96,11 @@ impl Plan {
                 etag,
                 ..ApplyPoliciesRequest::default()
             };
-            client.policies().apply(request).await.map_err(|error| {
-                Failure::from(error).hint_if_mentions(Reason::PreconditionFailed, "etag", "run the command again")
-            })?;
+            client
+                .policies()
+                .apply(request)
+                .await
+                .map_err(|error| Failure::from(error).hint_for_cause(Cause::EtagMismatch, "run the command again"))?;
         }
         let lines: Vec<String> = self.steps.iter().map(|step| format!("{} {}", step.result, step.name)).collect();
         context.print_as(&self.steps, &lines.join("\n"))

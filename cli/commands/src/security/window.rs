@@ -10,7 +10,7 @@ use cli_common::output::Table;
 use cli_common::output::fields::{full_time, or_dash};
 use cli_common::{Context, Failure};
 use types::detection::WindowKind;
-use types::{Millis, Reason, Time, WindowName};
+use types::{Millis, Reason, ResourceKind, Time, WindowName};
 
 use super::{parse_rule_name, short_names};
 
@@ -67,11 +67,9 @@ pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(),
         WindowCommand::Delete(args) => delete(args.name, context).await,
     };
     result.map_err(|failure| {
-        failure.hint_for(Reason::NotFound, "chancery security window list").hint_if_mentions(
-            Reason::NotFound,
-            "rule `",
-            "chancery security rule list",
-        )
+        failure
+            .hint_for(Reason::NotFound, "chancery security window list")
+            .hint_if_missing(ResourceKind::Rule, "chancery security rule list")
     })
 }
 

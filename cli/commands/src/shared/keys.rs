@@ -7,11 +7,11 @@ use cli_common::input::algorithms::algorithm_name;
 use cli_common::input::pagination::fetch_all;
 use cli_common::input::values::is_alias;
 use cli_common::{Exit, Failure};
-use types::Reason;
+use types::{Cause, Reason, ResourceKind};
 
 /// Replaces the SDK's refusal of Vault's format, which names API calls, with `message`.
 pub(crate) fn explain_vault_format(failure: Failure, message: &str) -> Failure {
-    if failure.reason() == Some(Reason::WrongPurpose) && failure.message().contains("Vault's format") {
+    if failure.cause() == Some(Cause::VaultFormat) {
         return Failure::new(Exit::Invalid, message);
     }
     failure
@@ -20,9 +20,8 @@ pub(crate) fn explain_vault_format(failure: Failure, message: &str) -> Failure {
 /// Adds a hint to a failure caused by a missing key or version, or by a key with the wrong purpose.
 pub(crate) fn add_key_hints(failure: Failure, key: &str) -> Failure {
     failure
-        .hint_if_mentions(
-            Reason::NotFound,
-            "key version",
+        .hint_if_missing(
+            ResourceKind::KeyVersion,
             "pass the version that was reported when the signature or MAC was created",
         )
         .or_hint_for(Reason::NotFound, if is_alias(key) { "chancery key alias list" } else { "chancery key list" })

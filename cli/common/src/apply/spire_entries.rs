@@ -6,7 +6,7 @@ use chancery_client::Client;
 use chancery_client::proto::ca::v1::{Entry, GetBundleRequest};
 use chancery_client::proto::cluster::v1::Namespace;
 use serde::Serialize;
-use types::{NamespaceName, SpiffeId, TrustDomain};
+use types::{Cause, NamespaceName, SpiffeId, TrustDomain};
 
 use crate::apply::AppliedStep;
 use crate::apply::entries::{validate_and_apply, write_batches};
@@ -120,7 +120,7 @@ async fn import_namespace(
     for (index, (name, step)) in names.into_iter().zip(steps).enumerate() {
         if let Some(failure) = refusals.remove(&index) {
             let reason = failure.message().trim_start_matches(format!("{name}: ").as_str()).to_owned();
-            let needs_suffix = reason.contains("not under a suffix");
+            let needs_suffix = failure.cause() == Some(Cause::DnsSuffixNotGranted);
             let fix = needs_suffix.then(|| format!("chancery namespace update {namespace} --dns-suffix SUFFIX"));
             outcomes.insert(name, Err(Problem { reason, fix }));
         } else {

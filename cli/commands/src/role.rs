@@ -117,7 +117,7 @@ async fn grant(GrantArgs { binding: args, ttl, budget }: GrantArgs, context: &Co
         binding: Some(Binding { budget, ..args.to_binding(&scope) }),
         ttl: ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
-        ..GrantRoleRequest::default()
+        ..Default::default()
     };
     let client = context.client().await?;
     let mut warnings = unregistered::warnings(&client, &[args.principal.to_string()]).await;
@@ -136,11 +136,8 @@ async fn grant(GrantArgs { binding: args, ttl, budget }: GrantArgs, context: &Co
 
 async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     let binding = args.to_binding(&args.scope(context)?);
-    let request = RevokeRoleRequest {
-        binding: Some(binding.clone()),
-        validate_only: context.dry_run(),
-        ..RevokeRoleRequest::default()
-    };
+    let request =
+        RevokeRoleRequest { binding: Some(binding.clone()), validate_only: context.dry_run(), ..Default::default() };
     let result = context.client().await?.operators().revoke_role(request).await;
     let hint = format!(
         "find the role's scope with `chancery role list`, and pass it as --namespace NAME, --key, --label or \

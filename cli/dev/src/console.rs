@@ -23,7 +23,7 @@ pub(super) async fn invitation(cluster: &DevCluster) -> String {
 
 async fn create_link(cluster: &DevCluster) -> Result<String, StepError> {
     let ttl = Some(to_wire_duration(ACCESS_TOKEN_TTL_MAX));
-    let request = CreateLoginLinkRequest { ttl, ..CreateLoginLinkRequest::default() };
+    let request = CreateLoginLinkRequest { ttl, ..Default::default() };
     let link = cluster.client()?.tokens().create_login_link(request).await?;
     // A node gives a caller on its own host the URL of its loopback listener, which needs no certificate.
     StepError::ensure(!link.console_url.is_empty(), || "the node has no console listener".to_owned())?;

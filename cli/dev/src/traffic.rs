@@ -60,7 +60,7 @@ async fn prepare_key(cluster: &DevCluster, workload: &str, key_id: &str) -> Resu
     let key = ensure_key(cluster, key_id).await?;
     let (principal, role) = (spiffe_id(workload), "key-user".to_owned());
     let binding = Some(Binding { principal, role, scope: key.clone(), ..Binding::default() });
-    let request = GrantRoleRequest { binding, ..GrantRoleRequest::default() };
+    let request = GrantRoleRequest { binding, ..Default::default() };
     allow_existing(cluster.client()?.operators().grant_role(request).await)?;
     Ok(key)
 }

@@ -97,11 +97,8 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");
-            let request = DeleteAttestorRequest {
-                name: name.clone(),
-                validate_only: context.dry_run(),
-                ..DeleteAttestorRequest::default()
-            };
+            let request =
+                DeleteAttestorRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
             let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent attestor list"))?;
             context.print_removed(&name, &format!("deleted {name}"))
@@ -126,11 +123,8 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
         trust_source: Some(trust_source),
         ..Attestor::default()
     };
-    let request = SetAttestorRequest {
-        attestor: Some(attestor),
-        validate_only: context.dry_run(),
-        ..SetAttestorRequest::default()
-    };
+    let request =
+        SetAttestorRequest { attestor: Some(attestor), validate_only: context.dry_run(), ..Default::default() };
     let client = context.client().await?;
     let stored = client.agents().set_attestor(request).await?;
     context.print_message_as(&stored, &format!("set {}", stored.name))?;

@@ -40,11 +40,8 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
         }
         ManageCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;
-            let request = DeleteAgentRequest {
-                name: name.clone(),
-                validate_only: context.dry_run(),
-                ..DeleteAgentRequest::default()
-            };
+            let request =
+                DeleteAgentRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
             let deleted = agents.delete(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent list"))?;
             context.print_removed(&name, &format!("evicted {name}"))
@@ -53,7 +50,7 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
             let request = RevokeAgentRequest {
                 name: Context::agent_name(&agent)?,
                 validate_only: context.dry_run(),
-                ..RevokeAgentRequest::default()
+                ..Default::default()
             };
             let revoked = agents.revoke(request).await;
             let revoked =

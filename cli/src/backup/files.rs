@@ -150,7 +150,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
     for ReachedNode { address, client: node_client, .. } in reached {
         let backups = node_client.backups();
         let fetch = async |page_token| {
-            let request = ListBackupsRequest { page_size: PAGE_SIZE, page_token, ..ListBackupsRequest::default() };
+            let request = ListBackupsRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
             backups.list(request).await.map(|page| {
                 let next = page.next_page_token.clone();
                 (vec![page], next)

@@ -110,11 +110,8 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
         }
         TokenCommand::Revoke { id } => {
             let name = format!("tokens/{}", id.strip_prefix("tokens/").unwrap_or(&id));
-            let request = RevokeJoinTokenRequest {
-                name: name.clone(),
-                validate_only: context.dry_run(),
-                ..RevokeJoinTokenRequest::default()
-            };
+            let request =
+                RevokeJoinTokenRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
             let revoked = context.client().await?.cluster().revoke_join_token(request).await;
             revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster token list"))?;
             context.print_removed(&name, &format!("revoked {name}"))
@@ -135,7 +132,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         agent_id: args.agent.map(|name| name.to_string()).unwrap_or_default(),
         allowed_namespaces: args.allowed_namespaces.iter().map(|name| format!("namespaces/{name}")).collect(),
         ttl: Some(to_wire_duration(args.ttl)),
-        ..CreateJoinTokenRequest::default()
+        ..Default::default()
     };
     create_token(request, args.out, context).await
 }
@@ -146,7 +143,7 @@ pub(crate) async fn replace(args: ReplaceArgs, context: &Context) -> Result<(), 
         kind: JoinTokenKind::Node.into(),
         replaces: args.old.0,
         ttl: Some(to_wire_duration(args.ttl)),
-        ..CreateJoinTokenRequest::default()
+        ..Default::default()
     };
     create_token(request, args.out, context).await
 }

@@ -53,7 +53,7 @@ pub(crate) async fn run(command: LimitsCommand, context: &Context) -> Result<(),
                 max_namespace_bindings,
                 max_memory_mib: max_memory,
                 validate_only: context.dry_run(),
-                ..SetLimitsRequest::default()
+                ..Default::default()
             };
             cluster.set_limits(request).await?
         }

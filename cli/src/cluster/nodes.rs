@@ -83,11 +83,7 @@ pub(crate) async fn promote(node: NodeId, context: &Context) -> Result<(), Failu
     let client = context.client().await?;
     client
         .cluster()
-        .promote_node(PromoteNodeRequest {
-            node: node.0,
-            validate_only: context.dry_run(),
-            ..PromoteNodeRequest::default()
-        })
+        .promote_node(PromoteNodeRequest { node: node.0, validate_only: context.dry_run(), ..Default::default() })
         .await?;
     let is_voter = |status: &ClusterStatus| {
         let entry = status.nodes.iter().find(|other| other.node == node.0);
@@ -102,13 +98,8 @@ pub(crate) async fn promote(node: NodeId, context: &Context) -> Result<(), Failu
 /// Runs `cluster remove`.
 pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let request = RemoveNodeRequest {
-        node: node.0,
-        force,
-        compromised,
-        validate_only: context.dry_run(),
-        ..RemoveNodeRequest::default()
-    };
+    let request =
+        RemoveNodeRequest { node: node.0, force, compromised, validate_only: context.dry_run(), ..Default::default() };
     let propagation_pending = match client.cluster().remove_node(request).await {
         Ok(_) => false,
         // The removal is committed, but the node may keep serving until its lease expires.

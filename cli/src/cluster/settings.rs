@@ -161,7 +161,7 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
             let request = SetLeaseRequest {
                 lease_duration: Some(to_wire_duration(length)),
                 validate_only: context.dry_run(),
-                ..SetLeaseRequest::default()
+                ..Default::default()
             };
             let response = cluster.set_lease(request).await?;
             SettingsView::from_status(&ClusterStatus {
@@ -195,8 +195,7 @@ pub(crate) async fn confirm_time(context: &Context) -> Result<(), Failure> {
     let Some(step) = cluster.status(GetStatusRequest {}).await?.unconfirmed_clock_jump else {
         return print_confirmed(None, context);
     };
-    let request =
-        ConfirmTimeRequest { to_time: step.to_time, validate_only: context.dry_run(), ..ConfirmTimeRequest::default() };
+    let request = ConfirmTimeRequest { to_time: step.to_time, validate_only: context.dry_run(), ..Default::default() };
     let response = cluster.confirm_time(request).await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;

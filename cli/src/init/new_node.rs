@@ -210,7 +210,7 @@ async fn initialize(
         operator_name: args.operator.to_string(),
         operator_spki: signer.spki_der(),
         seal_passphrase: answers.passphrase.expose().to_vec(),
-        ..InitRequest::default()
+        ..Default::default()
     };
     let response = channel.unary(request).await.map_err(|status| chancery_client::Error::from_status(&status))?;
     // Act on a signal only now. The node finishes `Init` even if it is stopped, and would recreate removed files.

@@ -68,7 +68,7 @@ impl NewClusterArgs {
             operator_spki: signer.spki_der(),
             seal_shares: shares_dir.map_or(0, |_| self.shares.seal_shares.into()),
             seal_threshold: shares_dir.map_or(0, |_| self.shares.seal_threshold.into()),
-            ..InitRequest::default()
+            ..Default::default()
         };
         let mut response: InitResponse = decode(&kubectl.step(pod, "init", &request.encode_to_vec()).await?)?;
         let shares = std::mem::take(&mut response.seal_shares);

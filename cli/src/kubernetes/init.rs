@@ -185,7 +185,7 @@ async fn join_pod(join: &Join, client: &Client, args: &InitArgs, context: &Conte
         replaces: join.replaces.map_or(0, |node| node.0),
         ttl: Some(to_wire_duration(TOKEN_TTL)),
         validate_only: context.dry_run(),
-        ..CreateJoinTokenRequest::default()
+        ..Default::default()
     };
     let token = Zeroizing::new(client.cluster().create_join_token(request).await?.token);
     if context.dry_run() {
@@ -229,11 +229,8 @@ async fn create_attestor(client: &Client, kubectl: &Kubectl, context: &Context) 
         trust_source: Some(TrustSource::Kubernetes(KubernetesTokens { audience: AUDIENCE.to_owned() })),
         ..Attestor::default()
     };
-    let request = SetAttestorRequest {
-        attestor: Some(attestor),
-        validate_only: context.dry_run(),
-        ..SetAttestorRequest::default()
-    };
+    let request =
+        SetAttestorRequest { attestor: Some(attestor), validate_only: context.dry_run(), ..Default::default() };
     agents.set_attestor(request).await?;
     Ok(true)
 }

@@ -25,7 +25,7 @@ impl Show for GapsView {
 
 /// Runs `audit accept-gap`.
 pub(super) async fn run(node: NodeId, client: &Client, context: &Context) -> Result<(), Failure> {
-    let request = AcceptGapRequest { node: node.0, validate_only: context.dry_run(), ..AcceptGapRequest::default() };
+    let request = AcceptGapRequest { node: node.0, validate_only: context.dry_run(), ..Default::default() };
     let response = client.audit().accept_gap(request).await?;
     context.print(&GapsView { gaps: response.gaps.iter().filter_map(parse_gap).collect() })
 }

@@ -154,7 +154,7 @@ impl FilterArgs {
             end_time: time(self.until).map_err(invalid)?,
             outcome: outcome.to_owned(),
             context: context.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
-            ..SearchRequest::default()
+            ..Default::default()
         })
     }
 }

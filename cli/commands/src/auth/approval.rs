@@ -243,7 +243,7 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
         None => confirm(&details)?,
     }
     let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, revision, &change));
-    let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..ApproveRequest::default() };
+    let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..Default::default() };
     let updated = client.approvals().approve(request).await?;
     let view =
         ApprovalView { signatures: signatures(&updated), required_approvals: updated.required_approvals, ..details };
@@ -270,7 +270,7 @@ fn confirm(details: &ApprovalView) -> Result<(), Failure> {
 async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure> {
     let details = to_view(get(args, context).await?)?;
     let (name, validate_only) = (details.name.clone(), context.dry_run());
-    let request = DeleteApprovalRequest { name, validate_only, ..DeleteApprovalRequest::default() };
+    let request = DeleteApprovalRequest { name, validate_only, ..Default::default() };
     context.client().await?.approvals().delete(request).await?;
     context.print_as(&details, &format!("deleted {}: {} on {}", details.name, details.action, details.target()))
 }
@@ -280,8 +280,7 @@ async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure>
     let required: BTreeMap<_, _> =
         defaults.chain(args.require).map(|(kind, n)| (kind.as_str().to_owned(), n)).collect();
     let rules = Some(ApprovalRules { enabled: !args.off, thresholds: required, ..ApprovalRules::default() });
-    let request =
-        SetApprovalRulesRequest { rules, validate_only: context.dry_run(), ..SetApprovalRulesRequest::default() };
+    let request = SetApprovalRulesRequest { rules, validate_only: context.dry_run(), ..Default::default() };
     context.print_message(&context.client().await?.approvals().set_rules(request).await?, rules_text)
 }
 

@@ -119,7 +119,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         members: args.members,
         description: args.description.unwrap_or_default(),
         validate_only: context.dry_run(),
-        ..CreateGroupRequest::default()
+        ..Default::default()
     };
     let client = context.client().await?;
     let warnings = unregistered::warnings(&client, &request.members).await;
@@ -135,7 +135,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         remove_members: args.remove,
         description: args.description,
         validate_only: context.dry_run(),
-        ..UpdateGroupRequest::default()
+        ..Default::default()
     };
     let client = context.client().await?;
     let warnings = unregistered::warnings(&client, &request.add_members).await;
@@ -159,12 +159,8 @@ async fn delete(name: String, context: &Context) -> Result<(), Failure> {
     let groups = context.client().await?.groups();
     let current = groups.get(GetGroupRequest { name: name.clone() }).await?;
     // The etag makes the delete fail if the group has changed since it was read.
-    let request = DeleteGroupRequest {
-        name,
-        etag: current.etag.clone(),
-        validate_only: context.dry_run(),
-        ..DeleteGroupRequest::default()
-    };
+    let request =
+        DeleteGroupRequest { name, etag: current.etag.clone(), validate_only: context.dry_run(), ..Default::default() };
     groups.delete(request).await?;
     print_result(context, "deleted", current)
 }

@@ -279,8 +279,7 @@ pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> 
         IdentityProviderCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
         IdentityProviderCommand::Delete(NameArgs { name }) => {
             let provider = get(&client, &name).await?;
-            let request =
-                DeleteIdentityProviderRequest { name, validate_only, ..DeleteIdentityProviderRequest::default() };
+            let request = DeleteIdentityProviderRequest { name, validate_only, ..Default::default() };
             providers.delete(request).await.map_err(with_hint)?;
             context.print_message_as(&provider, &format!("deleted {}", provider.name))
         }

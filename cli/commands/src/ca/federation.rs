@@ -82,7 +82,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
             let request = SetRelationshipRequest {
                 relationship: Some(build_relationship(args)?),
                 validate_only: context.dry_run(),
-                ..SetRelationshipRequest::default()
+                ..Default::default()
             };
             let stored = federations.set(request).await?;
             context.print_message_as(&stored, &format!("federated with {}", stored.trust_domain))
@@ -114,7 +114,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
             let request = DeleteRelationshipRequest {
                 trust_domain: trust_domain.to_string(),
                 validate_only: context.dry_run(),
-                ..DeleteRelationshipRequest::default()
+                ..Default::default()
             };
             federations.delete(request).await.map_err(Failure::from).map_err(add_hint)?;
             let view = json!({ "trust_domain": trust_domain.to_string() });

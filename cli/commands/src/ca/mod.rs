@@ -159,7 +159,7 @@ async fn taint(
     };
     for authority in to_taint {
         let (name, validate_only) = (authority.name, context.dry_run());
-        let request = TaintAuthorityRequest { name, force, validate_only, ..TaintAuthorityRequest::default() };
+        let request = TaintAuthorityRequest { name, force, validate_only, ..Default::default() };
         tainted.push(authorities.taint(request).await?);
     }
     let pending_reason = |current: &Authority, _: &[Authority]| {

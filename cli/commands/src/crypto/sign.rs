@@ -213,7 +213,7 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
         version,
         signature_format: wire_format(args.signature_format).into(),
         options: Some(args.options.to_wire()?),
-        ..SignRequest::default()
+        ..Default::default()
     };
     let response: Result<SignResponse, SigningError> = match args.payload.read().await? {
         SigningInput::Digest(digest) => {
@@ -260,7 +260,7 @@ pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<()
         signature: bytes,
         signature_format: wire_format(args.signature_format).into(),
         options: Some(options),
-        ..VerifyRequest::default()
+        ..Default::default()
     };
     let response: Result<VerifyResponse, SigningError> = match args.payload.read().await? {
         SigningInput::Digest(digest) => {

@@ -226,7 +226,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         entry_id: entry_id.to_string(),
         entry: Some(entry),
         validate_only: context.dry_run(),
-        ..CreateEntryRequest::default()
+        ..Default::default()
     };
     let created = context.client().await?.entries().create(request).await?;
     print_result(context, "created", created)
@@ -365,7 +365,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         entry: Some(entry),
         update_mask: Some(Failure::require_update_mask(paths, "entry update")?),
         validate_only: context.dry_run(),
-        ..UpdateEntryRequest::default()
+        ..Default::default()
     };
     let changed = entries.update(request).await?;
     print_result(context, "updated", changed)
@@ -374,12 +374,8 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 async fn delete(entry: &str, context: &Context) -> Result<(), Failure> {
     let (name, entries) = (context.entry_name(entry)?, context.client().await?.entries());
     let current = entries.get(GetEntryRequest { name: name.clone() }).await?;
-    let request = DeleteEntryRequest {
-        name,
-        etag: current.etag.clone(),
-        validate_only: context.dry_run(),
-        ..DeleteEntryRequest::default()
-    };
+    let request =
+        DeleteEntryRequest { name, etag: current.etag.clone(), validate_only: context.dry_run(), ..Default::default() };
     entries.delete(request).await?;
     print_result(context, "deleted", current)
 }

@@ -95,7 +95,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         alias_id: args.name.to_string(),
         key: context.key_name(&args.key)?,
         validate_only: context.dry_run(),
-        ..CreateAliasRequest::default()
+        ..Default::default()
     };
     let alias = context.client().await?.keys().create_alias(request).await?;
     print_result(context, "created", alias)
@@ -106,7 +106,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         name: context.alias_name(&args.name)?,
         key: context.key_name(&args.key)?,
         validate_only: context.dry_run(),
-        ..UpdateAliasRequest::default()
+        ..Default::default()
     };
     let moved = context.client().await?.keys().update_alias(request).await?;
     print_result(context, "moved", moved)
@@ -127,12 +127,8 @@ async fn delete(name: &str, context: &Context) -> Result<(), Failure> {
     let (name, keys) = (context.alias_name(name)?, context.client().await?.keys());
     let current = keys.get_alias(GetAliasRequest { name: name.clone() }).await?;
     // The etag makes the delete fail if the alias has changed since it was read.
-    let request = DeleteAliasRequest {
-        name,
-        etag: current.etag.clone(),
-        validate_only: context.dry_run(),
-        ..DeleteAliasRequest::default()
-    };
+    let request =
+        DeleteAliasRequest { name, etag: current.etag.clone(), validate_only: context.dry_run(), ..Default::default() };
     keys.delete_alias(request).await?;
     print_result(context, "deleted", current)
 }

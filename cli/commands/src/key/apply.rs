@@ -147,18 +147,18 @@ async fn request_approvals(client: &Client, steps: &[Step], force: bool) -> Resu
 /// destruction cannot be scheduled.
 async fn retire(keys: &Keys, key: &Key, force: bool) -> Result<Key, Error> {
     let (name, etag) = (key.name.clone(), key.etag.clone());
-    keys.disable(DisableKeyRequest { name: name.clone(), etag, ..DisableKeyRequest::default() }).await?;
+    keys.disable(DisableKeyRequest { name: name.clone(), etag, ..Default::default() }).await?;
     let destroyed = keys.destroy(destroy_request(key, force)).await;
     if destroyed.is_err() && key.enabled {
         // Ignore a failure here, so that the caller sees the error from the destroy request.
-        let _ = keys.enable(EnableKeyRequest { name, ..EnableKeyRequest::default() }).await;
+        let _ = keys.enable(EnableKeyRequest { name, ..Default::default() }).await;
     }
     destroyed
 }
 
 /// Builds the destroy request. It must be identical on every run, because an approval covers one exact request.
 fn destroy_request(key: &Key, force: bool) -> DestroyKeyRequest {
-    DestroyKeyRequest { name: key.name.clone(), force, ..DestroyKeyRequest::default() }
+    DestroyKeyRequest { name: key.name.clone(), force, ..Default::default() }
 }
 
 impl From<Step> for AppliedStep {

@@ -354,7 +354,7 @@ impl CreateArgs {
             masking: self.masking.to_wire(),
             vault_name: self.vault_name.unwrap_or_default(),
             derivation: self.derivation.map(Derivation::from).unwrap_or_default().into(),
-            ..CreateKeyRequest::default()
+            ..Default::default()
         }
     }
 }
@@ -394,12 +394,8 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
     let is_slow =
         client.keys().get(GetKeyRequest { name: name.clone() }).await.is_ok_and(|key| is_rsa(key.algorithm()));
     let keys = if is_slow { client.with_timeout(context.rsa_timeout()) } else { client }.keys();
-    let request = RotateKeyRequest {
-        name: name.clone(),
-        pre_active,
-        validate_only: context.dry_run(),
-        ..RotateKeyRequest::default()
-    };
+    let request =
+        RotateKeyRequest { name: name.clone(), pre_active, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.rotate(request).await?;
     let (primary, short) = (key.primary_version, short_name(&key.name));
     let summary = if pre_active && context.dry_run() {
@@ -421,19 +417,14 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
 
 /// Returns the key's most recently created version.
 async fn newest_version(keys: &Keys, parent: String) -> Result<KeyVersion, Failure> {
-    let request = ListKeyVersionsRequest { parent, page_size: 1, ..ListKeyVersionsRequest::default() };
+    let request = ListKeyVersionsRequest { parent, page_size: 1, ..Default::default() };
     Ok(keys.list_versions(request).await?.versions.into_iter().next().unwrap_or_default())
 }
 
 async fn activate(args: KeyVersionArgs, context: &Context) -> Result<(), Failure> {
     let KeyVersionArgs { key, version } = args;
     let (name, keys) = (context.key_name(&key)?, context.client().await?.keys());
-    let request = ActivateKeyVersionRequest {
-        name,
-        version,
-        validate_only: context.dry_run(),
-        ..ActivateKeyVersionRequest::default()
-    };
+    let request = ActivateKeyVersionRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.activate(request).await.map_err(|error| failure_with_versions_hint(error, &key))?;
     context.print_message_as(
         &key,
@@ -444,7 +435,7 @@ async fn activate(args: KeyVersionArgs, context: &Context) -> Result<(), Failure
 async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failure> {
     let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
     let (version, version_suffix) = (args.version.unwrap_or(0), format_version_suffix(args.version));
-    let request = RestoreKeyRequest { name, version, validate_only: context.dry_run(), ..RestoreKeyRequest::default() };
+    let request = RestoreKeyRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let version_flag = args.version.map(|version| format!(" --version {version}")).unwrap_or_default();
     let summary = format!(
@@ -478,13 +469,11 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
     let keys = context.client().await?.keys();
     let (response, action) = match toggle {
         Toggle::Enable => {
-            let request =
-                EnableKeyRequest { name, version, validate_only: context.dry_run(), ..EnableKeyRequest::default() };
+            let request = EnableKeyRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
             (keys.enable(request).await, "enabled")
         }
         Toggle::Disable => {
-            let request =
-                DisableKeyRequest { name, version, validate_only: context.dry_run(), ..DisableKeyRequest::default() };
+            let request = DisableKeyRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
             (keys.disable(request).await, "disabled")
         }
     };
@@ -511,7 +500,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let validate_only = context.dry_run();
     let (name, keys) = (context.key_name(&target.key)?, context.client().await?.keys());
     let version = target.version.unwrap_or(0);
-    let request = DestroyKeyRequest { name, version, erase_now, force, validate_only, ..DestroyKeyRequest::default() };
+    let request = DestroyKeyRequest { name, version, erase_now, force, validate_only, ..Default::default() };
     let key = keys.destroy(request).await.map_err(|error| {
         let disable = target.version.map_or_else(
             || format!("chancery key disable {}", target.key),
@@ -615,7 +604,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         update_mask: Some(Failure::require_update_mask(paths.clone(), "key update")?),
         etag: current.etag,
         validate_only: context.dry_run(),
-        ..UpdateKeyRequest::default()
+        ..Default::default()
     };
     let response = keys.update(request).await;
     let key =

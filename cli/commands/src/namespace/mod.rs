@@ -303,7 +303,7 @@ impl NamespaceChangeArgs {
             ..Namespace::default()
         };
         let update_mask = Some(Failure::require_update_mask(paths, "namespace update")?);
-        Ok(UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..UpdateNamespaceRequest::default() })
+        Ok(UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() })
     }
 }
 
@@ -338,7 +338,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         namespace_id: args.name.to_string(),
         namespace: Some(namespace),
         validate_only: context.dry_run(),
-        ..CreateNamespaceRequest::default()
+        ..Default::default()
     };
     let created = context.client().await?.namespaces().create(request).await?;
     print_result(context, "created", created)
@@ -369,7 +369,7 @@ async fn release(name: &NamespaceName, context: &Context) -> Result<(), Failure>
     let request = ReleaseNamespaceRequest {
         name: format!("namespaces/{name}"),
         validate_only: context.dry_run(),
-        ..ReleaseNamespaceRequest::default()
+        ..Default::default()
     };
     let released = context.client().await?.namespaces().release(request).await?;
     print_result(context, "released", released)
@@ -383,7 +383,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
         erase_now,
         force,
         validate_only: context.dry_run(),
-        ..DestroyNamespaceRequest::default()
+        ..Default::default()
     };
     let response = context.client().await?.namespaces().destroy(request).await.map_err(|error| {
         let unprotect = format!("chancery key update NAME --deletion-protection off --namespace {name}");
@@ -410,7 +410,7 @@ async fn restore(name: &NamespaceName, context: &Context) -> Result<(), Failure>
     let request = RestoreNamespaceRequest {
         name: format!("namespaces/{name}"),
         validate_only: context.dry_run(),
-        ..RestoreNamespaceRequest::default()
+        ..Default::default()
     };
     let restored = context.client().await?.namespaces().restore(request).await?;
     print_result(context, "restored", restored)

@@ -73,7 +73,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         ttl: args.ttl.map(to_wire_duration),
         max_accounts: args.max_accounts,
         validate_only: context.dry_run(),
-        ..CreateAcmeKeyRequest::default()
+        ..Default::default()
     };
     let client = context.client().await?;
     let created = client.acme().create_key(request).await;

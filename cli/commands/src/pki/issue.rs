@@ -81,7 +81,7 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
         ip_addresses: args.ip.iter().map(ToString::to_string).collect(),
         ttl: args.ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
-        ..CreateCertificateRequest::default()
+        ..Default::default()
     };
     let issued = pki.create_certificate(request).await.map_err(|error| {
         let failure =

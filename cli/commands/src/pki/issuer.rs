@@ -204,7 +204,7 @@ async fn renew(name: String, key: &KeyArgs, pki: &Pki, context: &Context) -> Res
         self_signed: key.self_signed,
         ttl: key.ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
-        ..RenewCertificateIssuerRequest::default()
+        ..Default::default()
     };
     print_new_version("renewed", pki.renew_issuer(request).await?, key.out.as_deref(), context)
 }
@@ -241,12 +241,7 @@ fn print_new_version(
 
 async fn import(name: String, paths: &[PathBuf], pki: &Pki, context: &Context) -> Result<(), Failure> {
     let files = paths.iter().map(PathBuf::as_path).map(read_chain_file).collect::<Result<Vec<_>, _>>()?;
-    let request = ImportCertificateChainRequest {
-        name,
-        files,
-        validate_only: context.dry_run(),
-        ..ImportCertificateChainRequest::default()
-    };
+    let request = ImportCertificateChainRequest { name, files, validate_only: context.dry_run(), ..Default::default() };
     let issuer = pki.import_chain(request).await?;
     let summary = format!(
         "imported the chain of {}: version {} is active until {}",
@@ -336,7 +331,7 @@ async fn delete(name: String, force: bool, pki: &Pki, context: &Context) -> Resu
         name: name.clone(),
         force,
         validate_only: context.dry_run(),
-        ..DeleteCertificateIssuerRequest::default()
+        ..Default::default()
     };
     pki.delete_issuer(request).await?;
     context.print_removed(&name, &format!("deleted certificate issuer {}", short_name(&name)))

@@ -62,7 +62,7 @@ impl ImportArgs {
             return Err(crl.invalid("it contains a private key, so it was not sent as the CRL").into());
         }
         let wrapping_key = context.key_name(wrapping_name)?;
-        let request = GetPublicKeyRequest { name: wrapping_key.clone(), ..GetPublicKeyRequest::default() };
+        let request = GetPublicKeyRequest { name: wrapping_key.clone(), ..Default::default() };
         let public = context.client().await?.keys().get_public_key(request).await.map_err(|error| {
             let hint = format!("chancery key create {wrapping_name} --algorithm rsa-aes-key-wrap-3072-sha-256");
             Failure::from(error).hint_for(Reason::NotFound, hint)

@@ -193,7 +193,7 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
             let request = DeleteCertificateProfileRequest {
                 name: name.clone(),
                 validate_only: context.dry_run(),
-                ..DeleteCertificateProfileRequest::default()
+                ..Default::default()
             };
             pki.delete_profile(request).await?;
             context.print_removed(&name, &format!("deleted profile {}", short_name(&name)))

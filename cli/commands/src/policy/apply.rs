@@ -94,7 +94,7 @@ impl Plan {
                 changes: Some(self.changes),
                 validate_only: context.dry_run(),
                 etag,
-                ..ApplyPoliciesRequest::default()
+                ..Default::default()
             };
             client
                 .policies()

@@ -174,7 +174,7 @@ fn granted_binding(record: &Record) -> Option<Binding> {
 
 fn search(parent: &Scope, page_size: i32) -> SearchRequest {
     let namespace = parent.namespace().map(ToString::to_string).unwrap_or_default();
-    SearchRequest { namespace, page_size, ..SearchRequest::default() }
+    SearchRequest { namespace, page_size, ..Default::default() }
 }
 
 /// Returns whether the record after a gap is older than `time`. Only a cluster-wide role can find that out.

@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn batches_respect_both_limits() {
-        let request = HypotheticalRequest { resource: "a".repeat(90), ..HypotheticalRequest::default() };
+        let request = HypotheticalRequest { resource: "a".repeat(90), ..Default::default() };
         for (count, bytes_max, expected) in
             [(0, 250, vec![]), (5, 250, vec![2, 2, 1]), (BATCH_ITEMS_MAX + 1, 1 << 20, vec![BATCH_ITEMS_MAX, 1])]
         {

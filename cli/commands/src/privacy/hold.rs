@@ -56,7 +56,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         subject: subject.map(|subject| subject.name).unwrap_or_default(),
         reason: args.reason,
         validate_only: context.dry_run(),
-        ..CreateHoldRequest::default()
+        ..Default::default()
     };
     let hold = subjects.create_hold(request).await?;
     let scope =

@@ -55,8 +55,7 @@ impl Show for ApprovedView {
 pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let set = async |on| {
-        let request =
-            SetPeerUnsealRequest { enabled: on, validate_only: context.dry_run(), ..SetPeerUnsealRequest::default() };
+        let request = SetPeerUnsealRequest { enabled: on, validate_only: context.dry_run(), ..Default::default() };
         client.seal().set_peer_unseal(request).await.map(|set| set.enabled)
     };
     let enabled = match command {
@@ -72,8 +71,7 @@ pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), 
     if args.cancel {
         return cancel(args.node.0, context).await;
     }
-    let request =
-        ApproveUnsealRequest { node: args.node.0, validate_only: context.dry_run(), ..ApproveUnsealRequest::default() };
+    let request = ApproveUnsealRequest { node: args.node.0, validate_only: context.dry_run(), ..Default::default() };
     let approved = context
         .client()
         .await?
@@ -85,8 +83,7 @@ pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), 
 }
 
 async fn cancel(node: u64, context: &Context) -> Result<(), Failure> {
-    let request =
-        CancelUnsealGrantRequest { node, validate_only: context.dry_run(), ..CancelUnsealGrantRequest::default() };
+    let request = CancelUnsealGrantRequest { node, validate_only: context.dry_run(), ..Default::default() };
     context.client().await?.seal().cancel_unseal_grant(request).await?;
     let node = NodeName(node);
     let text = format!("{node} has no unseal approval and must be unsealed manually");

@@ -148,11 +148,7 @@ pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Fail
     let (shamir, pending) =
         generate_shares(&args.seal_shares_dir, cluster, args.seal_threshold, args.seal_shares, context.dry_run())?;
     let saved = shamir.encode_to_vec();
-    let request = RotateRootKeyRequest {
-        shamir: Some(shamir),
-        validate_only: context.dry_run(),
-        ..RotateRootKeyRequest::default()
-    };
+    let request = RotateRootKeyRequest { shamir: Some(shamir), validate_only: context.dry_run(), ..Default::default() };
     let result = client.seal().rotate_root_key(request).await;
     if context.dry_run() {
         return context.print(&RootKeyView::from(result?));

@@ -164,7 +164,7 @@ pub(crate) async fn delete(args: DeleteArgs, context: &Context) -> Result<(), Fa
         slot: args.slot,
         request_id: request_id(),
         validate_only: context.dry_run(),
-        ..DeleteSealRequest::default()
+        ..Default::default()
     };
     let status = node.seal().remove(request).await?;
     print_results(context, vec![NodeSealView::new(address.to_string(), Ok(status))])

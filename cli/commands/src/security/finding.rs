@@ -105,7 +105,7 @@ async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
         verdict: args.verdict,
         comment: args.comment.unwrap_or_default(),
         validate_only: context.dry_run(),
-        ..ResolveFindingRequest::default()
+        ..Default::default()
     };
     let finding = context.client().await?.findings().resolve(request).await?;
     let mut text = format!("resolved {} as {}", finding.name, finding.verdict);

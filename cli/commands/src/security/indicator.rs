@@ -79,7 +79,7 @@ async fn apply(args: ApplyArgs, context: &Context) -> Result<(), Failure> {
         name: args.name,
         text: read_text(&args.file)?,
         validate_only: context.dry_run(),
-        ..SetIndicatorListRequest::default()
+        ..Default::default()
     };
     let list = context.client().await?.detection().set_indicator_list(request).await?;
     let text = format!("applied {} with {}", list.name, counted(list.indicators.len() as u64, "indicator"));

@@ -97,7 +97,7 @@ async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> 
             let request = UpdateSecuritySettingsRequest {
                 learning_period: Some(to_wire_duration(period)),
                 validate_only: context.dry_run(),
-                ..UpdateSecuritySettingsRequest::default()
+                ..Default::default()
             };
             security.update_settings(request).await?
         }

@@ -87,7 +87,7 @@ async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
         if requests.iter().any(|other| other.name == name) {
             return Err(Failure::new(Exit::Usage, format!("two files would both become `{name}`: rename one")));
         }
-        requests.push(SetRuleRequest { name, text: read_text(path)?, ..SetRuleRequest::default() });
+        requests.push(SetRuleRequest { name, text: read_text(path)?, ..Default::default() });
     }
     let detection = context.client().await?.detection();
     let passes: &[bool] = match (context.dry_run(), files) {

@@ -90,7 +90,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         duration: Some(to_wire_duration(args.duration)),
         reason: args.reason.unwrap_or_default(),
         validate_only: context.dry_run(),
-        ..CreateWindowRequest::default()
+        ..Default::default()
     };
     let window = context.client().await?.detection().create_window(request).await?;
     let text = format!("created {} ({kind}), which ends at {}", window.name, full_time(window.end_time.as_ref()));

@@ -92,7 +92,7 @@ async fn init(cluster: &mut DevCluster, socket: &Path) -> Result<Profile, StepEr
         trust_domain: TRUST_DOMAIN.to_owned(),
         operator_name: OPERATOR.to_owned(),
         operator_spki: signer.spki_der(),
-        ..InitRequest::default()
+        ..Default::default()
     };
     let response = channel.unary(request).await;
     let response = response.map_err(|status| Error::from_status(&status))?.into_inner();
@@ -226,8 +226,7 @@ async fn enroll_agent(cluster: &mut DevCluster) -> Result<(), StepError> {
 
 /// Creates a one-time join token and writes it to a file of mode 0600, so that it never appears in process arguments.
 async fn write_join_token(cluster: &DevCluster, kind: JoinTokenKind, agent: &str) -> Result<PathBuf, StepError> {
-    let request =
-        CreateJoinTokenRequest { kind: kind.into(), agent_id: agent.to_owned(), ..CreateJoinTokenRequest::default() };
+    let request = CreateJoinTokenRequest { kind: kind.into(), agent_id: agent.to_owned(), ..Default::default() };
     let join_token = cluster.client()?.cluster().create_join_token(request).await?.token;
     let file = cluster.layout.path("join.token");
     private_file::write(&file, join_token.as_bytes())?;

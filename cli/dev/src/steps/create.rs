@@ -47,7 +47,7 @@ async fn lower_min_rotation_period(cluster: &DevCluster) -> Result<(), StepError
     }
     let namespace = Some(Namespace { name: namespace.name, min_rotation_period: min_period, ..Namespace::default() });
     let update_mask = Some(prost_types::FieldMask { paths: vec!["min_rotation_period".to_owned()] });
-    namespaces.update(UpdateNamespaceRequest { namespace, update_mask, ..UpdateNamespaceRequest::default() }).await?;
+    namespaces.update(UpdateNamespaceRequest { namespace, update_mask, ..Default::default() }).await?;
     Ok(())
 }
 
@@ -57,7 +57,7 @@ async fn create_key(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> 
         key_id: "orders".to_owned(),
         algorithm: Algorithm::Aes256Gcm.into(),
         rotation_period: period(),
-        ..CreateKeyRequest::default()
+        ..Default::default()
     };
     let key = cluster.client()?.keys().create(request).await?;
     StepError::ensure(key.primary_version == 1, || {
@@ -69,7 +69,7 @@ async fn create_key(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> 
 /// Saves the key's ID, and encrypts the canary for later runs.
 async fn save_key(cluster: &mut DevCluster, key: Key) -> Result<StepOutcome, StepError> {
     check_settings(&key)?;
-    let request = EncryptRequest { name: KEY.to_owned(), plaintext: CANARY.to_vec(), ..EncryptRequest::default() };
+    let request = EncryptRequest { name: KEY.to_owned(), plaintext: CANARY.to_vec(), ..Default::default() };
     let encrypted = cluster.client()?.crypto().encrypt(request).await?;
     private_file::write(&canary_path(cluster), &encrypted.ciphertext)?;
     cluster.saved_state.key_id = Some(key.key_id);
@@ -87,7 +87,7 @@ async fn verify_existing_key(cluster: &DevCluster, key: Key) -> Result<StepOutco
     let key = set_period(cluster, key).await?;
     check_settings(&key)?;
     let ciphertext = private_file::read(&canary_path(cluster))?;
-    let request = DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..DecryptRequest::default() };
+    let request = DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..Default::default() };
     let decrypted = cluster.client()?.crypto().decrypt(request).await?;
     StepError::ensure(decrypted.plaintext == CANARY, || {
         "the first run's ciphertext decrypted to the wrong plaintext".to_owned()
@@ -107,7 +107,7 @@ async fn set_period(cluster: &DevCluster, key: Key) -> Result<Key, StepError> {
         name: KEY.to_owned(),
         rotation_period: period(),
         update_mask: Some(prost_types::FieldMask { paths: vec!["rotation_period".to_owned()] }),
-        ..UpdateKeyRequest::default()
+        ..Default::default()
     };
     Ok(cluster.client()?.keys().update(request).await?)
 }

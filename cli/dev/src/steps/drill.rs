@@ -38,7 +38,7 @@ const QUERY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let mode = Some(ResponseMode::Enforce.to_string());
-    let request = UpdateSecuritySettingsRequest { mode, ..UpdateSecuritySettingsRequest::default() };
+    let request = UpdateSecuritySettingsRequest { mode, ..Default::default() };
     let settings = cluster.client()?.security().update_settings(request).await?;
     if settings.max_contained == 0 || settings.disabled_rules.iter().any(|rule| rule == RULE) {
         return Ok(StepOutcome::Skipped("you turned off containment or the rule canary-key".to_owned()));
@@ -50,7 +50,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     // This linearizable read waits until the node that the workloads use has the role and the canary key.
     let node = cluster.first_node_client()?;
     node.keys().get(GetKeyRequest { name: KEY.to_owned() }).await?;
-    let request = EncryptRequest { name: KEY.to_owned(), plaintext: b"4111".to_vec(), ..EncryptRequest::default() };
+    let request = EncryptRequest { name: KEY.to_owned(), plaintext: b"4111".to_vec(), ..Default::default() };
     let ciphertext = hex::encode(node.crypto().encrypt(request).await?.ciphertext);
     let (address, key_hash) = (cluster.first_node_address()?.to_string(), cluster.cluster_key_hash()?.to_hex());
 
@@ -157,7 +157,7 @@ async fn prepare_drill(cluster: &DevCluster, workload: &str) -> Result<String, S
         subject: spiffe_id(workload),
         duration: Some(to_wire_duration(WINDOW_DURATION)),
         reason: "the tour of `chancery dev`".to_owned(),
-        ..CreateWindowRequest::default()
+        ..Default::default()
     };
     detection.create_window(request).await?;
     Ok(key)

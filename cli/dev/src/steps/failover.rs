@@ -95,7 +95,7 @@ async fn wait_for_write(cluster: &mut DevCluster) -> Result<(), StepError> {
         rotation_period: Some(prost_types::Duration { seconds: ROTATION_PERIOD_SECS, nanos: 0 }),
         update_mask: Some(prost_types::FieldMask { paths: vec!["rotation_period".to_owned()] }),
         request_id: chancery_client::api::request_id(),
-        ..UpdateKeyRequest::default()
+        ..Default::default()
     };
     poll_until(FAILOVER_TIMEOUT, async || {
         cluster.check_running()?;
@@ -123,8 +123,7 @@ async fn wait_for_new_leader(cluster: &mut DevCluster, old: u64) -> Result<Clust
 
 /// Checks that the key version acknowledged just before the kill still exists.
 async fn check_version_exists(cluster: &DevCluster, acknowledged: u32) -> Result<(), StepError> {
-    let request =
-        ListKeyVersionsRequest { parent: KEY.to_owned(), page_size: 100, ..ListKeyVersionsRequest::default() };
+    let request = ListKeyVersionsRequest { parent: KEY.to_owned(), page_size: 100, ..Default::default() };
     let versions = cluster.client()?.keys().list_versions(request).await?.versions;
     StepError::ensure(versions.iter().any(|version| version.version == acknowledged), || {
         format!("v{acknowledged} was acknowledged before the leader was killed, but is missing")

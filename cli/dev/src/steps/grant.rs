@@ -22,7 +22,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let mut arguments =
         vec!["decrypt".to_owned(), cluster.first_node_address()?.to_string(), cluster.cluster_key_hash()?.to_hex()];
     for name in [KEY.to_owned(), other_key] {
-        let request = EncryptRequest { name, plaintext: b"4111".to_vec(), ..EncryptRequest::default() };
+        let request = EncryptRequest { name, plaintext: b"4111".to_vec(), ..Default::default() };
         // This linearizable read waits until the node that the workload uses has the grant.
         let node = cluster.first_node_client()?;
         node.keys().get(GetKeyRequest { name: request.name.clone() }).await?;
@@ -47,6 +47,6 @@ pub(super) async fn grant_decrypter(cluster: &DevCluster, workload: &str) -> Res
     let (role, scope) = ("key-decrypter".to_owned(), KEY.to_owned());
     let binding = Some(Binding { principal: spiffe_id(workload), role, scope, ..Binding::default() });
     let ttl = Some(prost_types::Duration { seconds: GRANT_TTL_SECS, nanos: 0 });
-    cluster.client()?.operators().grant_role(GrantRoleRequest { binding, ttl, ..GrantRoleRequest::default() }).await?;
+    cluster.client()?.operators().grant_role(GrantRoleRequest { binding, ttl, ..Default::default() }).await?;
     Ok(())
 }

@@ -101,11 +101,8 @@ impl Call {
             }
             Self::Issue(client) => {
                 let csr = certificate_request(&P256Signer::generate())?;
-                let request = IssueX509SvidRequest {
-                    entry: format!("{PARENT}/entries/frontend"),
-                    csr,
-                    ..IssueX509SvidRequest::default()
-                };
+                let request =
+                    IssueX509SvidRequest { entry: format!("{PARENT}/entries/frontend"), csr, ..Default::default() };
                 let issued = client.svids().issue_x509(request).await?;
                 StepError::ensure(issued.spiffe_id == spiffe_id("frontend") && !issued.chain.is_empty(), || {
                     format!("unexpected certificate for `{}`", issued.spiffe_id)

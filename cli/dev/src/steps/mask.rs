@@ -21,7 +21,7 @@ pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> 
         key_id: KEY_ID.to_owned(),
         algorithm: Algorithm::Ff1Aes256.into(),
         masking: Some(MaskingSettings { template: MaskingTemplate::CardNumber.into(), ..MaskingSettings::default() }),
-        ..CreateKeyRequest::default()
+        ..Default::default()
     };
     allow_existing(cluster.client()?.keys().create(request).await)?;
     // This linearizable read waits until the node has the key.
@@ -29,12 +29,12 @@ pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> 
     let key = node.keys().get(GetKeyRequest { name: format!("{PARENT}/keys/{KEY_ID}") }).await?;
     let (name, version) = (key.name, key.primary_version);
 
-    let request = MaskRequest { name: name.clone(), version, values: vec![CARD.to_owned()], ..MaskRequest::default() };
+    let request = MaskRequest { name: name.clone(), version, values: vec![CARD.to_owned()], ..Default::default() };
     let masked = only_value(node.masking().mask(request).await?.results)?;
     StepError::ensure(masked != CARD && masked.len() == CARD.len() && masked.ends_with(LAST_FOUR), || {
         format!("expected another card number with the same last four digits, got {masked}")
     })?;
-    let request = UnmaskRequest { name, version, values: vec![masked.clone()], ..UnmaskRequest::default() };
+    let request = UnmaskRequest { name, version, values: vec![masked.clone()], ..Default::default() };
     let unmasked = only_value(node.masking().unmask(request).await?.results)?;
     StepError::ensure(unmasked == CARD, || format!("{masked} was unmasked to {unmasked}, not {CARD}"))?;
     Ok(StepOutcome::Passed(format!("{CARD} → {masked} and back, with FF1")))

@@ -31,7 +31,7 @@ forbid (principal == Workload::"{back_id}", action in Action::"mesh", resource =
 "#
     );
     let changes = Some(PolicyChanges { set: [("tour".to_owned(), text)].into(), delete: Vec::new() });
-    let request = ApplyPoliciesRequest { parent: PARENT.to_owned(), changes, ..ApplyPoliciesRequest::default() };
+    let request = ApplyPoliciesRequest { parent: PARENT.to_owned(), changes, ..Default::default() };
     cluster.client()?.policies().apply(request).await?;
 
     poll_until(PROPAGATION_TIMEOUT, async || {
@@ -52,7 +52,7 @@ forbid (principal == Workload::"{back_id}", action in Action::"mesh", resource =
             seconds: i64::try_from(started.as_unix_seconds()).unwrap_or_default(),
             nanos: 0,
         }),
-        ..SearchRequest::default()
+        ..Default::default()
     };
     let policy = poll_until(PROPAGATION_TIMEOUT, async || {
         let records = cluster.client()?.audit().search(search.clone()).await?.records;

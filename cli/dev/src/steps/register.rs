@@ -91,14 +91,14 @@ pub(super) async fn register(
             let entry = Some(Entry { name: full_name, etag: entry.etag, ..desired });
             let paths = ["parent_agent", "path", "selectors", "svid_ttl", "mesh"].map(str::to_owned).to_vec();
             let update_mask = Some(FieldMask { paths });
-            (entries.update(UpdateEntryRequest { entry, update_mask, ..UpdateEntryRequest::default() }).await?, true)
+            (entries.update(UpdateEntryRequest { entry, update_mask, ..Default::default() }).await?, true)
         }
         Err(error) if error.reason() == Some(Reason::NotFound) => {
             let request = CreateEntryRequest {
                 parent: PARENT.to_owned(),
                 entry_id: entry_id.to_owned(),
                 entry: Some(desired),
-                ..CreateEntryRequest::default()
+                ..Default::default()
             };
             (entries.create(request).await?, true)
         }

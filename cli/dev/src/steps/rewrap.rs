@@ -18,7 +18,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         ciphertext: sample.unary_ciphertext.clone(),
         source_context: context.clone(),
         destination_context: context,
-        ..ReEncryptRequest::default()
+        ..Default::default()
     };
     let rewrapped = cluster.client()?.crypto().re_encrypt(request).await?;
     let (from, to) = (rewrapped.source_version, rewrapped.version);

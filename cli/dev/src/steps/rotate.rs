@@ -46,7 +46,7 @@ pub(crate) async fn rotate(cluster: &DevCluster) -> Result<Rotation, StepError> 
             name: KEY.to_owned(),
             etag: current.etag,
             request_id: request_id.clone(),
-            ..RotateKeyRequest::default()
+            ..Default::default()
         };
         match keys.rotate(request).await {
             Ok(key) => return Ok(Rotation { before: current.primary_version, after: key.primary_version, request_id }),

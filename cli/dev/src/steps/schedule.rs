@@ -51,7 +51,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
 }
 
 async fn version(cluster: &DevCluster, number: u32) -> Result<KeyVersion, StepError> {
-    let request = ListKeyVersionsRequest { parent: KEY.to_owned(), page_size: 10, ..ListKeyVersionsRequest::default() };
+    let request = ListKeyVersionsRequest { parent: KEY.to_owned(), page_size: 10, ..Default::default() };
     let versions = cluster.client()?.keys().list_versions(request).await?.versions;
     let version = versions.into_iter().find(|version| version.version == number);
     version.ok_or_else(|| StepError::new(format!("primary version v{number} is missing from the version list")))

@@ -164,7 +164,7 @@ pub(super) async fn connect(
 
 fn decrypt_request(ciphertext: &str) -> Result<DecryptRequest, StepError> {
     let ciphertext = hex::decode(ciphertext).map_err(|error| StepError::new(error.to_string()))?;
-    Ok(DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..DecryptRequest::default() })
+    Ok(DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..Default::default() })
 }
 
 /// Reports whether policy allowed a key operation. Fails for any other error.
@@ -183,7 +183,7 @@ fn emit_decision<T>(result: Result<T, Error>) -> Result<(), StepError> {
 async fn attack(client: &Client, usual: DecryptRequest, key: String) -> Result<(), StepError> {
     let crypto = client.crypto();
     emit_decision(crypto.decrypt(usual.clone()).await)?;
-    let request = EncryptRequest { name: key, plaintext: b"probe".to_vec(), ..EncryptRequest::default() };
+    let request = EncryptRequest { name: key, plaintext: b"probe".to_vec(), ..Default::default() };
     emit_decision(crypto.encrypt(request).await)?;
     // Other errors are retried, because the response may begin in the middle of a call.
     while !crypto.decrypt(usual.clone()).await.is_err_and(|error| error.reason() == Some(Reason::CredentialRejected)) {

@@ -129,9 +129,9 @@ async fn send(args: &TrafficArgs, nodes: Vec<Address>, mut svids: SvidCache<'_>)
 
 /// Uses the same encryption context every time, because many different ones would look like exfiltration.
 async fn encrypt_and_decrypt(client: &Client, key: &str) -> Result<(), StepError> {
-    let request = EncryptRequest { name: key.to_owned(), plaintext: b"sample".to_vec(), ..EncryptRequest::default() };
+    let request = EncryptRequest { name: key.to_owned(), plaintext: b"sample".to_vec(), ..Default::default() };
     let ciphertext = client.crypto().encrypt(request).await?.ciphertext;
-    let request = DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..DecryptRequest::default() };
+    let request = DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..Default::default() };
     client.crypto().decrypt(request).await?;
     Ok(())
 }

@@ -194,7 +194,7 @@ impl SourceKey {
             deletion_protection: !self.data.flag("deletion_allowed"),
             rotation_period: self.data.duration("auto_rotate_period"),
             force: true,
-            ..UpdateKeyRequest::default()
+            ..Default::default()
         }
     }
 
@@ -332,7 +332,7 @@ fn plan_key<'a>(
         deletion_protection: settings.deletion_protection,
         rotation_period: settings.rotation_period,
         rotation_paused: true,
-        ..CreateKeyRequest::default()
+        ..Default::default()
     };
     // This also runs for an unchanged key, to compare its check values.
     let makes_exportable = !source.is_exportable();

@@ -117,7 +117,7 @@ pub(crate) async fn logout(context: &Context) -> Result<(), Failure> {
 
 /// Revokes the login in `config`. Succeeds if it has already expired or been revoked.
 async fn revoke(config: Config, context: &Context) -> Result<(), Failure> {
-    let request = LogoutRequest { validate_only: context.dry_run(), ..LogoutRequest::default() };
+    let request = LogoutRequest { validate_only: context.dry_run(), ..Default::default() };
     let tokens = context.connect(config).await?.tokens();
     match tokens.logout(request).await {
         Err(error) if error.reason() != Some(Reason::CredentialRejected) => Err(error.into()),

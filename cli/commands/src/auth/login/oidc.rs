@@ -231,7 +231,7 @@ fn login_request(response: &TokenResponse, scopes: &[Scope]) -> Result<LoginRequ
     // The cluster chooses the scopes, and must not obtain a token for an API by asking for one such as `Mail.Read`.
     let is_for_api = scopes.iter().any(|scope| scope.contains(['/', '.']));
     let access_token = if is_for_api { String::new() } else { response.access_token().secret().clone() };
-    Ok(LoginRequest { id_token, access_token, ..LoginRequest::default() })
+    Ok(LoginRequest { id_token, access_token, ..Default::default() })
 }
 
 /// Returns the `nonce` claim of an ID token. The cluster verifies the signature, which covers it.

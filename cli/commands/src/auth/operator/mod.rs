@@ -244,7 +244,7 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
         spki,
         ttl: args.ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
-        ..EnrollOperatorRequest::default()
+        ..Default::default()
     };
     let existing = find_existing_enrollment(&client, &request, args.role.is_some()).await?;
     // A dry run does not enroll the operator, so it can validate the grant only for an existing one.
@@ -255,11 +255,8 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
     };
     if let Some(role) = args.role.filter(|_| can_grant) {
         let binding = binding(operator.name.clone(), role, scope);
-        let request = GrantRoleRequest {
-            binding: Some(binding.clone()),
-            validate_only: context.dry_run(),
-            ..GrantRoleRequest::default()
-        };
+        let request =
+            GrantRoleRequest { binding: Some(binding.clone()), validate_only: context.dry_run(), ..Default::default() };
         match client.operators().grant_role(request).await {
             // A re-enrolled operator keeps its roles.
             Err(error) if error.reason() == Some(Reason::AlreadyExists) => {}
@@ -300,7 +297,7 @@ async fn find_existing_enrollment(
         return Ok(None);
     }
     let filter = format!("name = \"operators/{}\"", request.operator_id);
-    let page = client.operators().list(ListOperatorsRequest { filter, ..ListOperatorsRequest::default() }).await?;
+    let page = client.operators().list(ListOperatorsRequest { filter, ..Default::default() }).await?;
     let key = SpkiHash(crypto::hash::sha256(&request.spki)).to_hex();
     let is_current = |operator: &Operator| {
         let expires = operator.expire_time.as_ref().map(from_wire_time);
@@ -320,7 +317,7 @@ async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Resu
         revoke_secrets,
         name: operator_name(operator)?,
         validate_only: context.dry_run(),
-        ..RevokeOperatorRequest::default()
+        ..Default::default()
     };
     let operator: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
         let hint = format!("chancery auth operator suspend {operator}, to block the operator in the meantime");
@@ -335,7 +332,7 @@ async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
     let request = SuspendOperatorRequest {
         name: operator_name(operator)?,
         validate_only: context.dry_run(),
-        ..SuspendOperatorRequest::default()
+        ..Default::default()
     };
     let operator = context.client().await?.operators().suspend(request).await?;
     let end = full_time(operator.suspension_end_time.as_ref());
@@ -348,7 +345,7 @@ async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
     let request = ResumeOperatorRequest {
         name: operator_name(operator)?,
         validate_only: context.dry_run(),
-        ..ResumeOperatorRequest::default()
+        ..Default::default()
     };
     let operator = context.client().await?.operators().resume(request).await?;
     context.print_message_as(&operator, &format!("resumed {}", operator.name))
@@ -367,7 +364,7 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         name,
         ttl: ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
-        ..RenewOperatorRequest::default()
+        ..Default::default()
     };
     let renewed = client.operators().renew(request).await;
     let operator = renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;

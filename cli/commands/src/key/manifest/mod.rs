@@ -184,7 +184,7 @@ impl DeclaredKey {
             vault_name: self.vault_name.clone().unwrap_or_default(),
             derivation: self.derivation.map(Derivation::from).unwrap_or_default().into(),
             rotation_paused: self.rotation_paused.unwrap_or_default(),
-            ..CreateKeyRequest::default()
+            ..Default::default()
         })))
     }
 
@@ -262,7 +262,7 @@ impl DeclaredKey {
             update_mask: Some(FieldMask { paths: changes.paths }),
             // Send the etag that was read, so a concurrent change makes the update fail.
             etag: current.etag.clone(),
-            ..UpdateKeyRequest::default()
+            ..Default::default()
         };
         Ok(Some(Step::Update(Box::new(request), changes.list)))
     }

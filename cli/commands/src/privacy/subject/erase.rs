@@ -82,7 +82,7 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
         names: found.iter().map(|subject| subject.name.clone()).collect(),
         erase_now: !args.defer,
         validate_only: context.dry_run(),
-        ..EraseSubjectsRequest::default()
+        ..Default::default()
     };
     let erased = subjects.erase(request).await?.subjects;
     if context.dry_run() {

@@ -80,7 +80,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
             names: lookup(&subjects, context.parent(), batch).await?.into_iter().map(|subject| subject.name).collect(),
             recreate: args.recreate,
             validate_only: context.dry_run(),
-            ..CreateSubjectsRequest::default()
+            ..Default::default()
         };
         let response = subjects.create(request).await.map_err(|error| {
             let failure = Failure::from(error).hint_for(Reason::SubjectErased, "--recreate");

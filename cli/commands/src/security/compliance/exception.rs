@@ -78,7 +78,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         reason: args.reason,
         duration: Some(to_wire_duration(args.duration)),
         validate_only: context.dry_run(),
-        ..CreateExceptionRequest::default()
+        ..Default::default()
     };
     let exception = context.client().await?.compliance().create_exception(request).await?;
     let text = format!("created {}, which expires at {}", exception.name, full_time(exception.expire_time.as_ref()));

@@ -76,7 +76,7 @@ pub enum Step {
 impl Step {
     /// Returns a step that deletes the entry only if its etag is unchanged.
     pub fn delete(Entry { name, etag, .. }: Entry) -> Self {
-        Self::Delete(DeleteEntryRequest { name, etag, ..DeleteEntryRequest::default() })
+        Self::Delete(DeleteEntryRequest { name, etag, ..Default::default() })
     }
 }
 
@@ -184,7 +184,7 @@ impl DeclaredEntry {
             parent: format!("namespaces/{namespace}"),
             entry_id: name.to_string(),
             entry: Some(entry),
-            ..CreateEntryRequest::default()
+            ..Default::default()
         })))
     }
 
@@ -241,7 +241,7 @@ impl DeclaredEntry {
         let request = UpdateEntryRequest {
             entry: Some(desired),
             update_mask: Some(FieldMask { paths: changes.paths }),
-            ..UpdateEntryRequest::default()
+            ..Default::default()
         };
         Ok(Some(Step::Update(Box::new(request), changes.list)))
     }

@@ -14,13 +14,11 @@ use proto::compat::v1 as wire;
 use state::rows::{Mount, MountKind, MountSettings};
 use state::{Command, MountCommand, Reply, State};
 use types::limits::MOUNT_PATH_BYTES_MAX;
-use types::{Action, Millis, Reason, Refusal, ResourceKind};
+use types::{Millis, Reason, Refusal, ResourceKind};
 
 use crate::VaultFeature;
 
 impl Mutation<VaultFeature> for wire::CreateMountRequest {
-    const ACTION: Action = Action::CreateMount;
-    type Output = wire::Mount;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -44,8 +42,6 @@ impl Mutation<VaultFeature> for wire::CreateMountRequest {
 }
 
 impl Mutation<VaultFeature> for wire::UpdateMountRequest {
-    const ACTION: Action = Action::UpdateMount;
-    type Output = wire::Mount;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -77,8 +73,6 @@ impl Mutation<VaultFeature> for wire::UpdateMountRequest {
 }
 
 impl Mutation<VaultFeature> for wire::DeleteMountRequest {
-    const ACTION: Action = Action::DeleteMount;
-    type Output = wire::DeleteMountResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -97,9 +91,6 @@ impl Mutation<VaultFeature> for wire::DeleteMountRequest {
 }
 
 impl Query<VaultFeature> for wire::ListMountsRequest {
-    const ACTION: Action = Action::ListMounts;
-    type Output = wire::ListMountsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

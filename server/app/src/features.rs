@@ -56,9 +56,6 @@ mod tests {
                     is_unary && !WITHOUT_HTTP.contains(&name.as_str()),
                     "{name}: HTTP route"
                 );
-                let (request, response) = (operation.message_types)();
-                assert!(request.ends_with(&format!("::{}", rpc.input().name())), "{name} takes {request}");
-                assert!(response.ends_with(&format!("::{}", rpc.output().name())), "{name} returns {response}");
                 let is_mutation = Action::parse(&name).is_some_and(|action| action.kind() == ActionKind::Mutate);
                 assert!(!is_mutation || operation.is_forwarded() || WITHOUT_HTTP.contains(&name.as_str()), "{name}");
                 count += 1;

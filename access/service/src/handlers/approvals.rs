@@ -17,7 +17,7 @@ use kernel::wire::page;
 use proto::cluster::v1 as wire;
 use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::ApprovalKind;
-use types::{Action, Reason, Refusal, Revision};
+use types::{Reason, Refusal, Revision};
 
 use crate::AccessFeature;
 
@@ -30,8 +30,6 @@ fn rules(state: &State) -> wire::ApprovalRules {
 }
 
 impl Mutation<AccessFeature> for wire::ApproveRequest {
-    const ACTION: Action = Action::Approve;
-    type Output = wire::Approval;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -49,8 +47,6 @@ impl Mutation<AccessFeature> for wire::ApproveRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
-    const ACTION: Action = Action::DeleteApproval;
-    type Output = wire::DeleteApprovalResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -71,8 +67,6 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
 }
 
 impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
-    const ACTION: Action = Action::SetApprovalRules;
-    type Output = wire::ApprovalRules;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -110,9 +104,6 @@ impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRequest {
-    const ACTION: Action = Action::GetApproval;
-    type Output = wire::Approval;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -123,9 +114,6 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
 }
 
 impl Query<AccessFeature> for wire::ListApprovalsRequest {
-    const ACTION: Action = Action::ListApprovals;
-    type Output = wire::ListApprovalsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -151,9 +139,6 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRulesRequest {
-    const ACTION: Action = Action::GetApprovalRules;
-    type Output = wire::ApprovalRules;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -25,9 +25,6 @@ use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
 
 impl Query<AccessFeature> for wire::EvaluatePoliciesRequest {
-    const ACTION: Action = Action::EvaluatePolicies;
-    type Output = wire::EvaluatePoliciesResponse;
-
     fn trim(&mut self) {
         trim(&mut self.requests, BATCH_ITEMS_MAX);
         for request in &mut self.requests {

@@ -17,14 +17,12 @@ use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, GroupCommand, Reply, State, rows};
 use types::limits::GROUP_MEMBERS_MAX;
-use types::{Action, GroupName, Member, Principal, Reason, Refusal, ResourceKind};
+use types::{GroupName, Member, Principal, Reason, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
 
 impl Mutation<AccessFeature> for wire::CreateGroupRequest {
-    const ACTION: Action = Action::CreateGroup;
-    type Output = wire::Group;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -49,8 +47,6 @@ impl Mutation<AccessFeature> for wire::CreateGroupRequest {
 }
 
 impl Mutation<AccessFeature> for wire::UpdateGroupRequest {
-    const ACTION: Action = Action::UpdateGroup;
-    type Output = wire::Group;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -77,8 +73,6 @@ impl Mutation<AccessFeature> for wire::UpdateGroupRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteGroupRequest {
-    const ACTION: Action = Action::DeleteGroup;
-    type Output = wire::DeleteGroupResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -97,9 +91,6 @@ impl Mutation<AccessFeature> for wire::DeleteGroupRequest {
 }
 
 impl Query<AccessFeature> for wire::GetGroupRequest {
-    const ACTION: Action = Action::GetGroup;
-    type Output = wire::Group;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::group(&self.name).map(|name| target(&name))
     }
@@ -110,9 +101,6 @@ impl Query<AccessFeature> for wire::GetGroupRequest {
 }
 
 impl Query<AccessFeature> for wire::ListGroupsRequest {
-    const ACTION: Action = Action::ListGroups;
-    type Output = wire::ListGroupsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -16,14 +16,12 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use state::{Command, IdentityProviderCommand, Reply, State, rows};
-use types::{Action, IdentityProviderName, Reason, Refusal, ResourceKind, Scope, limits};
+use types::{IdentityProviderName, Reason, Refusal, ResourceKind, Scope, limits};
 
 use super::policies::unmatched_user_name;
 use crate::AccessFeature;
 
 impl Mutation<AccessFeature> for wire::SetIdentityProviderRequest {
-    const ACTION: Action = Action::SetIdentityProvider;
-    type Output = wire::IdentityProvider;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -63,8 +61,6 @@ impl Mutation<AccessFeature> for wire::SetIdentityProviderRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteIdentityProviderRequest {
-    const ACTION: Action = Action::DeleteIdentityProvider;
-    type Output = wire::DeleteIdentityProviderResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -86,9 +82,6 @@ impl Mutation<AccessFeature> for wire::DeleteIdentityProviderRequest {
 }
 
 impl Query<AccessFeature> for wire::ListIdentityProvidersRequest {
-    const ACTION: Action = Action::ListIdentityProviders;
-    type Output = wire::ListIdentityProvidersResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -20,7 +20,7 @@ use kernel::request_fields;
 use kernel::wire::time;
 use proto::access::v1 as wire;
 use state::{AccessTokenCommand, Command, Reply, State};
-use types::{Action, Millis, Reason, Refusal, RequestId, TokenId, limits};
+use types::{Millis, Reason, Refusal, RequestId, TokenId, limits};
 
 use super::tokens::{access_token_grant, derive_id, hash_to_id, parse_ttl, reveal, token_name};
 use crate::AccessFeature;
@@ -30,9 +30,6 @@ const RETRY_SECRET_BYTES_MIN: usize = 16;
 
 /// The leader creates the link, and the receiving node adds the URL of its console.
 impl CustomRequest<AccessFeature> for wire::CreateLoginLinkRequest {
-    const NAME: &'static str = Action::CreateLoginLink.as_str();
-    type Output = wire::CreateLoginLinkResponse;
-
     async fn handle(
         self,
         node: &Arc<Node>,
@@ -54,8 +51,6 @@ impl CustomRequest<AccessFeature> for wire::CreateLoginLinkRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateLoginLinkRequest {
-    const ACTION: Action = Action::CreateLoginLink;
-    type Output = wire::CreateLoginLinkResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -94,9 +89,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginLinkRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
-    const ACTION: Action = Action::RedeemLoginLink;
     const HAS_OWN_CREDENTIAL: bool = true;
-    type Output = wire::RedeemLoginLinkResponse;
     request_fields!(dry);
 
     /// Rejects an invalid or used code early, so that it causes no log entry and no audit record in the creator's name.

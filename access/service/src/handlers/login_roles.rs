@@ -23,7 +23,7 @@ use types::limits::{
     LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
     LOGIN_TTL_DEFAULT, SECRET_ID_BYTES_MIN,
 };
-use types::{Action, Authentication, LoginRoleName, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId};
+use types::{Authentication, LoginRoleName, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId};
 use zeroize::Zeroizing;
 
 use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
@@ -42,8 +42,6 @@ struct VerifiedLogin<'a> {
 }
 
 impl Mutation<AccessFeature> for wire::SetLoginRoleRequest {
-    const ACTION: Action = Action::SetLoginRole;
-    type Output = wire::LoginRole;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -64,8 +62,6 @@ impl Mutation<AccessFeature> for wire::SetLoginRoleRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteLoginRoleRequest {
-    const ACTION: Action = Action::DeleteLoginRole;
-    type Output = wire::DeleteLoginRoleResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -82,9 +78,6 @@ impl Mutation<AccessFeature> for wire::DeleteLoginRoleRequest {
 }
 
 impl Query<AccessFeature> for wire::ListLoginRolesRequest {
-    const ACTION: Action = Action::ListLoginRoles;
-    type Output = wire::ListLoginRolesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -102,8 +95,6 @@ impl Query<AccessFeature> for wire::ListLoginRolesRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
-    const ACTION: Action = Action::CreateLoginSecret;
-    type Output = wire::CreateLoginSecretResponse;
     request_fields!(dry);
 
     fn redacted(mut self) -> Self {
@@ -165,9 +156,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
 }
 
 impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
-    const ACTION: Action = Action::LoginWithRole;
     const HAS_OWN_CREDENTIAL: bool = true;
-    type Output = wire::LoginResponse;
     request_fields!(dry);
 
     /// Rejects an invalid login early, so that an unauthenticated client cannot cause a log entry.

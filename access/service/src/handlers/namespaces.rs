@@ -19,7 +19,7 @@ use kernel::wire::page;
 use kernel::wire::time::parse_duration;
 use proto::cluster::v1 as wire;
 use state::{Command, NamespaceCommand, Reply, State};
-use types::{Action, KeyId, NamespaceName, Refusal, ResourceKind};
+use types::{KeyId, NamespaceName, Refusal, ResourceKind};
 
 use crate::{AccessFeature, wire as cluster};
 
@@ -43,8 +43,6 @@ fn namespace_response_with_receipt(state: &State, ns: &NamespaceName) -> Result<
 }
 
 impl Mutation<AccessFeature> for wire::CreateNamespaceRequest {
-    const ACTION: Action = Action::CreateNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -80,8 +78,6 @@ fn parse_update(request: &wire::UpdateNamespaceRequest) -> Result<(NamespaceName
 }
 
 impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
-    const ACTION: Action = Action::UpdateNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -104,8 +100,6 @@ impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
 }
 
 impl Mutation<AccessFeature> for wire::ReleaseNamespaceRequest {
-    const ACTION: Action = Action::ReleaseNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -123,8 +117,6 @@ impl Mutation<AccessFeature> for wire::ReleaseNamespaceRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DestroyNamespaceRequest {
-    const ACTION: Action = Action::DestroyNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -156,8 +148,6 @@ impl Mutation<AccessFeature> for wire::DestroyNamespaceRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RestoreNamespaceRequest {
-    const ACTION: Action = Action::RestoreNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -175,9 +165,6 @@ impl Mutation<AccessFeature> for wire::RestoreNamespaceRequest {
 }
 
 impl Query<AccessFeature> for wire::GetNamespaceRequest {
-    const ACTION: Action = Action::GetNamespace;
-    type Output = wire::Namespace;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
@@ -188,9 +175,6 @@ impl Query<AccessFeature> for wire::GetNamespaceRequest {
 }
 
 impl Query<AccessFeature> for wire::ListNamespacesRequest {
-    const ACTION: Action = Action::ListNamespaces;
-    type Output = wire::ListNamespacesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -13,7 +13,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals};
 use proto::cluster::v1 as wire;
 use state::{Command, OperatorCommand, RemainingAccess, RemainingItem, Reply, State};
-use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind};
+use types::{OperatorName, Principal, Reason, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
@@ -28,8 +28,6 @@ fn parse_operator_name(text: &str) -> Result<OperatorName, Refusal> {
 }
 
 impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
-    const ACTION: Action = Action::EnrollOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -56,8 +54,6 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
-    const ACTION: Action = Action::RevokeOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -98,8 +94,6 @@ fn remaining_access(state: &State, name: &OperatorName, revoked_secret_count: u6
 }
 
 impl Mutation<AccessFeature> for wire::SuspendOperatorRequest {
-    const ACTION: Action = Action::SuspendOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -121,8 +115,6 @@ impl Mutation<AccessFeature> for wire::SuspendOperatorRequest {
 }
 
 impl Mutation<AccessFeature> for wire::ResumeOperatorRequest {
-    const ACTION: Action = Action::ResumeOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -144,8 +136,6 @@ impl Mutation<AccessFeature> for wire::ResumeOperatorRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
-    const ACTION: Action = Action::RenewOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -170,9 +160,6 @@ impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
 }
 
 impl Query<AccessFeature> for wire::ListOperatorsRequest {
-    const ACTION: Action = Action::ListOperators;
-    type Output = wire::ListOperatorsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

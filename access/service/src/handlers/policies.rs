@@ -19,7 +19,7 @@ use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
 use types::limits::POLICY_SET_FILES_MAX;
-use types::{Action, IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Revision, Scope};
+use types::{IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Revision, Scope};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -28,8 +28,6 @@ use crate::AccessFeature;
 const DIAGNOSTICS_SHOWN: usize = 3;
 
 impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
-    const ACTION: Action = Action::ApplyPolicies;
-    type Output = wire::ApplyPoliciesResponse;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -68,9 +66,6 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
 }
 
 impl Query<AccessFeature> for wire::ListPoliciesRequest {
-    const ACTION: Action = Action::ListPolicies;
-    type Output = wire::ListPoliciesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         parse_parent(&self.parent).map(target)
     }

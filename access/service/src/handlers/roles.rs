@@ -18,13 +18,11 @@ use policy::Settings;
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RoleCommand, State};
 use types::limits::BINDING_TTL_MAX;
-use types::{Action, Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
+use types::{Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
 
 use crate::{AccessFeature, wire as cluster};
 
 impl Mutation<AccessFeature> for wire::GrantRoleRequest {
-    const ACTION: Action = Action::GrantRole;
-    type Output = wire::Binding;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -58,8 +56,6 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
-    const ACTION: Action = Action::RevokeRole;
-    type Output = wire::RevokeRoleResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -82,9 +78,6 @@ impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
 }
 
 impl Query<AccessFeature> for wire::ListBindingsRequest {
-    const ACTION: Action = Action::ListBindings;
-    type Output = wire::ListBindingsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         match self.parent.as_str() {
             "" | "cluster" => Ok(Target::Cluster),

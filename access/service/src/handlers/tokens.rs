@@ -42,7 +42,6 @@ const OPENID_SCOPE: &str = "openid";
 /// Unauthenticated, because a client needs the response to obtain a credential. It contains nothing secret.
 impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
     const NAME: &'static str = "TokenService.GetLoginOptions";
-    type Output = wire::GetLoginOptionsResponse;
 
     async fn handle(
         self,
@@ -56,8 +55,6 @@ impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
 }
 
 impl Mutation<AccessFeature> for wire::LoginRequest {
-    const ACTION: Action = Action::Login;
-    type Output = wire::LoginResponse;
     request_fields!(dry);
 
     /// Rejects an invalid ID token early, so that an unauthenticated client cannot cause a log entry.
@@ -124,8 +121,6 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
 }
 
 impl Mutation<AccessFeature> for wire::LogoutRequest {
-    const ACTION: Action = Action::Logout;
-    type Output = wire::LogoutResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -151,8 +146,6 @@ impl Mutation<AccessFeature> for wire::LogoutRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
-    const ACTION: Action = Action::CreateAccessToken;
-    type Output = wire::CreateAccessTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -193,9 +186,6 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
 }
 
 impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
-    const ACTION: Action = Action::CreateAwsCredentials;
-    type Output = wire::AwsCredentials;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -244,8 +234,6 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
-    const ACTION: Action = Action::RenewAccessToken;
-    type Output = wire::AccessToken;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -264,8 +252,6 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
-    const ACTION: Action = Action::CreateScimToken;
-    type Output = wire::CreateScimTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -305,9 +291,6 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
 }
 
 impl Query<AccessFeature> for wire::ListAccessTokensRequest {
-    const ACTION: Action = Action::ListAccessTokens;
-    type Output = wire::ListAccessTokensResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -326,8 +309,6 @@ impl Query<AccessFeature> for wire::ListAccessTokensRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
-    const ACTION: Action = Action::RevokeAccessTokens;
-    type Output = wire::RevokeAccessTokensResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -14,13 +14,11 @@ use proto::audit::v1 as wire;
 use proto::member::v1::AuditRange;
 use state::rows::AuditLog;
 use state::{AuditCommand, Command, LostRange, Reply};
-use types::{Action, NodeId, Reason, Refusal};
+use types::{NodeId, Reason, Refusal};
 
 use crate::{AuditFeature, wire as audit};
 
 impl Mutation<AuditFeature> for wire::AcceptGapRequest {
-    const ACTION: Action = Action::AcceptGap;
-    type Output = wire::AcceptGapResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -14,7 +14,7 @@ use kernel::pipeline::relay::{RelayedQuery, SLOW_RELAY_TIMEOUT};
 use kernel::pipeline::target::Target;
 use kernel::wire::page;
 use proto::audit::v1 as wire;
-use types::{Action, NodeId, Reason, Refusal, limits};
+use types::{NodeId, Reason, Refusal, limits};
 
 use crate::{AuditFeature, wire as audit};
 
@@ -22,9 +22,7 @@ use crate::{AuditFeature, wire as audit};
 const CHUNK_BYTES: usize = limits::MESSAGE_BYTES_MAX / 2;
 
 impl Query<AuditFeature> for wire::GetHeadsRequest {
-    const ACTION: Action = Action::GetHead;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::GetHeadsResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -76,9 +74,7 @@ impl RelayedQuery<AuditFeature> for wire::ListRecordsRequest {
 }
 
 impl Query<AuditFeature> for wire::ListRecordsRequest {
-    const ACTION: Action = Action::ListRecords;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::ListRecordsResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -106,9 +102,7 @@ impl RelayedQuery<AuditFeature> for wire::ReadLeavesRequest {
 }
 
 impl Query<AuditFeature> for wire::ReadLeavesRequest {
-    const ACTION: Action = Action::ReadLeaves;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::ReadLeavesResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -153,9 +147,7 @@ impl RelayedQuery<AuditFeature> for wire::GetInclusionProofRequest {
 }
 
 impl Query<AuditFeature> for wire::GetInclusionProofRequest {
-    const ACTION: Action = Action::GetInclusionProof;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::InclusionProof;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -184,9 +176,7 @@ impl RelayedQuery<AuditFeature> for wire::GetConsistencyProofRequest {
 }
 
 impl Query<AuditFeature> for wire::GetConsistencyProofRequest {
-    const ACTION: Action = Action::GetConsistencyProof;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::ConsistencyProof;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

@@ -41,9 +41,7 @@ impl RelayedQuery<AuditFeature> for wire::SearchRequest {
 }
 
 impl Query<AuditFeature> for wire::SearchRequest {
-    const ACTION: Action = Action::SearchRecords;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::SearchResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         parse_target(&self.namespace)

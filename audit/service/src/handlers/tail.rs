@@ -15,13 +15,13 @@ use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::relay::RelayedStream;
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use proto::audit::v1 as wire;
+use proto::rpc::ServerStreaming;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Action, ClusterId, Generation, NodeId, Reason, Refusal, Time, limits};
+use types::{ClusterId, Generation, NodeId, Reason, Refusal, Time, limits};
 
 use super::search::{Filter, parse_target, search};
 use crate::{AuditFeature, wire as audit};
@@ -41,10 +41,8 @@ impl RelayedStream<AuditFeature> for wire::TailRequest {
     }
 }
 
-impl Query<AuditFeature> for wire::TailRequest {
-    const ACTION: Action = Action::TailRecords;
+impl Query<AuditFeature, ServerStreaming> for wire::TailRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = MessageStream<wire::TailResponse>;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         parse_target(&self.namespace)

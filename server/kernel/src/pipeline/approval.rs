@@ -89,8 +89,8 @@ pub async fn consume_approval<F: 'static, M: Mutation<F>>(
     unsealed: &UnsealedNode,
     message: M,
     caller: &Caller,
-) -> Result<M::Output, Refusal> {
-    Ok(execute_for_caller(node, unsealed, erase(message), caller).await?.decode()?.message)
+) -> Result<(), Refusal> {
+    execute_for_caller(node, unsealed, erase(message), caller).await.map(drop)
 }
 
 fn execute_for_caller<'a>(
@@ -107,8 +107,6 @@ fn execute_for_caller<'a>(
 }
 
 impl Mutation<()> for wire::CreateApprovalRequest {
-    const ACTION: Action = Action::CreateApproval;
-    type Output = wire::Approval;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -32,6 +32,7 @@ pub mod provider_jwts;
 pub mod pseudonym;
 pub mod query;
 pub mod relay;
+pub mod request;
 pub mod stream;
 pub mod target;
 mod tenant;

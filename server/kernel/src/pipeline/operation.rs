@@ -1,15 +1,15 @@
 //! API operations with their message types erased, so that every front end can call any of them with protobuf bytes.
 
-use std::any::type_name;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use prost::Message;
+use proto::rpc::{BidiStreaming, ServerStreaming};
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
-use types::{Reason, Refusal};
+use types::{Action, Reason, Refusal};
 
 use super::audit_scope::count_authn_failure;
 use super::authn::Credentials;
@@ -18,6 +18,7 @@ use super::mutation::erased::{AnyMutation, erase};
 use super::mutation::{Mutation, execution};
 use super::query::{AnyQuery, Query};
 use super::relay::{AnyRelayedQuery, RelayedQuery, RelayedStream};
+use super::request::ApiRequest;
 use super::stream::{MessageStream, StreamRequest};
 use super::{query, relay};
 use crate::common::trace::Span;
@@ -50,8 +51,6 @@ pub struct Operation {
     pub http: Option<&'static str>,
     /// See [`Operation::inline`].
     pub is_inline: bool,
-    /// The Rust names of the request and response types, which a test compares with the .proto files.
-    pub message_types: fn() -> (&'static str, &'static str),
 }
 
 /// How an operation enters the pipeline.
@@ -65,24 +64,21 @@ enum Handler {
 
 /// A request that does not fit [`Query`] or [`Mutation`] alone, usually because a sealed node must serve it. The
 /// handler is responsible for its own access control and audit record.
-pub trait CustomRequest<F>: Message + Default + 'static {
-    /// `Service.Method`.
-    const NAME: &'static str;
-    /// The response message.
-    type Output: Message;
+pub trait CustomRequest<F>: ApiRequest<Output: Message> + Message + Default + 'static {
+    /// `Service.Method`. Only an RPC without an action must set it.
+    const NAME: &'static str = Action::of_rpc(Self::PATH).as_str();
 
     /// Handles the request.
     fn handle(
         self,
         node: &Arc<Node>,
         context: RequestContext,
-    ) -> impl Future<Output = Result<Response<<Self as CustomRequest<F>>::Output>, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Response<Self::Output>, Refusal>> + Send;
 }
 
 impl Operation {
-    const fn new<Request, Output>(name: &'static str, handler: Handler) -> Self {
-        let message_types = || (type_name::<Request>(), type_name::<Output>());
-        Self { name, handler, mutation: None, relayed_stream: None, http: None, is_inline: false, message_types }
+    const fn new(name: &'static str, handler: Handler) -> Self {
+        Self { name, handler, mutation: None, relayed_stream: None, http: None, is_inline: false }
     }
 
     /// Serves the operation over HTTP. `binding` is `METHOD PATH [body=FIELD]`, with the path syntax of AIP-127. By
@@ -201,18 +197,18 @@ impl Operation {
 /// Declares a request that any node serves from its own state.
 pub const fn query<F: 'static, Q: Query<F, Output: Message> + Message + Default>() -> Operation {
     let handler = Handler::Query(|bytes| Ok(AnyQuery::unary(decode::<Q>(bytes)?)));
-    Operation::new::<Q, Q::Output>(Q::ACTION.as_str(), handler)
+    Operation::new(Q::ACTION.as_str(), handler)
 }
 
 /// Declares a request that changes state. Followers forward it to the leader.
 pub const fn mutation<F: 'static, M: Mutation<F>>() -> Operation {
-    Operation::new::<M, M::Output>(M::ACTION.as_str(), Handler::Mutation(decode_mutation::<F, M>)).forwards::<F, M>()
+    Operation::new(M::ACTION.as_str(), Handler::Mutation(decode_mutation::<F, M>)).forwards::<F, M>()
 }
 
 /// Declares a query that is relayed to a node that can serve it.
 pub const fn relayed<F: 'static, Q: RelayedQuery<F>>() -> Operation {
     let handler = Handler::Relayed(|bytes| Ok(AnyRelayedQuery::new(decode::<Q>(bytes)?)));
-    Operation::new::<Q, Q::Output>(Q::ACTION.as_str(), handler)
+    Operation::new(Q::ACTION.as_str(), handler)
 }
 
 /// Declares a [`CustomRequest`].
@@ -221,13 +217,13 @@ pub const fn custom<F: 'static, R: CustomRequest<F>>() -> Operation {
         let response = decode::<R>(bytes)?.handle(node, context);
         Ok(Box::pin(async { Ok(response.await?.map(|message| message.encode_to_vec())) }))
     };
-    Operation::new::<R, R::Output>(R::NAME, Handler::Custom(handler))
+    Operation::new(R::NAME, Handler::Custom(handler))
 }
 
 /// Declares a query with one request message and a stream of responses.
 pub const fn server_streaming<F: 'static, Q, Output>() -> Operation
 where
-    Q: Query<F, Output = MessageStream<Output>> + Message + Default,
+    Q: Query<F, ServerStreaming, Output = MessageStream<Output>> + Message + Default,
     Output: Message + 'static,
 {
     let handler: StreamHandler = |node, context, requests| {
@@ -236,17 +232,17 @@ where
             query::serve_streaming(node, context, AnyQuery::new(request, encode_all)).await
         })
     };
-    Operation::new::<Q, Output>(Q::ACTION.as_str(), Handler::Streaming(handler))
+    Operation::new(Q::ACTION.as_str(), Handler::Streaming(handler))
 }
 
 /// Like [`server_streaming`], for a query that is relayed to a node that can serve it.
 pub const fn relayed_streaming<F: 'static, Q, Output>() -> Operation
 where
-    Q: RelayedStream<F> + Query<F, Output = MessageStream<Output>>,
+    Q: RelayedStream<F> + Query<F, ServerStreaming, Output = MessageStream<Output>>,
     Output: Message + 'static,
 {
     let local: LocalStreamHandler = |node, context, request| {
-        Ok(query::serve_streaming(node, context, AnyQuery::new::<F, Q>(decode(request)?, encode_all)))
+        Ok(query::serve_streaming(node, context, AnyQuery::new::<F, _, Q>(decode(request)?, encode_all)))
     };
     let handler: StreamHandler = |node, context, requests| {
         Box::pin(async move {
@@ -258,7 +254,7 @@ where
             }
         })
     };
-    let operation = Operation::new::<Q, Output>(Q::ACTION.as_str(), Handler::Streaming(handler));
+    let operation = Operation::new(Q::ACTION.as_str(), Handler::Streaming(handler));
     Operation { relayed_stream: Some(local), ..operation }
 }
 
@@ -266,7 +262,7 @@ where
 pub const fn bidirectional<F: 'static, M, Output>() -> Operation
 where
     M: Message + Default + 'static,
-    StreamRequest<M>: Query<F, Output = MessageStream<Output>>,
+    StreamRequest<M>: Query<F, BidiStreaming, Output = MessageStream<Output>>,
     Output: Message + 'static,
 {
     let handler: StreamHandler = |node, context, requests| {
@@ -275,7 +271,7 @@ where
             query::serve_streaming(node, context, AnyQuery::new(request, encode_all)).await
         })
     };
-    Operation::new::<M, Output>(<StreamRequest<M>>::ACTION.as_str(), Handler::Streaming(handler))
+    Operation::new(<StreamRequest<M>>::ACTION.as_str(), Handler::Streaming(handler))
 }
 
 fn traced<'a, T: Send + 'a>(trace: Option<Span>, call: ResponseFuture<'a, T>) -> ResponseFuture<'a, T> {

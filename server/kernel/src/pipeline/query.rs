@@ -1,10 +1,12 @@
 //! Requests that do not change state: reads of the replicated state, and uses of keys and authorities under the lease.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use audit::{Detail, Tenant};
 use futures::future::BoxFuture;
 use prost::Message;
+use proto::rpc::Unary;
 use types::action::ActionKind;
 use types::budget::Disclosure;
 use types::{Action, Reason, Refusal};
@@ -20,6 +22,7 @@ use super::denied_versions::DeniedVersions;
 use super::freshness;
 use super::freshness::ReadOptions;
 use super::policy_time;
+use super::request::ApiRequest;
 use super::stream::MessageStream;
 use super::target::Target;
 use crate::common::clock::ClockReading;
@@ -61,9 +64,9 @@ pub enum Consistency {
 }
 
 /// A request that does not change state. `F` is the feature that handles it.
-pub trait Query<F>: Send + Sized + 'static {
+pub trait Query<F, Kind = Unary>: ApiRequest<Kind> + Send + Sized + 'static {
     /// The action that is authorized and written to the audit record.
-    const ACTION: Action;
+    const ACTION: Action = Action::of_rpc(Self::PATH);
     /// The consistency level. By default, reads are linearizable and key uses rely on the lease.
     const CONSISTENCY: Consistency = match Self::ACTION.kind() {
         ActionKind::Use => Consistency::Local,
@@ -74,8 +77,6 @@ pub trait Query<F>: Send + Sized + 'static {
     /// Whether [`Query::caller`] reads a credential from the message. A client without any credential must not be able
     /// to cause a linearizable read.
     const HAS_OWN_CREDENTIAL: bool = false;
-    /// The response message.
-    type Output: Send;
 
     /// Authenticates the caller. The default uses [`authenticate`].
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
@@ -158,9 +159,9 @@ impl AnyQuery<Vec<u8>> {
 }
 
 impl<T: 'static> AnyQuery<T> {
-    pub(super) fn new<F: 'static, Q: Query<F>>(mut query: Q, encode: fn(Q::Output) -> T) -> Self {
+    pub(super) fn new<F: 'static, K: 'static, Q: Query<F, K>>(mut query: Q, encode: fn(Q::Output) -> T) -> Self {
         query.trim();
-        let request = Box::new(TypedQuery { query, encode });
+        let request = Box::new(TypedQuery::<F, K, Q, T> { query, encode, feature: PhantomData });
         Self {
             action: Q::ACTION,
             consistency: Q::CONSISTENCY,
@@ -183,12 +184,13 @@ trait DynQuery<T>: Send {
     fn execute<'a>(self: Box<Self>, context: &'a QueryContext<'_>) -> BoxFuture<'a, Result<(T, Detail), Refusal>>;
 }
 
-struct TypedQuery<F, Q: Query<F>, T> {
+struct TypedQuery<F, K, Q: Query<F, K>, T> {
     query: Q,
     encode: fn(Q::Output) -> T,
+    feature: PhantomData<fn(F)>,
 }
 
-impl<F: 'static, Q: Query<F>, T: 'static> DynQuery<T> for TypedQuery<F, Q, T> {
+impl<F: 'static, K: 'static, Q: Query<F, K>, T: 'static> DynQuery<T> for TypedQuery<F, K, Q, T> {
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         self.query.caller(state, credentials)
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message;
 use proto::member::v1::ForwardResponse;
+use proto::rpc::ServerStreaming;
 use tonic::{Request, Status};
 use types::{Action, NodeId, Reason, Refusal};
 
@@ -48,7 +49,7 @@ pub trait RelayedQuery<F>: Query<F, Output: Message> + Message + Default {
 }
 
 /// Like [`RelayedQuery`], for a query with a stream of responses.
-pub trait RelayedStream<F>: Query<F> + Message + Default {
+pub trait RelayedStream<F>: Query<F, ServerStreaming> + Message + Default {
     /// Returns the other nodes that can serve the query, best first, or none if this node serves it.
     fn candidate_nodes(unsealed: &UnsealedNode) -> Vec<NodeId>;
 }

@@ -9,13 +9,11 @@ use kernel::request_fields;
 use proto::access::v1 as wire;
 use state::{Command, PostureCommand, Reply, State};
 use types::limits::{POSTURE_CHANGE_INTERVAL_MIN, POSTURE_REFRESH_INTERVAL_MIN};
-use types::{Action, Millis, Posture, PostureReport, Reason, Refusal};
+use types::{Millis, Posture, PostureReport, Reason, Refusal};
 
 use crate::AccessFeature;
 
 impl Mutation<AccessFeature> for wire::ReportPostureRequest {
-    const ACTION: Action = Action::ReportPosture;
-    type Output = wire::ReportPostureResponse;
     request_fields!();
 
     fn target(&self, caller: &Caller) -> Result<Target, Refusal> {

@@ -9,16 +9,14 @@ use kernel::pipeline::query::{Consistency, Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::wire::page;
 use proto::access::v1 as wire;
-use types::{Action, AgentName, NamespaceName, Refusal};
+use types::{AgentName, NamespaceName, Refusal};
 
 use crate::AccessFeature;
 use crate::mesh_agents::MeshAgents;
 
 impl Query<AccessFeature> for wire::GetPolicyStatusRequest {
-    const ACTION: Action = Action::GetPolicyStatus;
     /// Each node responds from its own state, which shows whether it is behind.
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::GetPolicyStatusResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

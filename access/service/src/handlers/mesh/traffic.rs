@@ -31,11 +31,9 @@ struct Accepted {
 }
 
 impl Query<AccessFeature> for wire::ReportTrafficRequest {
-    const ACTION: Action = Action::ReportTraffic;
     const CONSISTENCY: Consistency = Consistency::Local;
     /// A node without a lease may not know the newest entries, and would discard their records.
     const REQUIRES_LEASE: bool = true;
-    type Output = wire::ReportTrafficResponse;
 
     fn trim(&mut self) {
         trim(&mut self.records, TRAFFIC_RECORDS_MAX);

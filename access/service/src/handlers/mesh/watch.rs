@@ -11,15 +11,15 @@ use kernel::pipeline::agent_calls::calling_agent;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::watch_stream::{WatchCheck, watch_stream};
 use kernel::wire::time::{duration, parse_duration};
 use parking_lot::Mutex;
 use proto::access::v1 as wire;
+use proto::rpc::ServerStreaming;
 use state::{DeliveryDiff, MeshFeed, MeshSnapshot};
 use types::limits::WATCH_PART_BYTES;
-use types::{Action, AgentName, Millis, NamespaceName, Refusal, Revision};
+use types::{AgentName, Millis, NamespaceName, Refusal, Revision};
 
 use super::mesh_entries;
 use crate::AccessFeature;
@@ -29,12 +29,10 @@ use crate::metrics::AccessMetrics;
 /// The longest time between heartbeats for an agent that names none. Its `mesh.max_outage` may be as short as 3 s.
 const HEARTBEAT_INTERVAL_DEFAULT: Millis = Millis::from_secs(2);
 
-impl Query<AccessFeature> for wire::WatchMeshRequest {
-    const ACTION: Action = Action::WatchMesh;
+impl Query<AccessFeature, ServerStreaming> for wire::WatchMeshRequest {
     const CONSISTENCY: Consistency = Consistency::Local;
     /// A node without a lease would send nothing, so the agent must try another.
     const REQUIRES_LEASE: bool = true;
-    type Output = MessageStream<wire::WatchMeshResponse>;
 
     fn target(&self, _state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
         calling_agent(caller).map(Target::Agent)

@@ -15,7 +15,7 @@ use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, State};
 use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
-use types::{Action, IdentityProviderName, Reason, Refusal, RequestId, ResourceKind};
+use types::{IdentityProviderName, Reason, Refusal, RequestId, ResourceKind};
 
 use self::filter::{Kind, ScimFilter};
 use crate::AccessFeature;
@@ -26,8 +26,6 @@ const ALL_PROVIDERS: &str = "identityProviders/-";
 const MEMBERS_MAX: usize = SCIM_USERS_MAX as usize;
 
 impl Mutation<AccessFeature> for wire::PutUserRequest {
-    const ACTION: Action = Action::PutUser;
-    type Output = wire::ScimUser;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -61,8 +59,6 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteUserRequest {
-    const ACTION: Action = Action::DeleteUser;
-    type Output = wire::DeleteUserResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -84,9 +80,6 @@ impl Mutation<AccessFeature> for wire::DeleteUserRequest {
 }
 
 impl Query<AccessFeature> for wire::ListUsersRequest {
-    const ACTION: Action = Action::ListUsers;
-    type Output = wire::ListUsersResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         list_target(&self.parent)
     }
@@ -101,8 +94,6 @@ impl Query<AccessFeature> for wire::ListUsersRequest {
 }
 
 impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
-    const ACTION: Action = Action::PutScimGroup;
-    type Output = wire::ScimGroup;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -146,8 +137,6 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
-    const ACTION: Action = Action::DeleteScimGroup;
-    type Output = wire::DeleteScimGroupResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -169,9 +158,6 @@ impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
 }
 
 impl Query<AccessFeature> for wire::ListScimGroupsRequest {
-    const ACTION: Action = Action::ListScimGroups;
-    type Output = wire::ListScimGroupsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         list_target(&self.parent)
     }

@@ -15,14 +15,12 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, SignalCommand, State};
-use types::{Action, IdentityProviderName, Principal, Reason, Refusal, RiskLevel, Signals};
+use types::{IdentityProviderName, Principal, Reason, Refusal, RiskLevel, Signals};
 
 use crate::AccessFeature;
 use crate::security_event::verify_event;
 
 impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
-    const ACTION: Action = Action::ReceiveSecurityEvent;
-    type Output = wire::ReceiveSecurityEventResponse;
     request_fields!(dry);
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
@@ -58,8 +56,6 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
 }
 
 impl Mutation<AccessFeature> for wire::SetRiskRequest {
-    const ACTION: Action = Action::SetRisk;
-    type Output = wire::SignalRecord;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -79,9 +75,6 @@ impl Mutation<AccessFeature> for wire::SetRiskRequest {
 }
 
 impl Query<AccessFeature> for wire::ListSignalsRequest {
-    const ACTION: Action = Action::ListSignals;
-    type Output = wire::ListSignalsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -18,14 +18,12 @@ use proto::ca::v1 as wire;
 use state::rows::{AcmeKey, AcmeKeySettings};
 use state::{AcmeCommand, Command, Reply, State};
 use types::limits::{ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_DEFAULT};
-use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Refusal, ResourceKind};
+use types::{AcmeAccountId, AcmeKeyId, NamespaceName, Refusal, ResourceKind};
 
 use super::{certificate_settings, derive_id, key_secret, resources};
 use crate::CaFeature;
 
 impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
-    const ACTION: Action = Action::CreateAcmeKey;
-    type Output = wire::CreateAcmeKeyResponse;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -80,8 +78,6 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteAcmeKeyRequest {
-    const ACTION: Action = Action::DeleteAcmeKey;
-    type Output = wire::DeleteAcmeKeyResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -99,8 +95,6 @@ impl Mutation<CaFeature> for wire::DeleteAcmeKeyRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeactivateAcmeAccountRequest {
-    const ACTION: Action = Action::DeactivateAcmeAccount;
-    type Output = wire::AcmeAccount;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -123,9 +117,6 @@ impl Mutation<CaFeature> for wire::DeactivateAcmeAccountRequest {
 }
 
 impl Query<CaFeature> for wire::ListAcmeKeysRequest {
-    const ACTION: Action = Action::ListAcmeKeys;
-    type Output = wire::ListAcmeKeysResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
@@ -143,9 +134,6 @@ impl Query<CaFeature> for wire::ListAcmeKeysRequest {
 }
 
 impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
-    const ACTION: Action = Action::ListAcmeAccounts;
-    type Output = wire::ListAcmeAccountsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }

@@ -28,9 +28,7 @@ use crate::handlers::pki::{prepare_command, prepared_command};
 macro_rules! signed_mutations {
     ($($request:ident => $action:ident,)*) => {$(
         impl Mutation<CaFeature> for wire::$request {
-            const ACTION: Action = Action::$action;
             const HAS_OWN_CREDENTIAL: bool = true;
-            type Output = wire::AcmeResponse;
 
             fn caller_with_keyring(
                 &self,

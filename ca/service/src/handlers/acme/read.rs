@@ -8,7 +8,7 @@ use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::ca::v1 as wire;
-use types::{Action, Refusal};
+use types::Refusal;
 
 use super::changes::check_repeats_finalization;
 use super::request::{AcmeRequest, account_of, authenticate, cost, target};
@@ -16,9 +16,7 @@ use super::resources;
 use crate::CaFeature;
 
 impl Query<CaFeature> for wire::ReadAcmeResourceRequest {
-    const ACTION: Action = Action::ReadAcmeResource;
     const HAS_OWN_CREDENTIAL: bool = true;
-    type Output = wire::AcmeResponse;
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         authenticate(Self::ACTION, &self.url, &self.jws, None, state, credentials)

@@ -11,7 +11,6 @@ use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::watch_stream::watch_stream;
 use kernel::pipeline::{mutation, query};
@@ -19,8 +18,9 @@ use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
+use proto::rpc::ServerStreaming;
 use state::{AgentCommand, Command, Reply, State};
-use types::{Action, AgentName, Reason, Refusal, ResourceKind, limits};
+use types::{AgentName, Reason, Refusal, ResourceKind, limits};
 
 use crate::CaFeature;
 use crate::connected_agents::ConnectedAgents;
@@ -32,8 +32,6 @@ pub(super) fn agent_response(state: &State, name: &AgentName) -> Result<wire::Ag
 }
 
 impl Mutation<CaFeature> for wire::RedeemTokenRequest {
-    const ACTION: Action = Action::RedeemAgentToken;
-    type Output = wire::Agent;
     request_fields!();
 
     fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
@@ -67,8 +65,6 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
 }
 
 impl Mutation<CaFeature> for wire::RevokeAgentRequest {
-    const ACTION: Action = Action::RevokeAgent;
-    type Output = wire::Agent;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -88,8 +84,6 @@ impl Mutation<CaFeature> for wire::RevokeAgentRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteAgentRequest {
-    const ACTION: Action = Action::DeleteAgent;
-    type Output = wire::DeleteAgentResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -113,8 +107,6 @@ impl Mutation<CaFeature> for wire::DeleteAgentRequest {
 }
 
 impl Mutation<CaFeature> for wire::AckBundleRequest {
-    const ACTION: Action = Action::AckBundle;
-    type Output = wire::AckBundleResponse;
     request_fields!();
 
     fn target(&self, caller: &Caller) -> Result<Target, Refusal> {
@@ -153,9 +145,6 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
 }
 
 impl Query<CaFeature> for wire::ListAgentsRequest {
-    const ACTION: Action = Action::ListAgents;
-    type Output = wire::ListAgentsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -171,11 +160,9 @@ impl Query<CaFeature> for wire::ListAgentsRequest {
     }
 }
 
-impl Query<CaFeature> for wire::WatchRequest {
-    const ACTION: Action = Action::WatchAgent;
+impl Query<CaFeature, ServerStreaming> for wire::WatchRequest {
     /// Local, so that an agent can keep watching a node that has lost its quorum.
     const CONSISTENCY: query::Consistency = query::Consistency::Local;
-    type Output = MessageStream<wire::WatchResponse>;
 
     fn target(&self, _state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
         calling_agent(caller).map(Target::Agent)

@@ -15,14 +15,11 @@ use proto::ca::v1 as wire;
 use state::rows::ApiRoot;
 use state::{ApiTlsCommand, Command, Reply, State};
 use types::limits::API_NAMES_MAX;
-use types::{Action, Reason, Refusal, SpkiHash};
+use types::{Reason, Refusal, SpkiHash};
 
 use crate::CaFeature;
 
 impl Query<CaFeature> for wire::GetApiTlsRequest {
-    const ACTION: Action = Action::GetApiTls;
-    type Output = wire::ApiTls;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -33,8 +30,6 @@ impl Query<CaFeature> for wire::GetApiTlsRequest {
 }
 
 impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
-    const ACTION: Action = Action::PrepareApiRoot;
-    type Output = wire::ApiTls;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -52,8 +47,6 @@ impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
 }
 
 impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
-    const ACTION: Action = Action::ActivateApiRoot;
-    type Output = wire::ApiTls;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -74,8 +67,6 @@ impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
 }
 
 impl Mutation<CaFeature> for wire::SetApiNamesRequest {
-    const ACTION: Action = Action::SetApiNames;
-    type Output = wire::ApiTls;
     request_fields!(dry);
 
     fn trim(&mut self) {

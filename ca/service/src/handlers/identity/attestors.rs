@@ -21,7 +21,7 @@ use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
 use state::{AttestorCommand, Command, Reply, State, rows};
-use types::{Action, AttestorName, Reason, Refusal, ResourceKind, Time, limits};
+use types::{AttestorName, Reason, Refusal, ResourceKind, Time, limits};
 
 use super::agents::agent_response;
 use super::token_review;
@@ -119,8 +119,6 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
 }
 
 impl Mutation<CaFeature> for wire::SetAttestorRequest {
-    const ACTION: Action = Action::SetAttestor;
-    type Output = wire::Attestor;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -155,8 +153,6 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteAttestorRequest {
-    const ACTION: Action = Action::DeleteAttestor;
-    type Output = wire::DeleteAttestorResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -180,9 +176,6 @@ impl Mutation<CaFeature> for wire::DeleteAttestorRequest {
 }
 
 impl Query<CaFeature> for wire::ListAttestorsRequest {
-    const ACTION: Action = Action::ListAttestors;
-    type Output = wire::ListAttestorsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -252,8 +245,6 @@ struct VerifiedApplicant {
 }
 
 impl Mutation<CaFeature> for wire::AttestRequest {
-    const ACTION: Action = Action::Attest;
-    type Output = wire::Agent;
     request_fields!();
 
     /// Rejects invalid evidence early, so that an unauthenticated client cannot cause a log entry.

@@ -13,7 +13,7 @@ use kernel::request_fields;
 use kernel::wire::time::duration;
 use proto::ca::v1 as wire;
 use state::{AuthorityCommand, Command, Reply, State};
-use types::{Action, Reason, Refusal, ResourceKind};
+use types::{Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -47,9 +47,7 @@ pub(crate) fn bundle(state: &State) -> Result<wire::Bundle, Refusal> {
 }
 
 impl Query<CaFeature> for wire::GetBundleRequest {
-    const ACTION: Action = Action::GetBundle;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::Bundle;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -63,9 +61,7 @@ impl Query<CaFeature> for wire::GetBundleRequest {
 }
 
 impl Query<CaFeature> for wire::ListAuthoritiesRequest {
-    const ACTION: Action = Action::ListAuthorities;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::ListAuthoritiesResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -83,8 +79,6 @@ impl Query<CaFeature> for wire::ListAuthoritiesRequest {
 }
 
 impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
-    const ACTION: Action = Action::RotateAuthorities;
-    type Output = wire::RotateAuthoritiesResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -111,8 +105,6 @@ impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
 }
 
 impl Mutation<CaFeature> for wire::TaintAuthorityRequest {
-    const ACTION: Action = Action::TaintAuthority;
-    type Output = wire::Authority;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

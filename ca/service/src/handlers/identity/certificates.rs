@@ -19,7 +19,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::time::{parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use types::limits::{AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX, DNS_NAMES_MAX, SVID_TTL_DEFAULT};
-use types::{Action, NodeId, Profile, Reason, Refusal, ResourceKind};
+use types::{NodeId, Profile, Reason, Refusal, ResourceKind};
 
 use super::svid::{dns_suffixes, recheck_before_signing};
 use crate::CaFeature;
@@ -38,9 +38,6 @@ impl RelayedQuery<CaFeature> for wire::IssueCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::IssueCertificateRequest {
-    const ACTION: Action = Action::IssueCertificate;
-    type Output = wire::IssueCertificateResponse;
-
     fn trim(&mut self) {
         trim(&mut self.csr, CSR_BYTES_MAX);
         trim(&mut self.dns_names, DNS_NAMES_MAX);

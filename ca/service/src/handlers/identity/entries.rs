@@ -8,7 +8,6 @@ use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::reauthorize;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::watch_stream::{WatchCheck, watch_stream};
 use kernel::pipeline::{mutation, query};
@@ -17,9 +16,10 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use policy::Settings;
 use proto::ca::v1 as wire;
+use proto::rpc::ServerStreaming;
 use state::{Command, EntryBody, EntryCommand, Reply, State};
 use types::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
-use types::{Action, EntryName, NamespaceName, Reason, Refusal, ResourceKind};
+use types::{EntryName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -50,8 +50,6 @@ fn entry_settings(body: EntryBody) -> Settings {
 }
 
 impl Mutation<CaFeature> for wire::CreateEntryRequest {
-    const ACTION: Action = Action::CreateEntry;
-    type Output = wire::Entry;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -77,8 +75,6 @@ impl Mutation<CaFeature> for wire::CreateEntryRequest {
 }
 
 impl Mutation<CaFeature> for wire::UpdateEntryRequest {
-    const ACTION: Action = Action::UpdateEntry;
-    type Output = wire::Entry;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -105,8 +101,6 @@ impl Mutation<CaFeature> for wire::UpdateEntryRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteEntryRequest {
-    const ACTION: Action = Action::DeleteEntry;
-    type Output = wire::DeleteEntryResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -131,9 +125,6 @@ impl Mutation<CaFeature> for wire::DeleteEntryRequest {
 }
 
 impl Query<CaFeature> for wire::GetEntryRequest {
-    const ACTION: Action = Action::GetEntry;
-    type Output = wire::Entry;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::entry(&self.name).map(|(ns, entry)| Target::Entry(ns, entry))
     }
@@ -144,9 +135,6 @@ impl Query<CaFeature> for wire::GetEntryRequest {
 }
 
 impl Query<CaFeature> for wire::ListEntriesRequest {
-    const ACTION: Action = Action::ListEntries;
-    type Output = wire::ListEntriesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
@@ -163,10 +151,8 @@ impl Query<CaFeature> for wire::ListEntriesRequest {
     }
 }
 
-impl Query<CaFeature> for wire::WatchEntriesRequest {
-    const ACTION: Action = Action::WatchEntries;
+impl Query<CaFeature, ServerStreaming> for wire::WatchEntriesRequest {
     const CONSISTENCY: query::Consistency = query::Consistency::Local;
-    type Output = MessageStream<wire::WatchEntriesResponse>;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)

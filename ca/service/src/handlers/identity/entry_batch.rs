@@ -19,8 +19,6 @@ use crate::CaFeature;
 const FIELD_NAME_BYTES: usize = 160;
 
 impl Mutation<CaFeature> for wire::BatchWriteEntriesRequest {
-    const ACTION: Action = Action::BatchWriteEntries;
-    type Output = wire::BatchWriteEntriesResponse;
     request_fields!(dry);
 
     fn trim(&mut self) {

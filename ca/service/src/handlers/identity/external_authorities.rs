@@ -11,7 +11,7 @@ use kernel::request_fields;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{Command, ExternalAuthoritiesCommand, ExternalSource, Reply, State};
-use types::{Action, Reason, Refusal};
+use types::{Reason, Refusal};
 
 use crate::CaFeature;
 
@@ -35,9 +35,6 @@ fn to_wire(state: &State) -> wire::ExternalAuthorities {
 }
 
 impl Query<CaFeature> for wire::GetExternalAuthoritiesRequest {
-    const ACTION: Action = Action::GetExternalAuthorities;
-    type Output = wire::ExternalAuthorities;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -48,8 +45,6 @@ impl Query<CaFeature> for wire::GetExternalAuthoritiesRequest {
 }
 
 impl Mutation<CaFeature> for wire::SetExternalAuthoritiesRequest {
-    const ACTION: Action = Action::SetExternalAuthorities;
-    type Output = wire::ExternalAuthorities;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -71,8 +66,6 @@ impl Mutation<CaFeature> for wire::SetExternalAuthoritiesRequest {
 }
 
 impl Mutation<CaFeature> for wire::SyncExternalAuthoritiesRequest {
-    const ACTION: Action = Action::SyncExternalAuthorities;
-    type Output = wire::ExternalAuthorities;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -90,8 +83,6 @@ impl Mutation<CaFeature> for wire::SyncExternalAuthoritiesRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteExternalAuthoritiesRequest {
-    const ACTION: Action = Action::DeleteExternalAuthorities;
-    type Output = wire::DeleteExternalAuthoritiesResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -16,7 +16,7 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{Command, FederationCommand, Reply, State, rows};
-use types::{Action, Reason, Refusal, ResourceKind, SpiffeId, TrustDomain};
+use types::{Reason, Refusal, ResourceKind, SpiffeId, TrustDomain};
 
 use crate::CaFeature;
 use crate::wire::identity::parse_trust_domain;
@@ -73,8 +73,6 @@ fn endpoint(relationship: &wire::Relationship) -> Result<Option<Endpoint>, Refus
 }
 
 impl Mutation<CaFeature> for wire::SetRelationshipRequest {
-    const ACTION: Action = Action::SetRelationship;
-    type Output = wire::Relationship;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -100,8 +98,6 @@ impl Mutation<CaFeature> for wire::SetRelationshipRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteRelationshipRequest {
-    const ACTION: Action = Action::DeleteRelationship;
-    type Output = wire::DeleteRelationshipResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -123,9 +119,6 @@ impl Mutation<CaFeature> for wire::DeleteRelationshipRequest {
 }
 
 impl Query<CaFeature> for wire::ListRelationshipsRequest {
-    const ACTION: Action = Action::ListRelationships;
-    type Output = wire::ListRelationshipsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -14,7 +14,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{Command, Reply, RevocationAction, RevocationCommand};
-use types::{Action, Reason, Refusal, ResourceKind};
+use types::{Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -39,10 +39,8 @@ fn parse_subject(spiffe_id: &str, serial: &str) -> Result<RevocationTarget, Refu
 
 /// Implements `Mutation` for the quarantine, release and revoke requests.
 macro_rules! impl_revocation_mutation {
-    ($request:ty, $action:ident, $revocation_action:ident, $target:expr) => {
+    ($request:ty, $revocation_action:ident, $target:expr) => {
         impl Mutation<CaFeature> for $request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::Revocation;
             request_fields!(dry);
 
             fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -73,21 +71,18 @@ macro_rules! impl_revocation_mutation {
     };
 }
 
-impl_revocation_mutation!(wire::QuarantineIdentityRequest, QuarantineIdentity, Quarantine, |request: &Self| {
+impl_revocation_mutation!(wire::QuarantineIdentityRequest, Quarantine, |request: &Self| {
     parse_subject(&request.spiffe_id, "")
 });
-impl_revocation_mutation!(wire::ReleaseIdentityRequest, ReleaseIdentity, ReleaseQuarantine, |request: &Self| {
+impl_revocation_mutation!(wire::ReleaseIdentityRequest, ReleaseQuarantine, |request: &Self| {
     parse_subject(&request.spiffe_id, "")
 });
-impl_revocation_mutation!(wire::RevokeSvidsRequest, RevokeSvids, Revoke, |request: &Self| parse_subject(
+impl_revocation_mutation!(wire::RevokeSvidsRequest, Revoke, |request: &Self| parse_subject(
     &request.spiffe_id,
     &request.serial
 ));
 
 impl Query<CaFeature> for wire::ListRevocationsRequest {
-    const ACTION: Action = Action::ListRevocations;
-    type Output = wire::ListRevocationsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }

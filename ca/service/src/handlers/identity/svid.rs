@@ -28,7 +28,7 @@ use state::State;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
 use types::path_prefixes::is_under;
 use types::{
-    Action, AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, ResourceKind, Revision, SpkiHash,
+    AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, ResourceKind, Revision, SpkiHash,
     TrustDomain,
 };
 
@@ -71,9 +71,6 @@ pub(crate) fn dns_suffixes(state: &State, ns: &NamespaceName) -> Vec<DnsName> {
 }
 
 impl Query<CaFeature> for wire::IssueX509SvidRequest {
-    const ACTION: Action = Action::IssueSvid;
-    type Output = wire::IssueX509SvidResponse;
-
     fn trim(&mut self) {
         trim(&mut self.csr, CSR_BYTES_MAX);
     }
@@ -134,9 +131,6 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
 }
 
 impl Query<CaFeature> for wire::IssueJwtSvidRequest {
-    const ACTION: Action = Action::IssueJwtSvid;
-    type Output = wire::IssueJwtSvidResponse;
-
     fn trim(&mut self) {
         trim(&mut self.audience, AUDIENCES_MAX);
     }

@@ -21,15 +21,13 @@ use kernel::wire::time::parse_duration;
 use proto::ca::v1 as wire;
 use state::{CertificateCommand, Command, Page, Reply, SignedCertificate, State};
 use types::limits::CERTIFICATE_FILE_BYTES_MAX;
-use types::{Action, NamespaceName, Reason, Refusal, ResourceKind, Time};
+use types::{NamespaceName, Reason, Refusal, ResourceKind, Time};
 
 use super::{invalid, prepare_command, prepared_command};
 use crate::CaFeature;
 use crate::wire::pki::certificate_summary;
 
 impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
-    const ACTION: Action = Action::RevokeCertificate;
-    type Output = wire::Certificate;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -65,9 +63,6 @@ impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::GetCertificateRequest {
-    const ACTION: Action = Action::GetCertificate;
-    type Output = wire::Certificate;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::certificate(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
     }
@@ -79,9 +74,6 @@ impl Query<CaFeature> for wire::GetCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificatesRequest {
-    const ACTION: Action = Action::ListCertificates;
-    type Output = wire::ListCertificatesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }

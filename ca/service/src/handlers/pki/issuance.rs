@@ -40,9 +40,6 @@ const NAME_AUDIT_FIELDS: [&str; (CERTIFICATE_NAMES_MAX * 256).div_ceil(AUDIT_TEX
     ["names", "names_02", "names_03", "names_04"];
 
 impl CustomRequest<CaFeature> for wire::CreateCertificateRequest {
-    const NAME: &'static str = Action::CreateCertificate.as_str();
-    type Output = wire::Certificate;
-
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::Certificate>, Refusal> {
         if node.unsealed().is_ok_and(|unsealed| skips_inventory(&unsealed.state(), &self)) {
             query::serve::<CaFeature, _>(node, context, self).await
@@ -53,8 +50,6 @@ impl CustomRequest<CaFeature> for wire::CreateCertificateRequest {
 }
 
 impl Mutation<CaFeature> for wire::CreateCertificateRequest {
-    const ACTION: Action = Action::CreateCertificate;
-    type Output = wire::Certificate;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -114,10 +109,8 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::CreateCertificateRequest {
-    const ACTION: Action = Action::CreateCertificate;
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = true;
-    type Output = wire::Certificate;
 
     fn trim(&mut self) {
         trim_request(self);

@@ -24,7 +24,7 @@ use proto::ca::v1 as wire;
 use state::rows::{CertificateIssuer, CertificateIssuerKey, CertificateIssuerState, CertificateIssuerVersion};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATION_COST};
-use types::{Action, Millis, Reason, Refusal, Time};
+use types::{Millis, Reason, Refusal, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
 use super::{CommandBuilder, invalid, issuer_import, prepare_command, prepared_command};
@@ -32,8 +32,6 @@ use crate::CaFeature;
 use crate::wire::pki::parse_issuer_key_type;
 
 impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
-    const ACTION: Action = Action::CreateCertificateIssuer;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -70,8 +68,6 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
 }
 
 impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
-    const ACTION: Action = Action::RenewCertificateIssuer;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -97,8 +93,6 @@ impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
 }
 
 impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
-    const ACTION: Action = Action::ImportCertificateChain;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn trim(&mut self) {

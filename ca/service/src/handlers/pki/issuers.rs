@@ -15,7 +15,7 @@ use proto::ca::v1 as wire;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
-use types::{Action, CertificateIssuerName, Refusal, ResourceKind};
+use types::{CertificateIssuerName, Refusal, ResourceKind};
 
 use super::invalid;
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
@@ -25,8 +25,6 @@ use crate::{CaFeature, crls};
 const UPDATE_PATHS_MAX: usize = 2;
 
 impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
-    const ACTION: Action = Action::UpdateCertificateIssuer;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -65,8 +63,6 @@ impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteCertificateIssuerRequest {
-    const ACTION: Action = Action::DeleteCertificateIssuer;
-    type Output = wire::DeleteCertificateIssuerResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -85,9 +81,6 @@ impl Mutation<CaFeature> for wire::DeleteCertificateIssuerRequest {
 }
 
 impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
-    const ACTION: Action = Action::GetCertificateIssuer;
-    type Output = wire::CertificateIssuer;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }
@@ -98,9 +91,6 @@ impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
-    const ACTION: Action = Action::ListCertificateIssuers;
-    type Output = wire::ListCertificateIssuersResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -119,9 +109,6 @@ impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
 }
 
 impl Query<CaFeature> for wire::GetCrlRequest {
-    const ACTION: Action = Action::GetCrl;
-    type Output = wire::GetCrlResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }

@@ -14,15 +14,13 @@ use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{CertificateProfileCommand, Command, Reply, State};
 use types::limits::PROFILE_RULES_MAX;
-use types::{Action, CertificateProfileName, Refusal, ResourceKind};
+use types::{CertificateProfileName, Refusal, ResourceKind};
 
 use super::invalid;
 use crate::CaFeature;
 use crate::wire::pki;
 
 impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
-    const ACTION: Action = Action::SetCertificateProfile;
-    type Output = wire::PkiProfile;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -57,8 +55,6 @@ impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteCertificateProfileRequest {
-    const ACTION: Action = Action::DeleteCertificateProfile;
-    type Output = wire::DeleteCertificateProfileResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -77,9 +73,6 @@ impl Mutation<CaFeature> for wire::DeleteCertificateProfileRequest {
 }
 
 impl Query<CaFeature> for wire::GetCertificateProfileRequest {
-    const ACTION: Action = Action::GetCertificateProfile;
-    type Output = wire::PkiProfile;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::certificate_profile(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
     }
@@ -91,9 +84,6 @@ impl Query<CaFeature> for wire::GetCertificateProfileRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificateProfilesRequest {
-    const ACTION: Action = Action::ListCertificateProfiles;
-    type Output = wire::ListCertificateProfilesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }

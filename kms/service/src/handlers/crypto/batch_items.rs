@@ -154,16 +154,13 @@ pub(crate) fn verify_checksums<T: Checksummed>(items: Vec<T>) -> ItemResults<T> 
 /// and `does` performs the operation.
 macro_rules! batch {
     (
-        $action:ident($request:ident) -> $response:ident,
+        $request:ident -> $response:ident,
         $(needs |$needs_batch:ident, $needs_state:ident, $target:ident| $accesses:expr,)?
         $(discloses |$items_batch:ident, $items_state:ident, $items_target:ident| $plaintext_items:expr,)?
         lacks |$this:ident, $state:ident| $lacks:expr,
         does |$batch:ident, $context:ident, $items:ident| $work:expr
     ) => {
         impl Query<$crate::KmsFeature> for wire::$request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::$response;
-
             fn trim(&mut self) {
                 kernel::pipeline::query::trim(&mut self.items, types::limits::BATCH_ITEMS_MAX);
             }

@@ -520,9 +520,6 @@ pub(crate) fn ciphertext_target(
 }
 
 impl Query<KmsFeature> for wire::EncryptRequest {
-    const ACTION: Action = Action::Encrypt;
-    type Output = wire::EncryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -548,16 +545,13 @@ impl Query<KmsFeature> for wire::EncryptRequest {
 }
 
 batch! {
-    BatchEncrypt(BatchEncryptRequest) -> BatchEncryptResponse,
+    BatchEncryptRequest -> BatchEncryptResponse,
     needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
     does |batch, context, items| encrypt(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::DecryptRequest {
-    const ACTION: Action = Action::Decrypt;
-    type Output = wire::DecryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_named_version_missing(state, &self.name, &self.ciphertext)
     }
@@ -585,7 +579,7 @@ impl Query<KmsFeature> for wire::DecryptRequest {
 }
 
 batch! {
-    BatchDecrypt(BatchDecryptRequest) -> BatchDecryptResponse,
+    BatchDecryptRequest -> BatchDecryptResponse,
     needs |batch, _state, target| {
         let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
         Access::all_with_recipient(accesses, &batch.recipient_public_key)
@@ -601,9 +595,6 @@ batch! {
 }
 
 impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
-    const ACTION: Action = Action::GenerateDataKey;
-    type Output = wire::GenerateDataKeyResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -632,7 +623,7 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
 }
 
 batch! {
-    BatchGenerateDataKeys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse,
+    BatchGenerateDataKeysRequest -> BatchGenerateDataKeysResponse,
     needs |batch, _state, target| {
         let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
         Access::all_with_recipient(accesses, &batch.recipient_public_key)
@@ -690,9 +681,6 @@ fn moved_contexts<'a, I: Iterator<Item = (&'a ContextPairs, &'a ContextPairs)>>(
 }
 
 impl Query<KmsFeature> for wire::ReEncryptRequest {
-    const ACTION: Action = Action::ReEncrypt;
-    type Output = wire::ReEncryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_named_version_missing(state, &self.source_name, &self.ciphertext)
             || is_destination_missing(state, &self.parent, &self.destination_name)
@@ -730,7 +718,7 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
 }
 
 batch! {
-    BatchReEncrypt(BatchReEncryptRequest) -> BatchReEncryptResponse,
+    BatchReEncryptRequest -> BatchReEncryptResponse,
     needs |batch, state, target| {
         let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
         re_encrypt_accesses(state, target, &batch.destination_name, &contexts.collect::<Vec<_>>())

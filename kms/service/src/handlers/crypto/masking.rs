@@ -27,9 +27,6 @@ const PLACEHOLDER: &str = "[redacted]";
 const _: () = assert!(MASKING_VALUES_MAX <= AUDIT_TEXT_BYTES_MAX);
 
 impl Query<KmsFeature> for wire::MaskRequest {
-    const ACTION: Action = Action::Mask;
-    type Output = wire::MaskResponse;
-
     fn trim(&mut self) {
         trim(&mut self.values, MASKING_VALUES_MAX);
     }
@@ -58,9 +55,6 @@ impl Query<KmsFeature> for wire::MaskRequest {
 }
 
 impl Query<KmsFeature> for wire::UnmaskRequest {
-    const ACTION: Action = Action::Unmask;
-    type Output = wire::UnmaskResponse;
-
     fn trim(&mut self) {
         trim(&mut self.values, MASKING_VALUES_MAX);
     }
@@ -106,9 +100,6 @@ impl Query<KmsFeature> for wire::UnmaskRequest {
 }
 
 impl Query<KmsFeature> for wire::RemaskRequest {
-    const ACTION: Action = Action::Remask;
-    type Output = wire::RemaskResponse;
-
     fn trim(&mut self) {
         trim(&mut self.values, MASKING_VALUES_MAX);
     }

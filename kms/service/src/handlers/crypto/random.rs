@@ -8,14 +8,11 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
-use types::{Action, Reason, Refusal, ResourceKind, limits};
+use types::{Reason, Refusal, ResourceKind, limits};
 
 use crate::KmsFeature;
 
 impl Query<KmsFeature> for wire::GenerateRandomRequest {
-    const ACTION: Action = Action::GenerateRandom;
-    type Output = wire::GenerateRandomResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }

@@ -422,9 +422,6 @@ async fn asymmetric_decrypt(
 }
 
 impl Query<KmsFeature> for wire::SignRequest {
-    const ACTION: Action = Action::Sign;
-    type Output = wire::SignResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -442,15 +439,12 @@ impl Query<KmsFeature> for wire::SignRequest {
 }
 
 batch! {
-    BatchSign(BatchSignRequest) -> BatchSignResponse,
+    BatchSignRequest -> BatchSignResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
     does |batch, context, items| sign(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::VerifyRequest {
-    const ACTION: Action = Action::Verify;
-    type Output = wire::VerifyResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -469,15 +463,12 @@ impl Query<KmsFeature> for wire::VerifyRequest {
 }
 
 batch! {
-    BatchVerify(BatchVerifyRequest) -> BatchVerifyResponse,
+    BatchVerifyRequest -> BatchVerifyResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
     does |_batch, context, items| verify(context, items)
 }
 
 impl Query<KmsFeature> for wire::GenerateMacRequest {
-    const ACTION: Action = Action::GenerateMac;
-    type Output = wire::GenerateMacResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -495,15 +486,12 @@ impl Query<KmsFeature> for wire::GenerateMacRequest {
 }
 
 batch! {
-    BatchGenerateMacs(BatchGenerateMacsRequest) -> BatchGenerateMacsResponse,
+    BatchGenerateMacsRequest -> BatchGenerateMacsResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
     does |batch, context, items| generate_macs(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::VerifyMacRequest {
-    const ACTION: Action = Action::VerifyMac;
-    type Output = wire::VerifyMacResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -521,15 +509,12 @@ impl Query<KmsFeature> for wire::VerifyMacRequest {
 }
 
 batch! {
-    BatchVerifyMacs(BatchVerifyMacsRequest) -> BatchVerifyMacsResponse,
+    BatchVerifyMacsRequest -> BatchVerifyMacsResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
     does |_batch, context, items| verify_macs(context, items)
 }
 
 impl Query<KmsFeature> for wire::AsymmetricDecryptRequest {
-    const ACTION: Action = Action::AsymmetricDecrypt;
-    type Output = wire::AsymmetricDecryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -551,7 +536,7 @@ impl Query<KmsFeature> for wire::AsymmetricDecryptRequest {
 }
 
 batch! {
-    BatchAsymmetricDecrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse,
+    BatchAsymmetricDecryptRequest -> BatchAsymmetricDecryptResponse,
     needs |batch, _state, target| vec![Access::new(Self::ACTION, target).with_recipient(&batch.recipient_public_key)],
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
     does |batch, context, items| asymmetric_decrypt(context, Self::ACTION, &batch.recipient_public_key, items)

@@ -25,6 +25,7 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::stream::{MessageStream, StreamRequest};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use proto::rpc::BidiStreaming;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -327,10 +328,7 @@ fn start_detail(version: u32, pseudonym: Option<[u8; 32]>) -> Detail {
     pseudonym.into_iter().fold(detail, |detail, pseudonym| detail.with("context", DetailValue::Hmac(pseudonym)))
 }
 
-impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
-    const ACTION: Action = Action::EncryptStream;
-    type Output = MessageStream<wire::EncryptStreamResponse>;
-
+impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamRequest> {
     fn needs_newer_state(&self, state: &StateView) -> bool {
         let start = self.first.as_ref().ok().and_then(|first| first.start.as_ref());
         start.is_some_and(|start| is_key_missing(state, &start.name))
@@ -377,10 +375,7 @@ impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
     }
 }
 
-impl Query<KmsFeature> for StreamRequest<wire::DecryptStreamRequest> {
-    const ACTION: Action = Action::DecryptStream;
-    type Output = MessageStream<wire::DecryptStreamResponse>;
-
+impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamRequest> {
     fn needs_newer_state(&self, state: &StateView) -> bool {
         self.first.as_ref().is_ok_and(|first| is_version_missing(state, &first.ciphertext))
     }

@@ -15,7 +15,7 @@ use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::rows::Alias;
 use state::{AliasCommand, Command, Reply, State};
-use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
+use types::{AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::{KmsFeature, wire as kms};
 
@@ -45,8 +45,6 @@ fn parse_key_in_namespace(ns: &NamespaceName, full_name: &str) -> Result<KeyName
 }
 
 impl Mutation<KmsFeature> for wire::CreateAliasRequest {
-    const ACTION: Action = Action::CreateAlias;
-    type Output = wire::Alias;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -70,8 +68,6 @@ impl Mutation<KmsFeature> for wire::CreateAliasRequest {
 }
 
 impl Mutation<KmsFeature> for wire::UpdateAliasRequest {
-    const ACTION: Action = Action::UpdateAlias;
-    type Output = wire::Alias;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -94,8 +90,6 @@ impl Mutation<KmsFeature> for wire::UpdateAliasRequest {
 }
 
 impl Mutation<KmsFeature> for wire::DeleteAliasRequest {
-    const ACTION: Action = Action::DeleteAlias;
-    type Output = wire::DeleteAliasResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -118,9 +112,6 @@ impl Mutation<KmsFeature> for wire::DeleteAliasRequest {
 }
 
 impl Query<KmsFeature> for wire::GetAliasRequest {
-    const ACTION: Action = Action::GetAlias;
-    type Output = wire::Alias;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }
@@ -133,9 +124,6 @@ impl Query<KmsFeature> for wire::GetAliasRequest {
 }
 
 impl Query<KmsFeature> for wire::ListAliasesRequest {
-    const ACTION: Action = Action::ListAliases;
-    type Output = wire::ListAliasesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }

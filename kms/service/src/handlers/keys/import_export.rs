@@ -16,13 +16,12 @@ use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_t
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared, encode_for_approval};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared, encode_for_approval, ensure_request_id};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{approval, query};
 use kernel::request_fields;
-use proto::cluster::v1::Approval;
 use proto::kms::v1 as wire;
 use state::{ApprovalCommand, Command, KeyCommand, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
@@ -39,8 +38,6 @@ use crate::key_generation::next_version_command;
 use crate::{KmsFeature, wire as kms};
 
 impl Mutation<KmsFeature> for wire::ImportKeyRequest {
-    const ACTION: Action = Action::ImportKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn redacted(mut self) -> Self {
@@ -97,8 +94,6 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
-    const ACTION: Action = Action::ImportKeyVersion;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn redacted(mut self) -> Self {
@@ -267,9 +262,6 @@ fn check_wrapping_key(state: &State, namespace: &NamespaceName, imported: &wire:
 
 /// Runs as a query, and creates the approval if the export is refused for lack of one.
 impl CustomRequest<KmsFeature> for wire::ExportKeyVersionRequest {
-    const NAME: &'static str = Action::ExportKeyVersion.as_str();
-    type Output = wire::ExportKeyVersionResponse;
-
     async fn handle(
         self,
         node: &Arc<Node>,
@@ -285,9 +277,6 @@ impl CustomRequest<KmsFeature> for wire::ExportKeyVersionRequest {
 }
 
 impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
-    const ACTION: Action = Action::ExportKeyVersion;
-    type Output = wire::ExportKeyVersionResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -334,8 +323,6 @@ impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
 
 /// Consumes an export's approval. This is the only part of an export that changes state and runs on the leader.
 impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
-    const ACTION: Action = Action::ExportKeyVersion;
-    type Output = Approval;
     request_fields!();
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -352,11 +339,8 @@ impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
         Ok(Command::Approval(ApprovalCommand::Delete { approval, action: Action::ExportKeyVersion }))
     }
 
-    fn response(&self, _context: &MutationContext<'_>, reply: &Reply) -> Result<Approval, Refusal> {
-        match reply {
-            Reply::Approval(consumed) => Ok(Approval { name: approval_name(*consumed), ..Default::default() }),
-            _ => Err(Refusal::new(Reason::Internal, "the export did not consume an approval")),
-        }
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(Self::Output::default())
     }
 }
 
@@ -394,11 +378,15 @@ async fn consume_approval(
         }
         consumed => consumed,
     };
-    match consumed? {
+    if let Some(consumed) = consumed? {
+        return Ok(Some(approval_name(consumed)));
+    }
+    let mut request = request.clone();
+    ensure_request_id(&mut request.request_id);
+    approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await?;
+    match find_consumed_approval(&*context.unsealed.fresh_state().await?, principal, &request)? {
         Some(consumed) => Ok(Some(approval_name(consumed))),
-        None => Ok(Some(
-            approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await?.name,
-        )),
+        None => Err(Refusal::new(Reason::Internal, "the export did not consume an approval")),
     }
 }
 

@@ -19,8 +19,6 @@ use super::{check_key_etag, key_response, key_response_with_receipts, target};
 use crate::KmsFeature;
 
 impl Mutation<KmsFeature> for wire::DestroyKeyRequest {
-    const ACTION: Action = Action::DestroyKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -59,8 +57,6 @@ impl Mutation<KmsFeature> for wire::DestroyKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::RestoreKeyRequest {
-    const ACTION: Action = Action::RestoreKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -78,8 +74,6 @@ impl Mutation<KmsFeature> for wire::RestoreKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::ActivateKeyVersionRequest {
-    const ACTION: Action = Action::ActivateKeyVersion;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

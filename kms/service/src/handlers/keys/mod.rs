@@ -82,8 +82,6 @@ pub(crate) fn check_key_etag(state: &State, full_name: &str, etag: &str) -> Resu
 }
 
 impl Mutation<KmsFeature> for wire::CreateKeyRequest {
-    const ACTION: Action = Action::CreateKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -150,8 +148,6 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
-    const ACTION: Action = Action::UpdateKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -200,8 +196,6 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::RotateKeyRequest {
-    const ACTION: Action = Action::RotateKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -346,10 +340,8 @@ fn prepared_material(prepared: &Prepared) -> Option<&::kms::NewMaterial> {
 }
 
 macro_rules! set_enabled {
-    ($request:ty, $action:ident, $enabled:literal) => {
+    ($request:ty, $enabled:literal) => {
         impl Mutation<KmsFeature> for $request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::Key;
             request_fields!(dry);
 
             fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -369,13 +361,10 @@ macro_rules! set_enabled {
     };
 }
 
-set_enabled!(wire::EnableKeyRequest, EnableKey, true);
-set_enabled!(wire::DisableKeyRequest, DisableKey, false);
+set_enabled!(wire::EnableKeyRequest, true);
+set_enabled!(wire::DisableKeyRequest, false);
 
 impl Query<KmsFeature> for wire::GetKeyRequest {
-    const ACTION: Action = Action::GetKey;
-    type Output = wire::Key;
-
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Target::resolve_key(state, &self.name)
     }
@@ -387,9 +376,6 @@ impl Query<KmsFeature> for wire::GetKeyRequest {
 }
 
 impl Query<KmsFeature> for wire::GetPublicKeyRequest {
-    const ACTION: Action = Action::GetPublicKey;
-    type Output = wire::PublicKey;
-
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Target::resolve_key(state, &self.name)
     }
@@ -420,9 +406,6 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
 }
 
 impl Query<KmsFeature> for wire::ListKeysRequest {
-    const ACTION: Action = Action::ListKeys;
-    type Output = wire::ListKeysResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
@@ -440,9 +423,6 @@ impl Query<KmsFeature> for wire::ListKeysRequest {
 }
 
 impl Query<KmsFeature> for wire::ListKeyVersionsRequest {
-    const ACTION: Action = Action::ListKeyVersions;
-    type Output = wire::ListKeyVersionsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.parent)
     }

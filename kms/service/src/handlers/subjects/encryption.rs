@@ -19,7 +19,7 @@ use prost::Message as _;
 use proto::kms::v1 as wire;
 use state::{Command, Entry, State, SubjectCommand};
 use types::limits::BATCH_ITEMS_MAX;
-use types::{Action, Reason, Refusal, SubjectHash};
+use types::{Reason, Refusal, SubjectHash};
 
 use super::keys::SubjectKeys;
 use super::namespace_target;
@@ -40,9 +40,6 @@ struct Item<T> {
 type Output<T> = (T, BatchItem);
 
 impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
-    const ACTION: Action = Action::EncryptForSubject;
-    type Output = wire::EncryptForSubjectResponse;
-
     fn trim(&mut self) {
         trim(&mut self.items, BATCH_ITEMS_MAX);
     }
@@ -105,9 +102,6 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
 }
 
 impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
-    const ACTION: Action = Action::DecryptForSubject;
-    type Output = wire::DecryptForSubjectResponse;
-
     fn trim(&mut self) {
         trim(&mut self.items, BATCH_ITEMS_MAX);
     }

@@ -13,14 +13,12 @@ use kernel::wire::{page, time};
 use proto::kms::v1 as wire;
 use state::rows::Hold;
 use state::{Command, HoldCommand, Reply};
-use types::{Action, HoldName, NamespaceName, Refusal, ResourceKind};
+use types::{HoldName, NamespaceName, Refusal, ResourceKind};
 
 use super::{hold_name, namespace_target, parse_subject_in, subject_name};
 use crate::KmsFeature;
 
 impl Mutation<KmsFeature> for wire::CreateHoldRequest {
-    const ACTION: Action = Action::CreateHold;
-    type Output = wire::Hold;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -42,8 +40,6 @@ impl Mutation<KmsFeature> for wire::CreateHoldRequest {
 }
 
 impl Mutation<KmsFeature> for wire::DeleteHoldRequest {
-    const ACTION: Action = Action::DeleteHold;
-    type Output = wire::DeleteHoldResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -61,9 +57,6 @@ impl Mutation<KmsFeature> for wire::DeleteHoldRequest {
 }
 
 impl Query<KmsFeature> for wire::ListHoldsRequest {
-    const ACTION: Action = Action::ListHolds;
-    type Output = wire::ListHoldsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         namespace_target(&self.parent)
     }

@@ -14,16 +14,13 @@ use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::{Command, Reply, State, SubjectCommand};
 use types::limits::{BATCH_ITEMS_MAX, SUBJECTS_QUOTA_DEFAULT};
-use types::{Action, NamespaceName, Refusal, ResourceKind, SubjectHash};
+use types::{NamespaceName, Refusal, ResourceKind, SubjectHash};
 
 use super::keys::SubjectKeys;
 use super::{SubjectFormatter, check_item_count, namespace_target, parse_subject_in};
 use crate::KmsFeature;
 
 impl Query<KmsFeature> for wire::LookupSubjectsRequest {
-    const ACTION: Action = Action::LookupSubjects;
-    type Output = wire::LookupSubjectsResponse;
-
     fn trim(&mut self) {
         trim(&mut self.subject_ids, BATCH_ITEMS_MAX);
     }
@@ -48,9 +45,6 @@ impl Query<KmsFeature> for wire::LookupSubjectsRequest {
 }
 
 impl Query<KmsFeature> for wire::ListSubjectsRequest {
-    const ACTION: Action = Action::ListSubjects;
-    type Output = wire::ListSubjectsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         namespace_target(&self.parent)
     }
@@ -77,8 +71,6 @@ impl Query<KmsFeature> for wire::ListSubjectsRequest {
 }
 
 impl Mutation<KmsFeature> for wire::CreateSubjectsRequest {
-    const ACTION: Action = Action::CreateSubjects;
-    type Output = wire::CreateSubjectsResponse;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -105,8 +97,6 @@ impl Mutation<KmsFeature> for wire::CreateSubjectsRequest {
 }
 
 impl Mutation<KmsFeature> for wire::EraseSubjectsRequest {
-    const ACTION: Action = Action::EraseSubjects;
-    type Output = wire::EraseSubjectsResponse;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -132,8 +122,6 @@ impl Mutation<KmsFeature> for wire::EraseSubjectsRequest {
 }
 
 impl Mutation<KmsFeature> for wire::PurgeSubjectsRequest {
-    const ACTION: Action = Action::PurgeSubjects;
-    type Output = wire::PurgeSubjectsResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -35,9 +35,6 @@ impl RelayedQuery<KmsFeature> for wire::GetErasureReceiptRequest {
 }
 
 impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
-    const ACTION: Action = Action::GetErasureReceipt;
-    type Output = wire::GetErasureReceiptResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::subject(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
     }

@@ -13,15 +13,13 @@ use proto::compliance::v1 as wire;
 use state::rows::{Authored, ComplianceException};
 use state::{Command, ComplianceCommand, Reply, State};
 use types::limits::EXCEPTION_DURATION_MAX;
-use types::{Action, CheckName, ExceptionName, Millis, Refusal, ResourceKind};
+use types::{CheckName, ExceptionName, Millis, Refusal, ResourceKind};
 
 use super::status::find_check;
 use crate::SecurityFeature;
 use crate::handlers::security::detection::{invalid, page_by_name};
 
 impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
-    const ACTION: Action = Action::CreateException;
-    type Output = wire::Exception;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -59,8 +57,6 @@ impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteExceptionRequest {
-    const ACTION: Action = Action::DeleteException;
-    type Output = wire::DeleteExceptionResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -77,9 +73,6 @@ impl Mutation<SecurityFeature> for wire::DeleteExceptionRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListExceptionsRequest {
-    const ACTION: Action = Action::ListExceptions;
-    type Output = wire::ListExceptionsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

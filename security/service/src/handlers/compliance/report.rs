@@ -14,9 +14,9 @@ use kernel::node::{audit_placement, audit_signer};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::relay::RelayedStream;
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use proto::compliance::v1::{GenerateComplianceReportRequest, GenerateComplianceReportResponse as Chunk};
+use proto::rpc::ServerStreaming;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -37,10 +37,7 @@ impl RelayedStream<SecurityFeature> for GenerateComplianceReportRequest {
     }
 }
 
-impl Query<SecurityFeature> for GenerateComplianceReportRequest {
-    const ACTION: Action = Action::GenerateComplianceReport;
-    type Output = MessageStream<Chunk>;
-
+impl Query<SecurityFeature, ServerStreaming> for GenerateComplianceReportRequest {
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

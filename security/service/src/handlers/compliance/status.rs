@@ -12,7 +12,7 @@ use kernel::pipeline::relay::{RelayedQuery, SLOW_RELAY_TIMEOUT};
 use kernel::pipeline::target::Target;
 use kernel::wire::time::timestamp;
 use proto::compliance::v1 as wire;
-use types::{Action, NodeId, Refusal};
+use types::{NodeId, Refusal};
 
 use crate::SecurityFeature;
 use crate::assessment::assess;
@@ -31,9 +31,6 @@ impl RelayedQuery<SecurityFeature> for wire::GetComplianceStatusRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetComplianceStatusRequest {
-    const ACTION: Action = Action::GetComplianceStatus;
-    type Output = wire::ComplianceStatus;
-
     fn trim(&mut self) {
         trim(&mut self.checks, Check::all().count());
     }

@@ -11,7 +11,7 @@ use kernel::wire::budget::budget;
 use kernel::wire::time::duration;
 use proto::security::v1 as wire;
 use types::limits::{BUDGET_PERIOD_MIN, USAGE_LIMIT_MAX};
-use types::{Action, Budget, Millis, NodeId, Refusal, ResourceKind};
+use types::{Budget, Millis, NodeId, Refusal, ResourceKind};
 
 use crate::SecurityFeature;
 use crate::detection::lookups::Lookups;
@@ -29,9 +29,6 @@ impl RelayedQuery<SecurityFeature> for wire::GetBudgetSuggestionRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetBudgetSuggestionRequest {
-    const ACTION: Action = Action::GetBudgetSuggestion;
-    type Output = wire::BudgetSuggestion;
-
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Target::resolve_key(state, &self.name)
     }

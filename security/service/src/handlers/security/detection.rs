@@ -20,14 +20,12 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Page, Reply, State};
 use types::detection::{Window, WindowKind};
-use types::{Action, IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, ResourceKind, WindowName};
+use types::{IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, ResourceKind, WindowName};
 
 use super::rules::existing_rule;
 use crate::SecurityFeature;
 
 impl Mutation<SecurityFeature> for wire::SetIndicatorListRequest {
-    const ACTION: Action = Action::SetIndicatorList;
-    type Output = wire::IndicatorList;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -52,8 +50,6 @@ impl Mutation<SecurityFeature> for wire::SetIndicatorListRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteIndicatorListRequest {
-    const ACTION: Action = Action::DeleteIndicatorList;
-    type Output = wire::DeleteIndicatorListResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -70,9 +66,6 @@ impl Mutation<SecurityFeature> for wire::DeleteIndicatorListRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListIndicatorListsRequest {
-    const ACTION: Action = Action::ListIndicatorLists;
-    type Output = wire::ListIndicatorListsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -88,8 +81,6 @@ impl Query<SecurityFeature> for wire::ListIndicatorListsRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::CreateCanaryRequest {
-    const ACTION: Action = Action::CreateCanary;
-    type Output = wire::Canary;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -110,8 +101,6 @@ impl Mutation<SecurityFeature> for wire::CreateCanaryRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteCanaryRequest {
-    const ACTION: Action = Action::DeleteCanary;
-    type Output = wire::DeleteCanaryResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -129,9 +118,6 @@ impl Mutation<SecurityFeature> for wire::DeleteCanaryRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListCanariesRequest {
-    const ACTION: Action = Action::ListCanaries;
-    type Output = wire::ListCanariesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(canaries_target())
     }
@@ -147,8 +133,6 @@ impl Query<SecurityFeature> for wire::ListCanariesRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
-    const ACTION: Action = Action::CreateWindow;
-    type Output = wire::Window;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -170,8 +154,6 @@ impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteWindowRequest {
-    const ACTION: Action = Action::DeleteWindow;
-    type Output = wire::DeleteWindowResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -188,9 +170,6 @@ impl Mutation<SecurityFeature> for wire::DeleteWindowRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListWindowsRequest {
-    const ACTION: Action = Action::ListWindows;
-    type Output = wire::ListWindowsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -15,16 +15,13 @@ use proto::security::v1 as wire;
 use state::rows::Finding;
 use state::{Command, FindingCommand, FindingId, Page, Reply, State};
 use types::detection::{Evidence, EvidenceSource, Verdict};
-use types::{Action, NamespaceName, Refusal, ResourceKind, Scope};
+use types::{NamespaceName, Refusal, ResourceKind, Scope};
 
 use super::detection::invalid;
 use super::responses;
 use crate::SecurityFeature;
 
 impl Query<SecurityFeature> for wire::ListFindingsRequest {
-    const ACTION: Action = Action::ListFindings;
-    type Output = wire::ListFindingsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         if self.parent.is_empty() {
             return Ok(Target::Cluster);
@@ -53,9 +50,6 @@ impl Query<SecurityFeature> for wire::ListFindingsRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetFindingRequest {
-    const ACTION: Action = Action::GetFinding;
-    type Output = wire::Finding;
-
     /// A caller with a cluster-wide role is authorized for the cluster, so that a namespace's policies cannot hide its
     /// findings from an admin. `denial` gives the same error for both targets.
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
@@ -79,8 +73,6 @@ impl Query<SecurityFeature> for wire::GetFindingRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::ResolveFindingRequest {
-    const ACTION: Action = Action::ResolveFinding;
-    type Output = wire::Finding;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

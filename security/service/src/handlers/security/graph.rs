@@ -14,7 +14,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::State;
-use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
+use types::{NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
 use super::status::leader_progress;
 use crate::SecurityFeature;
@@ -35,9 +35,6 @@ impl RelayedQuery<SecurityFeature> for wire::GetServiceGraphRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
-    const ACTION: Action = Action::GetServiceGraph;
-    type Output = wire::ServiceGraph;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         if self.parent.is_empty() {
             return Ok(Target::Cluster);

@@ -14,15 +14,12 @@ use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::rows::{Finding, Response, ResponseState};
 use state::{Command, FindingId, Page, Reply, ResponseCommand, State};
-use types::{Action, NamespaceName, Reason, Refusal, ResourceKind};
+use types::{NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::findings::source_name;
 use crate::SecurityFeature;
 
 impl Query<SecurityFeature> for wire::ListResponsesRequest {
-    const ACTION: Action = Action::ListResponses;
-    type Output = wire::ListResponsesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         if self.parent.is_empty() {
             return Ok(Target::Cluster);
@@ -46,8 +43,6 @@ impl Query<SecurityFeature> for wire::ListResponsesRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::UndoResponseRequest {
-    const ACTION: Action = Action::UndoResponse;
-    type Output = wire::Response;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

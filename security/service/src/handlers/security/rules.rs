@@ -20,7 +20,7 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Reply, State};
 use types::limits::{RULE_BYTES_MAX, RULES_MAX};
-use types::{Action, Reason, Refusal, ResourceKind, RuleName};
+use types::{Reason, Refusal, ResourceKind, RuleName};
 
 use super::detection::{invalid, page_by_name};
 use crate::SecurityFeature;
@@ -33,8 +33,6 @@ static SHIPPED: LazyLock<Vec<RuleInfo>> = LazyLock::new(detect::rules::catalog);
 static VALIDATIONS: Mutex<Validations> = Mutex::new(BTreeMap::new());
 
 impl Mutation<SecurityFeature> for wire::SetRuleRequest {
-    const ACTION: Action = Action::SetRule;
-    type Output = wire::Rule;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -60,8 +58,6 @@ impl Mutation<SecurityFeature> for wire::SetRuleRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteRuleRequest {
-    const ACTION: Action = Action::DeleteRule;
-    type Output = wire::DeleteRuleResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -82,9 +78,6 @@ impl Mutation<SecurityFeature> for wire::DeleteRuleRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListRulesRequest {
-    const ACTION: Action = Action::ListRules;
-    type Output = wire::ListRulesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

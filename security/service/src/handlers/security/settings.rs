@@ -13,17 +13,14 @@ use kernel::request_fields;
 use kernel::wire::time::{duration, parse_duration};
 use proto::security::v1 as wire;
 use state::{Command, DetectionCommand, Reply, State};
+use types::Refusal;
 use types::detection::ResponseMode;
-use types::{Action, Refusal};
 
 use super::detection::invalid;
 use super::rules::{existing_rule, rule_name};
 use crate::SecurityFeature;
 
 impl Query<SecurityFeature> for wire::GetSecuritySettingsRequest {
-    const ACTION: Action = Action::GetSecuritySettings;
-    type Output = wire::SecuritySettings;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(target())
     }
@@ -34,8 +31,6 @@ impl Query<SecurityFeature> for wire::GetSecuritySettingsRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::UpdateSecuritySettingsRequest {
-    const ACTION: Action = Action::UpdateSecuritySettings;
-    type Output = wire::SecuritySettings;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

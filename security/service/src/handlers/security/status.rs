@@ -7,7 +7,7 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::relay::RelayedQuery;
 use kernel::pipeline::target::Target;
 use proto::security::v1 as wire;
-use types::{Action, NodeId, Refusal};
+use types::{NodeId, Refusal};
 
 use crate::SecurityFeature;
 use crate::detection::{Detection, Progress, status};
@@ -21,9 +21,6 @@ impl RelayedQuery<SecurityFeature> for wire::GetSecurityStatusRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetSecurityStatusRequest {
-    const ACTION: Action = Action::GetSecurityStatus;
-    type Output = wire::SecurityStatus;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -9,11 +9,11 @@ use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query;
 use kernel::pipeline::query::{Consistency, Query};
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
+use proto::rpc::ServerStreaming;
 use state::Page;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -30,13 +30,11 @@ const CHUNK_BYTES: usize = 256 * 1_024;
 /// Maximum number of chunks buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
-impl Query<ClusterFeature> for wire::CreateBackupRequest {
-    const ACTION: Action = Action::CreateBackup;
+impl Query<ClusterFeature, ServerStreaming> for wire::CreateBackupRequest {
     // Read local state, because a backup matters most on a surviving node that has no quorum and thus no lease. This is
     // safe because the backup is encrypted.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-    type Output = MessageStream<wire::CreateBackupResponse>;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -139,9 +137,7 @@ impl Write for ChunkWriter {
 }
 
 impl Query<ClusterFeature> for wire::ListBackupsRequest {
-    const ACTION: Action = Action::ListBackups;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::ListBackupsResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

@@ -7,16 +7,13 @@ use kernel::pipeline::context::{RequestContext, Response};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::run_to_completion;
 use proto::cluster::v1 as wire;
-use types::{Action, Reason, Refusal, SpkiHash};
+use types::{Reason, Refusal, SpkiHash};
 
 use crate::lifecycle::init;
 use crate::{ClusterFeature, trust_document};
 
 /// Available only on the admin socket, whose file mode controls access.
 impl CustomRequest<ClusterFeature> for wire::InitRequest {
-    const NAME: &'static str = Action::Init.as_str();
-    type Output = wire::InitResponse;
-
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::InitResponse>, Refusal> {
         if !context.is_local() {
             let text = "a cluster can only be initialized through its first node's admin socket: run `chancery init` on that host";
@@ -33,7 +30,6 @@ impl CustomRequest<ClusterFeature> for wire::InitRequest {
 /// trust.
 impl CustomRequest<ClusterFeature> for wire::GetTrustDocumentRequest {
     const NAME: &'static str = "ClusterService.GetTrustDocument";
-    type Output = wire::TrustDocument;
 
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::TrustDocument>, Refusal> {
         let pin = match self.cluster_key_hash.as_str() {

@@ -13,14 +13,11 @@ use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
 use state::rows::Token;
 use state::{Command, JoinKind, JoinTokenCommand, Reply, SealKind, State};
-use types::{Action, Reason, Refusal, TokenId};
+use types::{Reason, Refusal, TokenId};
 
 use crate::ClusterFeature;
 
 impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
-    const ACTION: Action = Action::ListJoinTokens;
-    type Output = wire::ListJoinTokensResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -41,8 +38,6 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::RevokeJoinTokenRequest {
-    const ACTION: Action = Action::RevokeJoinToken;
-    type Output = wire::RevokeJoinTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

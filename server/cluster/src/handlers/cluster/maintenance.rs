@@ -11,7 +11,7 @@ use kernel::pipeline::query::{Consistency, Query};
 use kernel::pipeline::relay::RelayedQuery;
 use kernel::pipeline::target::Target;
 use proto::cluster::v1 as wire;
-use types::{Action, NodeId, Reason, Refusal, ResourceKind};
+use types::{NodeId, Reason, Refusal, ResourceKind};
 
 use crate::ClusterFeature;
 use crate::leadership::{choose_successor, transfer_leadership};
@@ -25,11 +25,9 @@ impl RelayedQuery<ClusterFeature> for wire::TransferLeaderRequest {
 }
 
 impl Query<ClusterFeature> for wire::TransferLeaderRequest {
-    const ACTION: Action = Action::TransferLeader;
     /// Local state is enough, because the request is relayed to the leader, whose state is current.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-    type Output = wire::TransferLeaderResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -69,10 +67,8 @@ impl RelayedQuery<ClusterFeature> for wire::DrainNodeRequest {
 }
 
 impl Query<ClusterFeature> for wire::DrainNodeRequest {
-    const ACTION: Action = Action::DrainNode;
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-    type Output = wire::DrainNodeResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

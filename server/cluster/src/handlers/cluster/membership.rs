@@ -12,7 +12,7 @@ use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::cluster::v1 as wire;
 use state::{ClusterCommand, Command, NodeCommand, Reply};
-use types::{Action, NodeId, Reason, Refusal};
+use types::{NodeId, Reason, Refusal};
 
 use crate::ClusterFeature;
 use crate::audit_handover::take_over_log;
@@ -20,8 +20,6 @@ use crate::leadership::transfer_leadership;
 use crate::peers::{close_audit_log, hello};
 
 impl Mutation<ClusterFeature> for wire::RemoveNodeRequest {
-    const ACTION: Action = Action::RemoveNode;
-    type Output = wire::RemoveNodeResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -109,8 +107,6 @@ async fn check_majority(node: &Node, unsealed: &UnsealedNode, removed: NodeId) -
 }
 
 impl Mutation<ClusterFeature> for wire::PromoteNodeRequest {
-    const ACTION: Action = Action::PromoteNode;
-    type Output = wire::PromoteNodeResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -127,8 +123,6 @@ impl Mutation<ClusterFeature> for wire::PromoteNodeRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::UpgradeRequest {
-    const ACTION: Action = Action::UpgradeCluster;
-    type Output = wire::UpgradeResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

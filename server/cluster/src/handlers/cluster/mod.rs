@@ -26,7 +26,7 @@ use proto::member::v1 as member;
 use state::rows::Node as Row;
 use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use transport::join_token::{JoinToken, TokenKind};
-use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
+use types::{AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
 use super::cluster::join_tokens::choose_seal;
 use super::cluster::settings::{pending_clock_jump, unconfirmed_clock_jump};
@@ -34,8 +34,6 @@ use crate::ClusterFeature;
 use crate::peers::hello;
 
 impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
-    const ACTION: Action = Action::CreateJoinToken;
-    type Output = wire::CreateJoinTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -144,8 +142,6 @@ fn token(
 }
 
 impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
-    const ACTION: Action = Action::RedeemNodeToken;
-    type Output = wire::RedeemNodeTokenResponse;
     request_fields!();
 
     fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
@@ -203,9 +199,7 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
 const WHO_AM_I_BINDINGS_MAX: usize = 100;
 
 impl Query<ClusterFeature> for wire::WhoAmIRequest {
-    const ACTION: Action = Action::WhoAmI;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::WhoAmIResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -245,10 +239,8 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
 }
 
 impl Query<ClusterFeature> for wire::GetStatusRequest {
-    const ACTION: Action = Action::GetClusterStatus;
     /// Local, because status is needed most when there is no quorum.
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::ClusterStatus;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

@@ -19,7 +19,7 @@ use kernel::wire::time::timestamp;
 use proto::cluster::v1 as wire;
 use state::rows::{CompromiseRecovery, CompromiseStep};
 use state::{Command, CompromiseCommand, ManualRotation, Reply, State};
-use types::{Action, NamespaceName, Reason, Refusal};
+use types::{NamespaceName, Reason, Refusal};
 
 use crate::ClusterFeature;
 
@@ -27,8 +27,6 @@ use crate::ClusterFeature;
 const KEYS_LISTED_MAX: usize = 100;
 
 impl Mutation<ClusterFeature> for wire::StartRecoveryRequest {
-    const ACTION: Action = Action::StartRecovery;
-    type Output = wire::CompromiseRecovery;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -45,8 +43,6 @@ impl Mutation<ClusterFeature> for wire::StartRecoveryRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::FinishRecoveryRequest {
-    const ACTION: Action = Action::FinishRecovery;
-    type Output = wire::CompromiseRecovery;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -63,9 +59,6 @@ impl Mutation<ClusterFeature> for wire::FinishRecoveryRequest {
 }
 
 impl Query<ClusterFeature> for wire::GetRecoveryRequest {
-    const ACTION: Action = Action::GetRecovery;
-    type Output = wire::CompromiseRecovery;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -81,7 +74,6 @@ impl Query<ClusterFeature> for wire::GetRecoveryRequest {
 /// Available only on the admin socket: a response on the network could come from the holder of a previous key.
 impl CustomRequest<ClusterFeature> for wire::GetPinsRequest {
     const NAME: &'static str = "RecoveryService.GetPins";
-    type Output = wire::Pins;
 
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::Pins>, Refusal> {
         if !context.is_local() {

@@ -7,13 +7,11 @@ use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
 use state::{ClusterCommand, ClusterLimits, Command, Reply, State};
-use types::{Action, Reason, Refusal};
+use types::{Reason, Refusal};
 
 use crate::ClusterFeature;
 
 impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
-    const ACTION: Action = Action::SetLease;
-    type Output = wire::SetLeaseResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -40,8 +38,6 @@ impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
-    const ACTION: Action = Action::SetLimits;
-    type Output = wire::ClusterLimits;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -69,8 +65,6 @@ impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
-    const ACTION: Action = Action::ResetTime;
-    type Output = wire::ResetTimeResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -87,8 +81,6 @@ impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
-    const ACTION: Action = Action::ConfirmTime;
-    type Output = wire::ConfirmTimeResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

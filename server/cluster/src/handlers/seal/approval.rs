@@ -13,7 +13,7 @@ use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
 use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
-use types::{Action, Reason, Refusal, Revision};
+use types::{Reason, Refusal, Revision};
 
 use crate::ClusterFeature;
 
@@ -32,7 +32,7 @@ pub(crate) async fn require<M: Mutation<ClusterFeature>>(
     if request.validate_only() {
         return find_approval(&context.state, context.caller, request.without_dry_run()).map(drop);
     }
-    match approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await.map(drop) {
+    match approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await {
         Err(refusal) if refusal.reason == Reason::ApprovalRequired => {
             let query::QueryContext { node, unsealed, caller, .. } = *context;
             Err(approval::request_approval(node, unsealed, caller, M::ACTION, encode_for_approval(request), refusal)
@@ -52,8 +52,6 @@ pub(crate) fn without_passphrase(request: &wire::AddSealRequest) -> wire::AddSea
 }
 
 impl Mutation<ClusterFeature> for wire::AddSealRequest {
-    const ACTION: Action = Action::AddSeal;
-    type Output = wire::Approval;
     request_fields!(dry);
 
     fn redacted(self) -> Self {
@@ -68,14 +66,12 @@ impl Mutation<ClusterFeature> for wire::AddSealRequest {
         consume_approval_command(context, self.clone())
     }
 
-    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SealStatus, Refusal> {
         check_still_valid(context)
     }
 }
 
 impl Mutation<ClusterFeature> for wire::DeleteSealRequest {
-    const ACTION: Action = Action::DeleteSeal;
-    type Output = wire::Approval;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -86,14 +82,12 @@ impl Mutation<ClusterFeature> for wire::DeleteSealRequest {
         consume_approval_command(context, self.clone())
     }
 
-    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SealStatus, Refusal> {
         check_still_valid(context)
     }
 }
 
 impl Mutation<ClusterFeature> for wire::SealRequest {
-    const ACTION: Action = Action::Seal;
-    type Output = wire::Approval;
     request_fields!();
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -104,16 +98,16 @@ impl Mutation<ClusterFeature> for wire::SealRequest {
         consume_approval_command(context, self.clone())
     }
 
-    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SealStatus, Refusal> {
         check_still_valid(context)
     }
 }
 
 /// Refuses a repeated request ID if anything that the approval depended on has changed since it was consumed: a seal
 /// was dropped, or the root key, the nodes, the principals or the rules changed.
-fn check_still_valid(context: &MutationContext<'_>) -> Result<wire::Approval, Refusal> {
+fn check_still_valid(context: &MutationContext<'_>) -> Result<wire::SealStatus, Refusal> {
     match context.state.idempotency_record(&context.caller.principal, context.request_id) {
-        Some(record) if record.index >= context.state.global_revision().0 => Ok(wire::Approval::default()),
+        Some(record) if record.index >= context.state.global_revision().0 => Ok(wire::SealStatus::default()),
         _ => {
             let text = "the cluster has changed since this approval was used: repeat the command to request a new one";
             Err(Refusal::new(Reason::PreconditionFailed, text))

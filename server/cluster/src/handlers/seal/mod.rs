@@ -33,9 +33,6 @@ use crate::unseal_queue::attempt_in_progress;
 use crate::{ClusterFeature, manual_seal, seal};
 
 impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
-    const NAME: &'static str = Action::Unseal.as_str();
-    type Output = wire::SealStatus;
-
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
         let (passphrase, share) =
             (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
@@ -69,9 +66,6 @@ impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
 
 /// Writes the audit record before sealing, because a sealed node cannot write one.
 impl CustomRequest<ClusterFeature> for wire::SealRequest {
-    const NAME: &'static str = Action::Seal.as_str();
-    type Output = wire::SealStatus;
-
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
         let node = Arc::clone(node);
         // The node must be sealed even if the caller disconnects after the audit record is written.
@@ -96,18 +90,12 @@ impl CustomRequest<ClusterFeature> for wire::SealRequest {
 
 /// Unauthenticated, because a sealed node cannot look up credentials. It reveals the seal types and share progress.
 impl CustomRequest<ClusterFeature> for wire::SealServiceGetStatusRequest {
-    const NAME: &'static str = Action::GetSealStatus.as_str();
-    type Output = wire::SealStatus;
-
     async fn handle(self, node: &Arc<Node>, _context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
         Ok(Response::new(seal_status(node)))
     }
 }
 
 impl CustomRequest<ClusterFeature> for wire::AddSealRequest {
-    const NAME: &'static str = Action::AddSeal.as_str();
-    type Output = wire::SealStatus;
-
     async fn handle(
         mut self,
         node: &Arc<Node>,
@@ -119,9 +107,6 @@ impl CustomRequest<ClusterFeature> for wire::AddSealRequest {
 }
 
 impl CustomRequest<ClusterFeature> for wire::DeleteSealRequest {
-    const NAME: &'static str = Action::DeleteSeal.as_str();
-    type Output = wire::SealStatus;
-
     async fn handle(
         mut self,
         node: &Arc<Node>,
@@ -135,9 +120,6 @@ impl CustomRequest<ClusterFeature> for wire::DeleteSealRequest {
 /// Available only on the admin socket. Recovery must require both access to the host and the seal's secret. Remote
 /// access would also let an attacker guess that secret.
 impl CustomRequest<ClusterFeature> for wire::RecoverOperatorRequest {
-    const NAME: &'static str = Action::RecoverOperator.as_str();
-    type Output = wire::RecoverOperatorResponse;
-
     async fn handle(
         self,
         node: &Arc<Node>,
@@ -223,11 +205,9 @@ fn seal_type_name(record: Option<&seal::SealRecord>, node: &Node) -> String {
 }
 
 impl Query<ClusterFeature> for wire::SealRequest {
-    const ACTION: Action = Action::Seal;
     /// A partitioned node must remain sealable, so this needs no lease, and needs a quorum only to consume an approval.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-    type Output = wire::SealStatus;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

@@ -12,14 +12,12 @@ use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
 use state::{Command, PeerUnsealCommand, Reply};
-use types::{Action, NodeId, Reason, Refusal};
+use types::{NodeId, Reason, Refusal};
 
 use crate::ClusterFeature;
 use crate::peers::hello;
 
 impl Mutation<ClusterFeature> for wire::SetPeerUnsealRequest {
-    const ACTION: Action = Action::SetPeerUnseal;
-    type Output = wire::SetPeerUnsealResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -36,8 +34,6 @@ impl Mutation<ClusterFeature> for wire::SetPeerUnsealRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::ApproveUnsealRequest {
-    const ACTION: Action = Action::ApproveUnseal;
-    type Output = wire::ApproveUnsealResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -69,8 +65,6 @@ impl Mutation<ClusterFeature> for wire::ApproveUnsealRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::CancelUnsealGrantRequest {
-    const ACTION: Action = Action::CancelUnsealGrant;
-    type Output = wire::CancelUnsealGrantResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

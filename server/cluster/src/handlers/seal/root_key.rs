@@ -12,14 +12,12 @@ use kernel::request_fields;
 use kernel::wire::time;
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RootKeyCommand, State};
-use types::{Action, Reason, Refusal};
+use types::{Reason, Refusal};
 
 use crate::ClusterFeature;
 use crate::seal::ShamirParams;
 
 impl Mutation<ClusterFeature> for wire::RotateRootKeyRequest {
-    const ACTION: Action = Action::RotateRootKey;
-    type Output = wire::RootKey;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -39,8 +37,6 @@ impl Mutation<ClusterFeature> for wire::RotateRootKeyRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::CancelRootKeyRotationRequest {
-    const ACTION: Action = Action::CancelRootKeyRotation;
-    type Output = wire::RootKey;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -57,9 +53,6 @@ impl Mutation<ClusterFeature> for wire::CancelRootKeyRotationRequest {
 }
 
 impl Query<ClusterFeature> for wire::GetRootKeyRequest {
-    const ACTION: Action = Action::GetRootKey;
-    type Output = wire::RootKey;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

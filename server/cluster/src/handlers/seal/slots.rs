@@ -11,7 +11,7 @@ use kernel::pipeline::target::Target;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
 use state::{Command, NodeChange, NodeCommand};
-use types::{Action, Reason, Refusal, RequestId};
+use types::{Reason, Refusal, RequestId};
 
 use super::{approval, seal_status, seal_status_with};
 use crate::ClusterFeature;
@@ -20,11 +20,9 @@ use crate::phase_control::PhaseControl;
 use crate::seal::{SealRecord, SealSpec, SealStore, ShamirParams, seal_refusal};
 
 impl Query<ClusterFeature> for wire::AddSealRequest {
-    const ACTION: Action = Action::AddSeal;
     /// Authorization needs a linearizable read, because the new seal can unseal the node permanently.
     const CONSISTENCY: Consistency = Consistency::Linearizable;
     const REQUIRES_LEASE: bool = false;
-    type Output = wire::SealStatus;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -64,11 +62,9 @@ impl Query<ClusterFeature> for wire::AddSealRequest {
 }
 
 impl Query<ClusterFeature> for wire::DeleteSealRequest {
-    const ACTION: Action = Action::DeleteSeal;
     /// Linearizable, as for `AddSeal`.
     const CONSISTENCY: Consistency = Consistency::Linearizable;
     const REQUIRES_LEASE: bool = false;
-    type Output = wire::SealStatus;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

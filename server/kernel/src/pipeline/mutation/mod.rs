@@ -20,6 +20,7 @@ use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_ti
 use crate::pipeline::access::Access;
 use crate::pipeline::authn::{Caller, Credentials, authenticate};
 use crate::pipeline::context::{RequestContext, Response};
+use crate::pipeline::request::ApiRequest;
 use crate::pipeline::target::Target;
 
 /// The inputs from which a mutation builds its command and its response. They do not change during the call.
@@ -66,14 +67,14 @@ impl Prepared {
 }
 
 /// A request that changes state. `F` is the feature that handles it.
-pub trait Mutation<F>: prost::Message + Default + Clone + 'static {
+pub trait Mutation<F>:
+    ApiRequest<Output: prost::Message + Default> + prost::Message + Default + Clone + 'static
+{
     /// The action that is authorized and written to the audit record.
-    const ACTION: Action;
+    const ACTION: Action = Action::of_rpc(Self::PATH);
     /// Whether [`Mutation::caller`] reads a credential from the message, other than [`Mutation::jwt`]. A request with a
     /// credential is rejected only after a linearizable read, which a client without one must not be able to cause.
     const HAS_OWN_CREDENTIAL: bool = false;
-    /// The response message.
-    type Output: prost::Message + Default;
 
     /// Authenticates the caller. The default uses [`authenticate`].
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {

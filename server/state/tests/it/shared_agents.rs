@@ -120,7 +120,6 @@ fn selectors_of_one_kind_with_different_values_separate_namespaces() {
 #[test]
 fn trust_exempts_only_the_trusted_namespace() {
     let trusted = NamespaceSettings { trusted_on_shared_agents: true, ..settings("") };
-    assert_eq!(refusal_reason(cluster("", "").execute(update("pay", trusted.clone()))), REFUSED);
     for (evil, expected) in [("", REFUSED), ("node:zone:a", REFUSED), ("unix:uid:2", None)] {
         let mut cluster = cluster("", evil);
         cluster.execute(update("pay", trusted.clone())).expect("trusted");

@@ -112,8 +112,17 @@ async fn client_rejects_all_invalid_vectors() {
             decrypt_with_all_apis(&invalid.namespace, &invalid.context, &invalid.aad, &invalid.material, &encrypted)
                 .await;
         assert!(decrypted.is_err(), "{}: {}", invalid.name, invalid.why);
-        let is_explained = format!("{decrypted:?}").contains("legacy envelope file");
-        assert_eq!(is_explained, invalid.name == "envelope-legacy", "{}", invalid.name);
     }
     assert_eq!(set.refused.len(), 26);
+}
+
+#[tokio::test]
+async fn client_explains_a_legacy_envelope_file() {
+    let set: VectorSet =
+        serde_json::from_slice(&std::fs::read(vectors_dir().join("vectors.json")).expect("reads")).expect("parses");
+    let legacy = set.refused.iter().find(|invalid| invalid.name == "envelope-legacy").expect("exists");
+    let associated_data = AssociatedData::new("default", [("", ""); 0]).expect("valid");
+    let encrypted = ciphertext(legacy.ciphertext.as_ref(), None);
+    let error = decrypt_value(&LocalKey([0; 32]), &associated_data, &encrypted).await.map(drop).expect_err("refused");
+    assert!(error.to_string().contains("legacy envelope file"), "{error}");
 }

@@ -291,3 +291,15 @@ fuzz-build: $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz
 
 $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz:
 	cargo install --locked --debug --root $(CARGO_FUZZ_PREFIX) cargo-fuzz --version $(CARGO_FUZZ_VERSION)
+
+# Tests a seeded sample of mutants of the security-critical code (docs/RELIABILITY.md), which takes hours. Results are
+# saved in target/mutants. For another sample: MUTANTS_ARGS="--seed 2 --count 20 --package chancery-policy". Requires
+# Python 3, and installs cargo-mutants under target/.
+CARGO_MUTANTS_VERSION = 25.0.0
+CARGO_MUTANTS_PREFIX = $(CURDIR)/target/tools/cargo-mutants-$(CARGO_MUTANTS_VERSION)
+.PHONY: mutants
+mutants: $(CARGO_MUTANTS_PREFIX)/bin/cargo-mutants
+	CARGO_PROFILE_DEV_INCREMENTAL=true tests/mutants/run $< $(MUTANTS_ARGS)
+
+$(CARGO_MUTANTS_PREFIX)/bin/cargo-mutants:
+	cargo install --locked --debug --root $(CARGO_MUTANTS_PREFIX) cargo-mutants --version $(CARGO_MUTANTS_VERSION)

@@ -61,7 +61,8 @@ fn pss_signature_verifies_only_with_its_salt_length() {
 #[test]
 fn ml_dsa_raw_public_key_has_the_length_of_its_parameter_set() {
     // FIPS 204, table 2.
-    let sets = [(MlDsaParameters::MlDsa44, 1_312), (MlDsaParameters::MlDsa65, 1_952), (MlDsaParameters::MlDsa87, 2_592)];
+    let sets =
+        [(MlDsaParameters::MlDsa44, 1_312), (MlDsaParameters::MlDsa65, 1_952), (MlDsaParameters::MlDsa87, 2_592)];
     for (parameters, key_bytes) in sets {
         let spki = KeyType::MlDsa(parameters).generate().expect("generates").public;
         for (other, _) in sets {

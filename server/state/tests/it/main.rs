@@ -45,6 +45,7 @@ mod signals;
 mod simulator;
 mod snapshot;
 mod stored_types;
+mod svid_revocations;
 mod tenants;
 mod time;
 mod trust;

@@ -22,6 +22,7 @@ mod cluster_membership;
 mod compliance;
 mod compromise_recovery;
 mod console;
+mod denials;
 mod detector;
 mod disk_full;
 mod dry_run_paging_etags;

@@ -84,7 +84,7 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolled_back_node_stops_and_harms_no_other() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let (client, third) = (cluster.client().await, cluster.node_client(2).await);
     let key = create_key(&client, "orders").await;
     let (dir, snapshot) = (cluster.nodes[2].dir().to_owned(), cluster.scratch_dir().join("snapshot"));

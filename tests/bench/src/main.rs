@@ -205,7 +205,7 @@ const SMOKE_TEST: BenchConfig = BenchConfig {
     renewals: 20,
     workloads: 10,
     agents: 2,
-    audit_records: 1_000,
+    audit_records: 5_000,
     policies: 10,
     subjects: 100,
     report_keys: 20,

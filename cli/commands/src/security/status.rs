@@ -5,7 +5,6 @@ use clap::{Args, Subcommand};
 use cli_common::output::fields::{format_fields, table_duration, table_time};
 use cli_common::output::{Table, counted, note, printable};
 use cli_common::{Context, Failure};
-use serde_json::json;
 
 /// Shown in place of a metric that cannot be computed yet.
 const NO_DATA: &str = "no data";

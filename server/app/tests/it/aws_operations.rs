@@ -261,8 +261,8 @@ async fn sts(api: &mut Api, cluster: &Cluster) {
     let config = json!({"name": "identityProviders/k8s", "url": url, "jwks": provider.jwks()});
     api.native.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": config})).await;
     let role = json!({
-        "name": "loginRoles/pods", "namespace": "namespaces/default", "identityProvider": "identityProviders/k8s", "authPath": "k",
-        "serviceAccounts": ["pay/web"],
+        "name": "loginRoles/pods", "namespace": "namespaces/default", "identityProvider": "identityProviders/k8s",
+        "authPath": "k", "serviceAccounts": ["pay/web"],
     });
     api.native.must("LoginRoleService.SetLoginRole", &json!({"loginRole": role})).await;
     let [jwt, forged] = [provider, forger].map(|signer| signer.token("system:serviceaccount:pay:web", url));

@@ -6,7 +6,7 @@ use state::{AccessTokenCommand, AwsSession, Command, IdentityProviderCommand, To
 use types::limits::AWS_REVOCATIONS_MAX;
 use types::{Authentication, IdentityProviderName, Revision};
 
-use crate::common::{Cluster, INIT_TIME, default_ns, key};
+use crate::common::{Cluster, INIT_TIME, default_ns};
 use crate::compromise::remove_compromised;
 use crate::membership::join;
 use crate::responses::{HOUR, NODES, alert, as_leader, enforcing, principal};

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use access::mesh::MeshChange;
 use agent::Backoff;
+use agent::upstream::{heartbeat_timeout, mesh_request};
 use chancery_client::KeepAlive;
 use chancery_client::api::request_id;
 use crypto::sign::P256Signer;

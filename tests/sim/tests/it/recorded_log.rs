@@ -1,5 +1,6 @@
 //! Replays the log entries that each release applied. During a rolling upgrade two builds apply the same entries, so any
 //! difference in the result would fork the cluster audit log or the state. See `docs/spec/compatibility.md`.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use std::path::Path;
 

@@ -209,7 +209,7 @@ fn wrap_versions(
     key_id: KeyId,
     algorithm: Algorithm,
     versions: &[CheckedVersion],
-) -> Result<Vec<kms::ImportedMaterial>, Refusal> {
+) -> Result<Vec<ImportedMaterial>, Refusal> {
     let row =
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     let wrap = |version: &CheckedVersion| {

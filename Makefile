@@ -36,12 +36,26 @@ TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$$PATH"
 test-tools: $(TEST_VENV)/installed
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends --no-upgrade \
-		age default-jre-headless e2fsprogs iproute2 iptables mount openssl softhsm2 strace util-linux
+		age default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
 
 $(TEST_VENV)/installed: tests/interop/requirements.txt
 	python3 -m venv --clear $(TEST_VENV)
 	$(TEST_VENV)/bin/pip install --quiet --requirement $<
 	touch $@
+
+# Tests the Go and Python SDKs, alone and against real nodes: the `sdk` acceptance suite without its slow tests. Set
+# CHANCERY_BIN and CHANCERY_RUST_DRIVER to use existing programs. Needs OpenSSL, and installs the rest like `sdk-tools`.
+.PHONY: test-sdks sdk-tools
+test-sdks: PROFILE = dev
+test-sdks:
+	$(if $(and $(CHANCERY_BIN),$(CHANCERY_RUST_DRIVER)),,$(BUILD) --bin chancery --example json_driver)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) \
+		CHANCERY_RUST_DRIVER=$(or $(CHANCERY_RUST_DRIVER),$(BUILT)/examples/json_driver) python3 tests/acceptance/sdk_ci.py
+
+# Installs the SDKs' Go modules and Python packages under target/, and Go itself with micromamba if it is missing. Does
+# not run cargo.
+sdk-tools:
+	python3 tests/acceptance/sdk_ci.py install
 
 # Checks dependency bans, licenses and sources against deny.toml. Installs cargo-deny under target/: from conda-forge if
 # micromamba is available, otherwise from source.
@@ -50,9 +64,35 @@ DENY_PREFIX = $(CURDIR)/target/tools/cargo-deny-$(DENY_VERSION)
 deny: $(DENY_PREFIX)/bin/cargo-deny
 	$< check bans licenses sources
 
+# Checks the dependencies against the RustSec advisory database, which it downloads.
+.PHONY: advisories
+advisories: $(DENY_PREFIX)/bin/cargo-deny
+	$< check advisories
+
 $(DENY_PREFIX)/bin/cargo-deny:
 	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(DENY_PREFIX) -c conda-forge cargo-deny=$(DENY_VERSION); } \
 		|| cargo install --locked --debug --root $(DENY_PREFIX) cargo-deny --version $(DENY_VERSION)
+
+# Lints the GitHub workflows, and checks that each action is pinned to a commit. Installs actionlint under target/: from
+# conda-forge if micromamba is available, otherwise with Go.
+ACTIONLINT_VERSION = 1.7.11
+ACTIONLINT_PREFIX = $(CURDIR)/target/tools/actionlint-$(ACTIONLINT_VERSION)
+.PHONY: lint-workflows
+lint-workflows: $(ACTIONLINT_PREFIX)/bin/actionlint
+	PATH="$(ACTIONLINT_PREFIX)/bin:$$PATH" $< .github/workflows/*
+	@if grep -n 'uses:' .github/workflows/* | grep -Ev '@[0-9a-f]{40} # v[0-9.]+$$'; then \
+		echo 'pin these actions to a commit: `uses: OWNER/NAME@HASH # vX.Y.Z`' >&2; exit 1; fi
+
+$(ACTIONLINT_PREFIX)/bin/actionlint:
+	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(ACTIONLINT_PREFIX) -c conda-forge actionlint=$(ACTIONLINT_VERSION) shellcheck; } \
+		|| GOBIN=$(@D) go install github.com/rhysd/actionlint/cmd/actionlint@v$(ACTIONLINT_VERSION)
+
+# Runs every acceptance suite, the long simulations and faults, fuzzing, advisories and `bench-counts`, and ends with a
+# table (docs/RELIABILITY.md). Run it again to resume. NIGHTLY_ARGS="fuzz 'suite-aws*'" selects steps, and
+# NIGHTLY_ARGS=--restart discards the saved results.
+.PHONY: nightly
+nightly:
+	@python3 tests/nightly/nightly.py $(NIGHTLY_ARGS)
 
 # Checks that the Rust SDK and the client commands compile for macOS. It does not link or run them. Requires micromamba
 # and Python's venv module, to install the target's standard library and a C cross-compiler under target/.
@@ -152,7 +192,7 @@ acceptance:
 		CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
 		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
-# Adds HEAD as an upgrade baseline in tests/baseline/vN, where N is its cluster version (docs/spec/compatibility.md).
+# Records HEAD in tests/baseline/release-X.Y.Z, for the version in Cargo.toml (docs/spec/compatibility.md).
 # Fails if that directory exists.
 baseline: PROFILE = dev
 baseline:
@@ -165,13 +205,15 @@ baseline:
 # Durable writes are also compared with etcd if it is on the PATH (Debian: etcd-server) or set with ETCD=path.
 ETCD ?= $(shell command -v etcd)
 bench:
-	cargo run --profile dist --locked --package bench -- $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
+	cargo build --profile dist --locked --package chancery-cli --package bench --bins
+	target/dist/bench $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
 
 # Measures 10,000 simulated agents with 100,000 entries (docs/operate/capacity.md). Needs `ulimit -Hn` of 20000 or more.
 # For another size: FLEET_ARGS="--agents 1000 --entries 10000 --nodes 3". Set CHANCERY_BIN to choose the nodes' binary.
 bench-fleet:
+	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
 	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
-	$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) $(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
 
 # Compares one node with Vault, and with SPIRE if SPIRE_SERVER_BIN is set. SPIRE_AGENT_BIN adds the agents. Writes the
 # first table and the chart of docs/BENCHMARKS.md, which also describes the variables. Requires Go. Installs Vault under
@@ -222,12 +264,12 @@ bench-nab:
 # times as many rounds and adds the long scenarios. Scenarios that this machine cannot run are reported as skipped.
 # To run a subset: CHAOS_ARGS="--only kill --faults 5 --seed 7".
 chaos:
-	$(BUILD) --package chaos --bin chaos
+	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
 	$(BUILT)/chaos run --rounds $(or $(ROUNDS),0) $(CHAOS_ARGS)
 
 # Simulates power loss: each node runs on a loop-mounted disk that drops unsynced writes. Requires root and loop mounts.
 power-cut:
-	$(BUILD) --package chaos --bin chaos
+	$(BUILD) --package chancery-cli --package chaos --bin chancery --bin chaos
 	$(BUILT)/chaos power-cut $(if $(ROUNDS),--rounds $(ROUNDS)) $(CHAOS_ARGS)
 
 # Fuzzes every decoder of untrusted input for FUZZ_S seconds each, guided by coverage (docs/RELIABILITY.md).
@@ -249,3 +291,15 @@ fuzz-build: $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz
 
 $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz:
 	cargo install --locked --debug --root $(CARGO_FUZZ_PREFIX) cargo-fuzz --version $(CARGO_FUZZ_VERSION)
+
+# Tests a seeded sample of mutants of the security-critical code (docs/RELIABILITY.md), which takes hours. Results are
+# saved in target/mutants. For another sample: MUTANTS_ARGS="--seed 2 --count 20 --package chancery-policy". Requires
+# Python 3, and installs cargo-mutants under target/.
+CARGO_MUTANTS_VERSION = 25.0.0
+CARGO_MUTANTS_PREFIX = $(CURDIR)/target/tools/cargo-mutants-$(CARGO_MUTANTS_VERSION)
+.PHONY: mutants
+mutants: $(CARGO_MUTANTS_PREFIX)/bin/cargo-mutants
+	CARGO_PROFILE_DEV_INCREMENTAL=true tests/mutants/run $< $(MUTANTS_ARGS)
+
+$(CARGO_MUTANTS_PREFIX)/bin/cargo-mutants:
+	cargo install --locked --debug --root $(CARGO_MUTANTS_PREFIX) cargo-mutants --version $(CARGO_MUTANTS_VERSION)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from harness import audit, tools
 from harness.cluster import DAY, Cluster
-from harness.mesh import Issuer
+from harness.mesh import IdentityProvider
 from harness.process import run, step, wait_for
 
 AGE = 2 * 365 * DAY
@@ -53,7 +53,7 @@ def add_rows(cluster, suffix):
     cluster.cli("namespace", "create", f"tenant-{suffix}", "--dns-suffix", f"{suffix}.example.org")
     cluster.cli("entry", "create", f"web-{suffix}", "--parent", "agents/-", "--selector", "unix:uid:1000")
     name = f"former-{suffix}"
-    public_key = cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+    public_key = cluster.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials=name)
     cluster.cli("auth", "operator", "enroll", name, "--role", "admin", "--cluster-wide", input=public_key)
     cluster.cli("auth", "operator", "revoke", f"operators/{name}")
 
@@ -72,21 +72,22 @@ def scim(node, token, method, path, body):
 
 
 def add_access_rows(cluster, node, suffix):
-    """Adds an issuer, tokens, provisioned users and groups, signals, a group, policies and a posture report."""
-    issuer, group = f"corp-{suffix}", f"team-{suffix}"
-    trust = ["--url", f"https://{issuer}.example.org", "--jwks", Issuer(cluster, issuer).jwks]
-    cluster.cli("auth", "issuer", "create", issuer, *trust, "--client-id", "chancery", "--mesh-audience", "shop")
+    """Adds an identity provider, tokens, SCIM users and groups, signals, a group, policies and a posture report."""
+    provider, group = f"corp-{suffix}", f"team-{suffix}"
+    trust = ["--url", f"https://{provider}.example.org", "--jwks", IdentityProvider(cluster, provider).jwks]
+    audiences = ["--client-id", "chancery", "--mesh-audience", "shop"]
+    cluster.cli("auth", "identity-provider", "create", provider, *trust, *audiences)
     cluster.cli("auth", "token", "create")
-    token = cluster.json("auth", "issuer", "create-scim-token", issuer)["token"]
-    alice = scim(node, token, "POST", f"{issuer}/Users", {"userName": "alice", "externalId": "1"})
-    scim(node, token, "POST", f"{issuer}/Users", {"userName": "bob", "active": False})
-    scim(node, token, "POST", f"{issuer}/Groups", {"displayName": "Engineering", "members": [{"value": alice}]})
-    cluster.cli("security", "risk", "set", f"users/{issuer}/alice", "high")
-    members = ["--member", f"issuers/{issuer}/groups/Engineering", "--member", f"users/{issuer}/carol"]
+    token = cluster.json("auth", "identity-provider", "create-scim-token", provider)["token"]
+    alice = scim(node, token, "POST", f"{provider}/Users", {"userName": "alice", "externalId": "1"})
+    scim(node, token, "POST", f"{provider}/Users", {"userName": "bob", "active": False})
+    scim(node, token, "POST", f"{provider}/Groups", {"displayName": "Engineering", "members": [{"value": alice}]})
+    cluster.cli("security", "risk", "set", f"users/{provider}/alice", "high")
+    members = ["--member", f"identityProviders/{provider}/groups/Engineering", "--member", f"users/{provider}/carol"]
     cluster.cli("auth", "group", "create", group, *members)
-    cluster.cli("auth", "group", "update", group, "--remove", f"users/{issuer}/carol")
+    cluster.cli("auth", "group", "update", group, "--remove", f"users/{provider}/carol")
     cluster.cli("role", "grant", f"groups/{group}", "key-user", "--label", "state=disabled")
-    cluster.cli("role", "grant", f"users/{issuer}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
+    cluster.cli("role", "grant", f"users/{provider}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
     cedar = f'forbid (principal in Group::"{group}", action == Action::"Decrypt", resource);\n'
     for scope in (["--cluster-wide"], ["--namespace", "default"]):
         cluster.cli("policy", "apply", cluster.write(f"rules-{suffix}.cedar", cedar), *scope)
@@ -123,7 +124,6 @@ def record_audit_files(cluster, node, out):
 
 
 def record(cluster, out):
-    """Returns the cluster version."""
     archive = cluster.directory / "archive"
     cluster.config = '[audit]\nmax_size = "4MiB"\n' + audit.archive_config(archive, interval="20s")
     (out / "message.txt").write_text(MESSAGE)
@@ -149,7 +149,6 @@ def record(cluster, out):
     add_access_rows(cluster, node, "b")
     record_audit_files(cluster, node, out)
     cluster.cli("backup", "create", "--out", out / "backup.chybackup")
-    version = cluster.json("cluster", "status")["state_version"]
     # Killed, as in a crash, so that it cannot compact its log on the way out.
     node.process.child.kill()
     node.process.child.wait()
@@ -159,23 +158,16 @@ def record(cluster, out):
     for segment in out.glob("data/audit/*/*.log"):
         # Drop the preallocated space, but not the zeros that the last record may end with.
         segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(64))
-    return version
-
-
-def record_actions(out):
-    """Lists the actions that this build knows. A test requires `since` on any other."""
-    actions = re.findall(r'= "(\w+)"\."(\w+)",', (tools.REPOSITORY / "common/types/src/action/generated.rs").read_text())
-    (out / "actions.txt").write_text("".join(f"{service}.{method}\n" for service, method in sorted(actions)))
 
 
 def main():
     with Cluster(clock_offset=-AGE) as cluster:
         out = Path(cluster.directory, "baseline")
         out.mkdir()
-        version = record(cluster, out)
-        record_actions(out)
+        record(cluster, out)
         (out / "COMMIT").write_text(run("git", "rev-parse", "HEAD", cwd=tools.REPOSITORY))
-        baseline = tools.BASELINES / f"v{version}"
+        version = re.search(r'^version = "(.+)"', (tools.REPOSITORY / "Cargo.toml").read_text(), re.MULTILINE)[1]
+        baseline = tools.BASELINES / f"release-{version}"
         # `make baseline` has just created the directory, with the simulation's log.
         assert [path.name for path in baseline.iterdir()] == ["entries.msgpack"], f"{baseline} is already recorded"
         shutil.copytree(out, baseline, dirs_exist_ok=True)

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use chancery_client::Error;
 use chancery_client::workload::WorkloadError;
-use chancery_client::{Error, tls};
 use proto::workload::spiffe_workload_api_server::SERVICE_NAME as WORKLOAD_API_SERVICE;
 use tokio::sync::watch;
 use tonic::transport::Channel;
@@ -13,6 +13,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus as ReportedStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::server::HealthReporter;
+use transport::tls;
 
 use crate::manager::view::View;
 
@@ -48,8 +49,7 @@ pub async fn check_health(socket: &Path) -> Result<HealthStatus, WorkloadError> 
     if !is_serving(&mut client, WORKLOAD_API_SERVICE).await? {
         return Ok(HealthStatus::NotReady);
     }
-    // An agent of an earlier build does not know this service.
-    let is_kubelet_available = is_serving(&mut client, KUBELET_SERVICE).await.unwrap_or(true);
+    let is_kubelet_available = is_serving(&mut client, KUBELET_SERVICE).await?;
     Ok(if is_kubelet_available { HealthStatus::RenewalOverdue } else { HealthStatus::KubeletUnavailable })
 }
 

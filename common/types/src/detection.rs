@@ -6,41 +6,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::named_enum::named_enum;
 use crate::{AgentName, Millis, NamespaceName, RuleName, Time};
-
-/// Declares an enum whose variants each have a name in the API and in audit records.
-macro_rules! named_enum {
-    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-        pub enum $name {
-            $($(#[$variant_doc])* #[serde(rename = $text)] $variant,)*
-        }
-
-        impl $name {
-            /// Every value, in ascending order.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
-
-            /// Returns the name used in the API and in audit records.
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $text,)* }
-            }
-
-            /// Parses the result of [`Self::as_str`].
-            #[must_use]
-            pub fn parse(text: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|value| value.as_str() == text)
-            }
-        }
-
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.pad(self.as_str())
-            }
-        }
-    };
-}
 
 /// The rule of the findings about failed compliance checks. Their subject is `checks/{id}`.
 pub const COMPLIANCE_RULE: &str = "compliance";
@@ -70,11 +37,10 @@ pub struct Alert {
     pub last_event: Time,
     /// A sample of the events, oldest first. It has at most [`crate::limits::EVIDENCE_MAX`] items.
     pub evidence: Vec<Evidence>,
-    /// The activity that the summary describes, if the rule compares it with a baseline. From cluster version 8.
+    /// The activity that the summary describes, if the rule compares it with a baseline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chart: Option<Chart>,
-    /// The calls or batch items per second that the subject usually needs, and keeps if it is throttled. From cluster
-    /// version 8.
+    /// The calls or batch items per second that the subject usually needs, and keeps if it is throttled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual_rate: Option<u64>,
 }
@@ -112,8 +78,8 @@ pub struct Evidence {
 pub enum EvidenceSource {
     /// A node authenticated the subject.
     Node,
-    /// An agent reported traffic from the subject to one of its own workloads. The agent may be compromised. From
-    /// cluster version 4, [`Self::Proxy`] takes its place.
+    /// An agent, for all of its proxies. A response names this source where it isolates the subject from the whole
+    /// agent. The detector reports [`Self::Proxy`] instead.
     Agent(AgentName),
     /// The subject was not authenticated, as with an expired credential. Such evidence never leads to a response.
     Unverified,

@@ -11,7 +11,9 @@ pub mod action;
 pub mod approvals;
 pub mod authentication;
 pub mod budget;
+mod cause;
 pub mod detection;
+pub mod former_names;
 pub mod front_end;
 pub mod host_name;
 pub mod id;
@@ -20,12 +22,15 @@ pub mod limits;
 pub mod member;
 pub mod mesh_mode;
 pub mod name;
+mod named_enum;
 pub mod path_prefixes;
 pub mod posture;
 pub mod principal;
+mod problem_type;
 pub mod profile;
 pub mod rate_limit;
 pub mod refusal;
+mod resource_kind;
 pub mod revision;
 pub mod role;
 pub mod shell;
@@ -33,10 +38,12 @@ pub mod signals;
 pub mod spiffe_id;
 pub mod time;
 pub mod user;
+pub mod wildcard;
 
 pub use action::Action;
 pub use authentication::{Authentication, CredentialKind};
 pub use budget::Budget;
+pub use cause::Cause;
 pub use front_end::FrontEnd;
 pub use id::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, SubjectHash, TokenId,
@@ -46,15 +53,17 @@ pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
     AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
-    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyName, LoginRoleName, NameError,
+    ExceptionName, GroupName, HoldName, IdentityProviderName, IndicatorListName, KeyName, LoginRoleName, NameError,
     NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
 pub use path_prefixes::PathPrefixes;
 pub use posture::{Posture, PostureReport, RiskLevel};
 pub use principal::Principal;
+pub use problem_type::ProblemType;
 pub use profile::Profile;
 pub use rate_limit::{Limit, LimitValues};
 pub use refusal::{Reason, Refusal};
+pub use resource_kind::ResourceKind;
 pub use revision::{Generation, Preconditions, Revision, Sequence};
 pub use role::{Binding, Role, Scope};
 pub use signals::Signals;

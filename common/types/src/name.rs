@@ -175,8 +175,9 @@ name! {
     GroupName, "group"
 }
 name! {
-    /// The name in `issuers/{name}`. An issuer is an OpenID Connect provider whose tokens the cluster trusts.
-    IssuerName, "issuer"
+    /// The name in `identityProviders/{name}`. An identity provider is an OpenID Connect provider whose tokens the
+    /// cluster trusts.
+    IdentityProviderName, "identity provider"
 }
 name! {
     /// The name in `loginRoles/{name}`. A login role lets programs log in without an agent.
@@ -214,14 +215,6 @@ name! {
 name! {
     /// The name in `namespaces/{ns}/certificateProfiles/{name}`.
     CertificateProfileName, "certificate profile"
-}
-
-impl AliasName {
-    /// Returns the lowest cluster version that can store the name.
-    #[must_use]
-    pub fn min_version(&self) -> u32 {
-        if is_valid_name(&self.0) { 1 } else { 6 }
-    }
 }
 
 impl NamespaceName {

@@ -15,7 +15,7 @@ use kms::{Key, KeyVersion, Usage, VersionUsage};
 use parking_lot::{Mutex, MutexGuard};
 use state::{Command, Reply, State, UsageCommand};
 use tokio::sync::{Notify, mpsc};
-use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
 
 use crate::metrics::{KmsMetrics, UsageCounters};
 
@@ -322,8 +322,8 @@ impl QuotaCache {
 
     /// Caches a refusal that the newest state has confirmed, so that later callers get it for the duration of the
     /// backoff.
-    pub(crate) fn cache_refusal(&self, state: &State, (key, version): (&Key, u32), amount: Usage, refusal: &Refusal) {
-        self.slot(state, key.id, version).block().fail(refusal.clone(), amount);
+    pub(crate) fn cache_refusal(&self, state: &State, key: KeyId, version: u32, amount: Usage, refusal: &Refusal) {
+        self.slot(state, key, version).block().fail(refusal.clone(), amount);
     }
 
     /// Counts a refused use in the metrics.
@@ -341,7 +341,7 @@ fn check_within_limit(
     amount: Usage,
 ) -> Result<(), Refusal> {
     let mut version_usage = state.usage(&key.id, number).copied().unwrap_or_else(|| VersionUsage::new(state.time()));
-    key.grant_quota((number, row), &mut version_usage, (amount, 1), state.time()).map(drop)
+    key.grant_quota(number, row, &mut version_usage, amount, 1, state.time()).map(drop)
 }
 
 /// Fetches quota blocks until the node is sealed or stopped. This is a separate task so that a block is kept even if
@@ -389,8 +389,10 @@ async fn request_block(
     let FetchRequest { namespace, name, version, .. } = request;
     {
         let state = unsealed.state();
-        let key = state.key(namespace, name).ok_or_else(|| Refusal::not_found("key", name))?;
-        let row = state.key_version(&key.id, *version).ok_or_else(|| Refusal::not_found("key version", version))?;
+        let key = state.key(namespace, name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
+        let row = state
+            .key_version(&key.id, *version)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, version))?;
         state.check_usable(namespace)?;
         check_within_limit(&state, key, (*version, row), min_amount).map_err(map_limits_removed)?;
     }

@@ -3,16 +3,15 @@
 //! ```text
 //! chancery entry create /ns/default/billing --parent agents/dev --selector unix:uid:$(id -u)
 //! chancery role grant spiffe://dev.chancery/ns/default/billing key-user --namespace default
-//! export CLUSTER_KEY=$(jq -r .cluster_key_hash "$CHANCERY_IDENTITY/identity.json")
+//! export CLUSTER_KEY=$(jq -r .cluster_key_hash "$CHANCERY_CREDENTIALS/identity.json")
 //! SPIFFE_ENDPOINT_SOCKET=unix:///run/chancery/agent.sock CHANCERY_ADDR=… \
 //!     cargo run -p chancery-client --example workload -- namespaces/default/keys/orders
 //! ```
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
-use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
-use chancery_client::{Address, Client, Config, SpkiHash};
+use chancery_client::{Address, Client, Config, Credentials, SpkiHash};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -28,10 +27,10 @@ async fn main() -> Result<(), BoxError> {
 /// Connects as this workload. None of the arguments is secret. The client picks up renewed SVIDs, so it can be kept for
 /// the lifetime of the process.
 pub async fn connect(agent: &str, nodes: &str, cluster_key: &str) -> Result<Client, BoxError> {
-    let identity = Identity::from_workload_api(&socket_path(agent)?, None).await?;
+    let credentials = Credentials::from_workload_api(&socket_path(agent)?, None).await?;
     let cluster_key = SpkiHash::from_hex(cluster_key)
         .ok_or("invalid cluster key hash: copy `cluster_key_hash` from an operator's identity.json")?;
-    Ok(Client::connect(Config::new(Address::parse_list(nodes)?, identity, cluster_key)).await?)
+    Ok(Client::connect(Config::new(Address::parse_list(nodes)?, credentials, cluster_key)).await?)
 }
 
 /// Encrypts and decrypts a value. The audit log records the workload's SPIFFE ID as the caller.

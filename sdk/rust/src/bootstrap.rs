@@ -10,14 +10,15 @@ use std::time::Duration;
 use proto::cluster::v1::GetTrustDocumentRequest;
 use proto::rpc::RpcChannel as _;
 use tokio::time::timeout;
+use transport::Address;
+use transport::tls::{self, Connector, DangerousRecordingVerifier};
+use transport::trust::{TrustDocument, TrustError};
 use types::SpkiHash;
 
-use crate::Address;
 use crate::config::Config;
-use crate::error::{Error, NodeFailure};
+use crate::credentials::Credentials;
+use crate::error::{Error, NodeFailure, NodeFailureKind};
 use crate::retry_policy::{RetryDecision, classify, timed_out};
-use crate::tls::{self, Connector, DangerousRecordingVerifier, Identity};
-use crate::trust::{TrustDocument, TrustError};
 
 /// Result of trying every endpoint once.
 pub(crate) enum FetchOutcome {
@@ -55,26 +56,28 @@ pub(crate) async fn fetch_from_any(
     let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
     let mut refusal = None;
     for address in &config.endpoints {
-        let message = match fetch(address, &config.identity, config.cluster_key_hash, last_known, attempt_timeout).await
-        {
+        let fetched = fetch(address, &config.credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
+        let (kind, message) = match fetched {
             Ok(document) => return Ok(FetchOutcome::Document(Box::new(document))),
             Err(FetchError::Setup(error)) => return Err(error),
             Err(FetchError::Untrusted(error)) => {
                 any_reachable = true;
                 let message = error.to_string();
                 trust_error = Some(error);
-                message
+                (NodeFailureKind::Other, message)
             }
-            Err(FetchError::Request(RetryDecision::Retry { message, unreachable, .. })) => {
+            Err(FetchError::Request(RetryDecision::Retry { kind, message, unreachable, .. })) => {
                 any_reachable |= !unreachable;
-                message
+                (kind, message)
             }
             Err(FetchError::Request(RetryDecision::Sealed)) => {
                 sealed_count += 1;
                 any_reachable = true;
-                "sealed".to_owned()
+                (NodeFailureKind::Sealed, "sealed".to_owned())
             }
-            Err(FetchError::Request(RetryDecision::UntrustedKey)) => "the node's key is not pinned".to_owned(),
+            Err(FetchError::Request(RetryDecision::UntrustedKey)) => {
+                (NodeFailureKind::Other, "the node's key is not pinned".to_owned())
+            }
             Err(FetchError::Request(
                 RetryDecision::Fail(error)
                 | RetryDecision::NotInitialized(error)
@@ -83,10 +86,10 @@ pub(crate) async fn fetch_from_any(
                 // The server is not authenticated. It may be a removed node, which must not hide the others.
                 let message = error.to_string();
                 refusal = refusal.or(Some(error));
-                message
+                (NodeFailureKind::Other, message)
             }
         };
-        failures.push(NodeFailure { address: address.clone(), message });
+        failures.push(NodeFailure { address: address.clone(), kind, message });
     }
     match refusal.or_else(|| trust_error.map(Error::from)) {
         Some(error) => Err(error),
@@ -97,7 +100,7 @@ pub(crate) async fn fetch_from_any(
 
 async fn fetch(
     address: &Address,
-    identity: &Identity,
+    credentials: &Credentials,
     pinned: SpkiHash,
     last_known: Option<&TrustDocument>,
     attempt_timeout: Duration,
@@ -105,7 +108,7 @@ async fn fetch(
     let setup_error = |error: String| FetchError::Setup(Error::Setup(error));
     let recorder = DangerousRecordingVerifier::new();
     let tls =
-        tls::client_config(identity, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
+        tls::client_config(credentials, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
     let connector = Connector::new(address.clone(), Arc::new(tls));
     let channel = tls::channel(connector.clone()).map_err(|error| setup_error(error.to_string()))?;
     let request = GetTrustDocumentRequest { cluster_key_hash: pinned.to_hex() };

@@ -16,19 +16,22 @@ use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Extensions, Request, Status};
-use types::Reason;
+use tonic::{Code, Extensions, Request, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+use transport::Address;
+use transport::checksums::Checksummed;
+use transport::status::ERROR_DOMAIN;
+use transport::tls::{self, Connector, PinSet, PinnedServerVerifier};
+use transport::trust::TrustDocument;
+use types::{Reason, Refusal};
 
-use crate::Address;
 use crate::bootstrap::{self, FetchOutcome};
-use crate::checksums::{Checksummed, verify_response};
 use crate::config::Config;
-use crate::error::{Error, NodeFailure};
+use crate::credentials::Credentials;
+use crate::error::{Error, NodeFailure, NodeFailureKind};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
-use crate::tls::{self, Connector, Identity, KeepAlive, PinSet, PinnedServerVerifier};
-use crate::trust::TrustDocument;
 
 /// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
 /// call's full timeout would not help.
@@ -56,7 +59,6 @@ struct Shared {
     config: Config,
     pins: PinSet,
     tls: Arc<rustls::ClientConfig>,
-    keep_alive: KeepAlive,
     trust: Mutex<TrustDocument>,
     /// Serializes trust refreshes, because many calls fail at once when a node is replaced.
     refresh_lock: tokio::sync::Mutex<()>,
@@ -105,18 +107,10 @@ impl Client {
     /// # Errors
     /// Fails if there are no endpoints, or if no trust document can be loaded or fetched.
     pub fn connect(config: Config) -> ResponseFuture<'static, Self> {
-        Self::connect_with(config, KeepAlive::default())
+        Box::pin(Self::new(config))
     }
 
-    /// Like [`Client::connect`], with a choice of how connections notice that a node is gone.
-    ///
-    /// # Errors
-    /// The same as for [`Client::connect`].
-    pub fn connect_with(config: Config, keep_alive: KeepAlive) -> ResponseFuture<'static, Self> {
-        Box::pin(Self::new(config, keep_alive))
-    }
-
-    async fn new(config: Config, keep_alive: KeepAlive) -> Result<Self, Error> {
+    async fn new(config: Config) -> Result<Self, Error> {
         if config.endpoints.is_empty() {
             return Err(Error::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
         }
@@ -129,13 +123,13 @@ impl Client {
             None => fetch_trust_document(&config, None).await?,
         };
         let pins: PinSet = document.pins().collect();
-        let tls = tls::client_config(&config.identity, PinnedServerVerifier::new(pins.clone()))
+        let tls = tls::client_config(&config.credentials, PinnedServerVerifier::new(pins.clone()))
             .map(Arc::new)
             .map_err(|error| Error::Setup(error.to_string()))?;
         let nodes = config
             .endpoints
             .iter()
-            .map(|address| NodeConnection::new(address, &tls, keep_alive, &config.identity))
+            .map(|address| NodeConnection::new(address, &tls, &config))
             .collect::<Result<Vec<_>, Error>>()?;
         let refresh_lock = tokio::sync::Mutex::new(());
         let (read_policy, mutation_policy, batch_policy) =
@@ -145,7 +139,6 @@ impl Client {
             config,
             pins,
             tls,
-            keep_alive,
             trust: Mutex::new(document),
             refresh_lock,
             read_policy,
@@ -167,16 +160,8 @@ impl Client {
         self.nodes.iter().map(|node| &node.address)
     }
 
-    /// Returns a client that calls only `address`, or `None` if that is not one of this client's endpoints. Use it for
-    /// node-specific operations such as unsealing.
-    #[must_use]
-    pub fn for_endpoint(&self, address: &Address) -> Option<Self> {
-        let node = self.nodes.iter().find(|node| node.address == *address)?;
-        Some(self.with_nodes([Arc::clone(node)].into()))
-    }
-
-    /// Returns a client that calls only `address`, which need not be a configured endpoint. Use it for nodes that
-    /// joined later. The node's key must still be in the trust document.
+    /// Returns a client that calls only `address`. Use it for node-specific operations such as unsealing. The address
+    /// need not be a configured endpoint, but the node's key must be in the trust document.
     ///
     /// # Errors
     /// Fails if a channel cannot be created for the address.
@@ -190,10 +175,10 @@ impl Client {
     /// # Errors
     /// Fails if a channel cannot be created for an address.
     pub fn for_addresses(&self, addresses: &[Address]) -> Result<Self, Error> {
-        let Shared { tls, keep_alive, config, .. } = &*self.shared;
+        let Shared { tls, config, .. } = &*self.shared;
         let nodes = addresses.iter().map(|address| match self.nodes.iter().find(|node| node.address == *address) {
             Some(node) => Ok(Arc::clone(node)),
-            None => NodeConnection::new(address, tls, *keep_alive, &config.identity),
+            None => NodeConnection::new(address, tls, config),
         });
         Ok(self.with_nodes(nodes.collect::<Result<_, _>>()?))
     }
@@ -203,7 +188,7 @@ impl Client {
     pub fn prefer<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, bool> {
         let ready_index = async move {
             let (index, node) = self.nodes.iter().enumerate().find(|(_, node)| node.address == *address)?;
-            let channel = node.channel(&self.shared.config.identity);
+            let channel = node.channel(&self.shared.config.credentials);
             let health = rpc::call_encoded(channel, HEALTH_PATH, Request::new(Bytes::new()));
             let health = timeout(MIN_ATTEMPT_TIMEOUT, health).await.ok()?.ok()?;
             (health.into_inner() == HEALTH_SERVING).then_some(())?;
@@ -211,7 +196,7 @@ impl Client {
             self.call(Hedging::Never, WhoAmIRequest {}).await.ok()?;
             // With an outdated trust document, the node may be one that was removed.
             (!self.is_trust_outdated()).then_some(())?;
-            let candidate = self.for_endpoint(address)?.with_min_index(self.last_index()?);
+            let candidate = self.with_nodes([Arc::clone(node)].into()).with_min_index(self.last_index()?);
             candidate.with_timeout(MIN_ATTEMPT_TIMEOUT).call(Hedging::Never, WhoAmIRequest {}).await.ok()?;
             Some(index)
         };
@@ -426,7 +411,7 @@ impl Client {
     /// pins the node's key.
     fn credential_headers(&self) -> Result<MetadataMap, Error> {
         let mut headers = MetadataMap::new();
-        if let Some(token) = self.shared.config.identity.token() {
+        if let Some(token) = self.shared.config.credentials.token() {
             headers.insert("authorization", token.header()?);
         }
         Ok(headers)
@@ -436,16 +421,16 @@ impl Client {
     async fn run_with_retries<'a>(&self, hedging: Hedging, attempt: &AttemptFn<'a>) -> Result<&Address, Error> {
         let headers = self.credential_headers()?;
         let mut retry = RetryState::new(self.timeout);
-        let identity = &self.shared.config.identity;
+        let credentials = &self.shared.config.credentials;
         loop {
-            let presented = identity.certified_key();
+            let presented = credentials.certified_key();
             match self.try_each_node(hedging, attempt, &headers, &mut retry).await {
                 Ok(Some(address)) => return Ok(address),
                 Ok(None) => {}
                 // Nodes reject the SVIDs of a tainted authority before the agent has replaced them.
                 Err(error) if error.reason() == Some(Reason::CredentialRejected) => {
                     let deadline = retry.deadline.min(Instant::now() + REPLACEMENT_TIMEOUT);
-                    if !identity.wait_for_replacement(&presented, deadline).await {
+                    if !credentials.wait_for_replacement(&presented, deadline).await {
                         return Err(error);
                     }
                     retry.refusal = most_informative(retry.refusal.take(), Some(error));
@@ -474,7 +459,7 @@ impl Client {
             let node = self.nodes.get(index)?;
             Some(async move {
                 let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, count));
-                let pending = attempt(node.channel(&self.shared.config.identity), headers.clone(), time_limit);
+                let pending = attempt(node.channel(&self.shared.config.credentials), headers.clone(), time_limit);
                 let result = match timeout(time_limit, pending).await {
                     Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
                     Err(_) => Err(timed_out()),
@@ -508,14 +493,15 @@ impl Client {
                 RetryDecision::Fail(error) => return Err(final_error.unwrap_or(error)),
                 RetryDecision::Sealed => {
                     sealed_count += 1;
-                    retry.record_failure(node, "sealed".to_owned());
+                    retry.record_failure(node, NodeFailureKind::Sealed, "sealed".to_owned());
                 }
                 RetryDecision::NotInitialized(error) => {
-                    retry.record_failure(node, error.to_string());
+                    retry.record_failure(node, NodeFailureKind::Other, error.to_string());
                     uninitialized.push(error);
                 }
                 RetryDecision::UntrustedKey => {
-                    retry.record_failure(node, "the node's key is not in the cluster's trust document".to_owned());
+                    let message = "the node's key is not in the cluster's trust document".to_owned();
+                    retry.record_failure(node, NodeFailureKind::Other, message);
                     retry.refresh_trust_once(self).await?;
                 }
                 RetryDecision::RateLimited { error, retry_after } => {
@@ -524,8 +510,8 @@ impl Client {
                     retry.retry_after = retry.retry_after.max(retry_after);
                     is_rate_limited = true;
                 }
-                RetryDecision::Retry { message, refusal, retry_after, .. } => {
-                    retry.record_failure(node, message);
+                RetryDecision::Retry { kind, message, refusal, retry_after, .. } => {
+                    retry.record_failure(node, kind, message);
                     retry.refusal = most_informative(retry.refusal.take(), refusal);
                     retry.retry_after = retry.retry_after.max(retry_after.unwrap_or_default());
                 }
@@ -584,23 +570,18 @@ impl std::fmt::Debug for Client {
 }
 
 impl NodeConnection {
-    fn new(
-        address: &Address,
-        tls: &Arc<rustls::ClientConfig>,
-        keep_alive: KeepAlive,
-        identity: &Identity,
-    ) -> Result<Arc<Self>, Error> {
-        let connector = Connector::new(address.clone(), Arc::clone(tls)).with_keep_alive(keep_alive);
+    fn new(address: &Address, tls: &Arc<rustls::ClientConfig>, config: &Config) -> Result<Arc<Self>, Error> {
+        let connector = Connector::new(address.clone(), Arc::clone(tls)).with_keep_alive(config.keep_alive);
         let channel = tls::channel(connector.clone()).map_err(|error| Error::Setup(error.to_string()))?;
-        let channel = Mutex::new((channel, identity.certified_key()));
+        let channel = Mutex::new((channel, config.credentials.certified_key()));
         Ok(Arc::new(Self { address: address.clone(), connector, channel }))
     }
 
     /// Returns the channel, replacing it if the client certificate was renewed. A connection is valid only as long as
     /// the certificate from its handshake. Calls in flight keep the old connection.
-    fn channel(&self, identity: &Identity) -> Channel {
+    fn channel(&self, credentials: &Credentials) -> Channel {
         let (channel, channel_cert) = &mut *self.channel.lock();
-        let current_cert = identity.certified_key();
+        let current_cert = credentials.certified_key();
         // Creating a channel fails only for an invalid address, and `new` has already accepted this address.
         if !Arc::ptr_eq(channel_cert, &current_cert)
             && let Ok(renewed) = tls::channel(self.connector.clone())
@@ -633,8 +614,8 @@ impl RetryState {
         }
     }
 
-    fn record_failure(&mut self, node: &NodeConnection, message: String) {
-        self.failures.push(NodeFailure { address: node.address.clone(), message });
+    fn record_failure(&mut self, node: &NodeConnection, kind: NodeFailureKind, message: String) {
+        self.failures.push(NodeFailure { address: node.address.clone(), kind, message });
     }
 
     async fn refresh_trust_once(&mut self, client: &Client) -> Result<(), Error> {
@@ -694,6 +675,17 @@ impl<A: Message + Default> ResponseStream<A> {
     }
 }
 
+/// Verifies a response's checksums. A mismatch becomes a retryable status, so that the client tries another node.
+fn verify_response<A: Checksummed>(response: A) -> Result<A, Status> {
+    match response.verify_checksums() {
+        Ok(()) => Ok(response),
+        Err(Refusal { reason, message, .. }) => {
+            let details = ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []);
+            Err(Status::with_error_details(Code::Aborted, message, details))
+        }
+    }
+}
+
 fn stream_error(status: &Status) -> Error {
     match classify(status, None) {
         RetryDecision::Retry { refusal: None, message, .. } => Error::Interrupted(message),
@@ -726,6 +718,16 @@ async fn fetch_trust_document(config: &Config, last_known: Option<&TrustDocument
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn corrupted_response_is_retried_on_another_node() {
+        let mut response = proto::kms::v1::DecryptResponse { plaintext: b"as it was".to_vec(), ..Default::default() };
+        response.add_checksums();
+        assert!(verify_response(response.clone()).is_ok());
+        response.plaintext.clear();
+        let status = verify_response(response).expect_err("the response was corrupted");
+        assert!(matches!(classify(&status, None), RetryDecision::Retry { .. }), "{status:?}");
+    }
 
     #[test]
     fn lost_connection_interrupts_stream() {

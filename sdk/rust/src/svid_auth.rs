@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use tokio::sync::watch;
+use transport::tls;
 use types::{Reason, SpiffeId};
 
+use crate::credentials::Credentials;
 use crate::retry_policy::backoff;
-use crate::tls::{Credential, Identity};
 use crate::workload::{WorkloadError, X509SvidStream, watch_x509};
 
-impl Identity {
-    /// Creates an identity from this process's X.509-SVID, fetched from the agent at `socket`. Uses the SVID for `id`,
+impl Credentials {
+    /// Creates credentials from this process's X.509-SVID, fetched from the agent at `socket`. Uses the SVID for `id`,
     /// or the current default SVID if `id` is `None`. The SPIFFE ID never changes afterward.
     ///
     /// A background task picks up renewals until the last clone is dropped, and reconnects if the agent restarts. While
@@ -25,15 +26,15 @@ impl Identity {
     pub fn from_workload_api(socket: &Path, id: Option<&SpiffeId>) -> BoxFuture<'static, Result<Self, WorkloadError>> {
         let mut source = SvidSource { socket: socket.to_owned(), id: id.map(ToString::to_string), stream: None };
         Box::pin(async move {
-            let (identity, renewals) = Self::renewable(source.next().await?);
-            let (identity, refusals) = identity.renewed_by_agent();
+            let (credentials, renewals) = Self::renewable(source.next().await?);
+            let (credentials, refusals) = credentials.renewed_by_agent();
             tokio::spawn(async move {
                 tokio::select! {
                     () = renewals.closed() => {}
                     () = source.watch_renewals(&renewals, &refusals) => {}
                 }
             });
-            Ok(identity)
+            Ok(credentials)
         })
     }
 }
@@ -48,7 +49,7 @@ struct SvidSource {
 }
 
 impl SvidSource {
-    async fn watch_renewals(&mut self, renewals: &watch::Sender<Credential>, refusals: &watch::Sender<bool>) {
+    async fn watch_renewals(&mut self, renewals: &watch::Sender<tls::Identity>, refusals: &watch::Sender<bool>) {
         let mut failures = 0_u32;
         loop {
             let update = self.next().await;
@@ -75,7 +76,7 @@ impl SvidSource {
     }
 
     /// Waits for the next update from the agent, connecting first if necessary.
-    async fn next(&mut self) -> Result<Credential, WorkloadError> {
+    async fn next(&mut self) -> Result<tls::Identity, WorkloadError> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => watch_x509(&self.socket).await?,
@@ -88,7 +89,8 @@ impl SvidSource {
             return Err(WorkloadError::SvidNotFound(self.id.as_deref().unwrap_or("any identity").to_owned()));
         };
         self.id = Some(svid.spiffe_id);
-        Credential::new(svid.key.expose(), svid.chain).map_err(|error| WorkloadError::Malformed(error.to_string()))
+        tls::Identity::from_chain(svid.key.expose(), svid.chain)
+            .map_err(|error| WorkloadError::Malformed(error.to_string()))
     }
 }
 

@@ -10,7 +10,6 @@ use access_service::mesh_agents::MeshAgents;
 use audit::{Detail, Event, Text};
 use ca_service::connected_agents::ConnectedAgents;
 use ca_service::node_svid;
-use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use cluster_service::key_transfer::StagedKeyTransfer;
 use cluster_service::lifecycle::{decommission, peer_unseal};
 use cluster_service::seal::SealStore;
@@ -21,12 +20,11 @@ use kernel::common::clock;
 use kernel::common::grpc_status::status;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::fence::LeaseGrant;
-use kernel::node::issuer_keys::KeyRefreshRequests;
-use kernel::node::unsealed::{UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
+use kernel::node::provider_keys::KeyRefreshRequests;
+use kernel::node::unsealed::{ProposalError, UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
 use kernel::node::{Node, Phase, audit_logs, peer_auth};
 use kernel::pipeline::audit_scope::outcome;
 use kernel::pipeline::authn::Credentials;
-use kernel::pipeline::mutation::ExecuteError;
 use kms_service::key_activity;
 use proto::member::v1 as wire;
 use proto::member::v1::member_service_server::MemberService;
@@ -38,6 +36,7 @@ use state::{
 };
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
+use transport::headers::{JOURNAL_HEADER, JOURNAL_NONE};
 use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId, limits};
 
 /// A node must fetch the root key within this time after admission, or join again.
@@ -267,9 +266,9 @@ impl PeerService {
             self.node.tracer.as_ref().and_then(|tracer| tracer.start_forwarded(operation.name, metadata.as_ref()));
         let call = operation.call_forwarded(&self.node, &unsealed, &credentials, &request.request);
         let call = match span {
-            Some(span) => span.wrap(call, |error: &ExecuteError| match error {
-                ExecuteError::Refused(refusal) => refusal.reason.as_str(),
-                ExecuteError::NotLeader => "NOT_LEADER",
+            Some(span) => span.wrap(call, |error: &ProposalError| match error {
+                ProposalError::Refused(refusal) => refusal.reason.as_str(),
+                ProposalError::NotLeader => "NOT_LEADER",
             }),
             None => call,
         };
@@ -281,9 +280,9 @@ impl PeerService {
                 }
                 Ok(reply)
             }
-            Err(ExecuteError::Refused(refusal)) => Err(status(&refusal)),
+            Err(ProposalError::Refused(refusal)) => Err(status(&refusal)),
             // The status has no Chancery reason, which tells the forwarding node to look for the leader and retry.
-            Err(ExecuteError::NotLeader) => Err(Status::unavailable("this node is not the leader")),
+            Err(ProposalError::NotLeader) => Err(Status::unavailable("this node is not the leader")),
         }
     }
 
@@ -411,16 +410,16 @@ impl MemberService for PeerService {
         }))
     }
 
-    async fn refresh_issuer_keys(
+    async fn refresh_identity_provider_keys(
         &self,
-        request: Request<wire::RefreshIssuerKeysRequest>,
-    ) -> Result<Response<wire::RefreshIssuerKeysResponse>, Status> {
+        request: Request<wire::RefreshIdentityProviderKeysRequest>,
+    ) -> Result<Response<wire::RefreshIdentityProviderKeysResponse>, Status> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
-        let name = types::IssuerName::parse(&request.get_ref().issuer).ok();
-        if let Some(name) = name.filter(|name| unsealed.state().issuer(name).is_some()) {
+        let name = types::IdentityProviderName::parse(&request.get_ref().provider).ok();
+        if let Some(name) = name.filter(|name| unsealed.state().identity_provider(name).is_some()) {
             unsealed.local::<KeyRefreshRequests>().request(name).await;
         }
-        Ok(Response::new(wire::RefreshIssuerKeysResponse {}))
+        Ok(Response::new(wire::RefreshIdentityProviderKeysResponse {}))
     }
 
     async fn fetch_audit_leaves(

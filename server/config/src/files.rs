@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chancery_client::{pki_file, private_file};
 use crypto::SecretBytes;
+use transport::{pki_file, private_file};
 
 use crate::journal::PATH_CHECK_TIMEOUT;
 use crate::{ArchiveLocation, Config, ConfigError, PollCredentials, SinkTarget, SinkTls};
@@ -133,7 +133,8 @@ mod tests {
             (sink("type = 'webhook', endpoint = 'https://a.example', secret_file = 'DIR/pipe'"), "is a pipe"),
             ("tracing = { url = 'https://a.example', headers_file = 'DIR/typo' }".to_owned(), "`[tracing]`"),
             (
-                "signals.poll = [{ issuer = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]".to_owned(),
+                "signals.poll = [{ identity_provider = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]"
+                    .to_owned(),
                 "typo",
             ),
             ("web.authorities = 'DIR/pipe'".to_owned(), "`web.authorities`"),

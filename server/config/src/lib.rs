@@ -252,8 +252,8 @@ pub struct Config {
     pub join_as_learner: bool,
     /// Whether a node without a cluster accepts a join token on a socket. It can be set only on the command line.
     pub waits_for_token: bool,
-    /// The newest state machine version that this node advertises. Tests override it to simulate another build.
-    pub state_version: u32,
+    /// The cluster versions that this node supports. No setting changes them. Tests do, to act as another build.
+    pub versions: state::SupportedVersions,
 }
 
 /// Resolved backup settings.
@@ -629,7 +629,7 @@ pub fn is_host_and_port(text: &str) -> bool {
         host.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified())
             || ca::DnsName::parse(host.trim_end_matches('.')).is_ok()
     };
-    chancery_client::Address::parse(text)
+    transport::Address::parse(text)
         .is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text) && fits_certificate(&address.host()))
 }
 
@@ -654,8 +654,8 @@ impl Listener {
         }
     }
 
-    fn resolve(self, default: ([u8; 4], u16)) -> Port {
-        Port { listen: self.listen.unwrap_or_else(|| SocketAddr::from(default)), advertise: self.advertise }
+    fn resolve(self, default: SocketAddr) -> Port {
+        Port { listen: self.listen.unwrap_or(default), advertise: self.advertise }
     }
 }
 
@@ -724,12 +724,12 @@ impl Config {
             journal: journal.resolve(&data_dir)?,
             audit: audit.resolve(&data_dir)?,
             data_dir,
-            api: api.resolve(([0, 0, 0, 0], 7443)),
+            api: api.resolve(SocketAddr::from(([0, 0, 0, 0], 7443))),
             connections: connections.resolve()?,
             api_certificate: tls.resolve()?,
-            peer: peer.resolve(([0, 0, 0, 0], 7444)),
+            peer: peer.resolve(SocketAddr::from(([0, 0, 0, 0], 7444))),
             raft: raft.resolve().map_err(ConfigError::Raft)?,
-            health: health.resolve(([127, 0, 0, 1], 7445)),
+            health: health.resolve(SocketAddr::from(([127, 0, 0, 1], 7445))),
             web: web.resolve().map_err(ConfigError::Web)?,
             console: console.resolve().map_err(ConfigError::Console)?,
             pki_listen: pki.listen,
@@ -750,7 +750,7 @@ impl Config {
             log_format: log.format.unwrap_or_default(),
             join_as_learner: false,
             waits_for_token: false,
-            state_version: state::VERSION_NEWEST,
+            versions: state::SupportedVersions::CURRENT,
         })
     }
 }
@@ -797,7 +797,11 @@ mod tests {
             (&format!("{recipients}\nbackup.dir = '/b'"), "set `every`"),
             ("backup.url = 's3://bucket/b'", "set `every`"),
             ("backup.keep = 3", "set `every`"),
-            ("signals.poll = [{ issuer = 'a', url = 'http://localhost', token_file = '/t', ca_file = '/c' }]", "https"),
+            (
+                "signals.poll = [{ identity_provider = 'a', url = 'http://localhost', token_file = '/t', \
+                 ca_file = '/c' }]",
+                "https",
+            ),
             ("audit.sinks = [{ name = 'a', type = 'file', path = '/dev/stdout' }]", "type = \"stdout\""),
             ("audit.sinks = [{ name = 'a', type = 'file', path = '/proc/1/fd/1' }]", "type = \"stdout\""),
             ("audit.sinks = [{ name = 'a', type = 'stdout', ca_file = '/c' }]", "does not apply"),

@@ -11,11 +11,11 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `model` | Commands, the cluster version that each needs, and rows; one file per subject, such as aliases |
+//! | `model` | Commands and rows; one file per subject, such as aliases |
 //! | `store` | The tables (`schema.rs`), indexes, the stored encoding ([`codec`]), the state hash and snapshots |
 //! | `queries` | The queries that almost every area needs: the cluster, its time, nodes and namespaces |
 //! | `areas` | Each area's command classification, handlers and other queries |
-//! | `engine` | The steps that every entry goes through: idempotency, preconditions, approvals and audit |
+//! | `engine` | The steps that every entry goes through: idempotency, version, preconditions, approvals and audit |
 //!
 //! # Areas
 //!
@@ -42,8 +42,8 @@
 //!
 //! Read `docs/spec/compatibility.md` first. The compiler asks for each step after the first.
 //!
-//! - **A command:** add the variant and its `min_version` arm to its file in `model`. Then add an arm to `describe`, an
-//!   arm to `apply` and the handler to its file in `areas`.
+//! - **A command:** add the variant to its file in `model`. Then add an arm to `describe`, an arm to `apply` and the
+//!   handler to its file in `areas`.
 //! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`.
 //! - **A new enum of commands:** add one line each to `model/command.rs` and `areas/mod.rs`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -71,24 +71,23 @@ pub use areas::keys::erasure::{ErasureReceipt, ErasureStatus};
 pub use areas::keys::rotation::{RotationDue, RotationForecast};
 pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
+pub use engine::versions::{SupportedVersions, UnsupportedVersion};
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch,
-    EntryBody, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinKind,
+    EntryBody, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IdentityProviderCommand, JoinKind,
     JoinTokenCommand, KeyCommand, KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NewGeneration,
     NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand,
     PostureCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
-    UsageCommand, VERSION_FIRST, VERSION_NEWEST,
+    UsageCommand, VERSION_NEWEST, VERSION_OLDEST,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
-pub use model::{
-    ExternalAuthoritiesCommand, ExternalSource, HoldCommand, ImportedMaterial, MountCommand, SubjectCommand,
-};
+pub use model::{ExternalAuthoritiesCommand, ExternalSource, HoldCommand, MountCommand, SubjectCommand};
 pub use model::{
     LoginLink, LoginRoleCommand, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange,
 };
@@ -102,7 +101,7 @@ pub mod rows {
     pub use crate::model::{
         AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
         Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,
-        Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace,
+        Federation, GenerationHistory, Group, IdempotencyRecord, IdentityProvider, JournalRow, LastUse, Namespace,
         NamespaceLifecycle, NamespaceSettings, Node, Operator, PeerUnseal, PendingChange, PendingClockJump,
         PolicyDocument, PolicySet, Progress, Quarantine, QuarantineReason, Recovery, RemovedNode, Report, RevokedItem,
         RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,

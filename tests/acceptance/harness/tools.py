@@ -17,11 +17,11 @@ TARGET = REPOSITORY / "target/acceptance"
 WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
 BASELINES = REPOSITORY / "tests/baseline"
 
+GO_VERSION = "1.26"
 GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
 OPENAPI_GENERATOR_VERSION = "7.27.0"
 BUF_VERSION = "1.66.0"
-ACTIONLINT_VERSION = "1.7"
 SEAWEEDFS_VERSION = "4.18"
 MOTO_VERSION = "5.2.7"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
@@ -70,15 +70,27 @@ def bench():
 
 
 def baseline_programs():
-    """The program of each baseline in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
+    """The program of each release in tests/baseline, or only CHANCERY_BASELINE_BIN if that is set."""
     if "CHANCERY_BASELINE_BIN" in os.environ:
         return [require(os.environ["CHANCERY_BASELINE_BIN"])]
-    return [_build_commit((baseline / "COMMIT").read_text().strip()) for baseline in sorted(BASELINES.iterdir())]
+    return [_build_commit(path.read_text().strip()) for path in sorted(BASELINES.glob("release-*/COMMIT"))]
 
 
-def _build_commit(commit):
+def next_version_program():
+    """HEAD with one more cluster version, which adds the action UpdateAlias. Set CHANCERY_NEXT_BIN to reuse a build."""
+    if "CHANCERY_NEXT_BIN" in os.environ:
+        return require(os.environ["CHANCERY_NEXT_BIN"])
+    edits = [
+        ("server/state/src/model/cluster.rs", "VERSION_NEWEST: u32 = ", "1 + "),
+        ("server/state/src/engine/versions.rs", "new_actions: &[", "(Action::UpdateAlias, VERSION_NEWEST), "),
+    ]
+    return _build_commit(run("git", "rev-parse", "HEAD", cwd=REPOSITORY).strip(), "next", edits)
+
+
+def _build_commit(commit, name="baseline", edits=()):
+    """Builds a commit. Each of `edits` is a file, a text that occurs once in it, and what to insert after that text."""
     profile = os.environ.get("CHANCERY_PROFILE", "release")
-    directory = TARGET / f"baseline-{commit}-{profile}"
+    directory = TARGET / f"{name}-{commit}-{profile}"
     if not (directory / "chancery").exists():
         source, built = directory / "source", "debug" if profile == "dev" else profile
         shutil.rmtree(directory, ignore_errors=True)
@@ -86,12 +98,15 @@ def _build_commit(commit):
         run("git", "archive", "--output", directory / "source.tar", commit, cwd=REPOSITORY)
         # With -m the sources are newer than the copied build, so Cargo rebuilds our crates and reuses the dependencies.
         # A shared target directory would instead leave the baseline's crates in place of the current ones.
-        for name in (".fingerprint", "build", "deps"):
-            if (compiled := REPOSITORY / "target" / built / name).exists():
+        for part in (".fingerprint", "build", "deps"):
+            if (compiled := REPOSITORY / "target" / built / part).exists():
                 # Most of `deps` is test programs, which the build does not need.
-                ignore = (lambda _, files: [f for f in files if not f.startswith("lib")]) if name == "deps" else None
-                shutil.copytree(compiled, source / "target" / built / name, ignore=ignore)
+                ignore = (lambda _, files: [f for f in files if not f.startswith("lib")]) if part == "deps" else None
+                shutil.copytree(compiled, source / "target" / built / part, ignore=ignore)
         run("tar", "-xmf", directory / "source.tar", "-C", source)
+        for file, text, insertion in edits:
+            before, after = (source / file).read_text().split(text)
+            (source / file).write_text(before + text + insertion + after)
         # The same profiles and selection as in the current build, or Cargo would compile every dependency again.
         old, new = ((root / "Cargo.toml").read_text().partition("\n[profile.") for root in (source, REPOSITORY))
         (source / "Cargo.toml").write_text(old[0] + new[1] + new[2])
@@ -121,15 +136,6 @@ def package(pattern):
     """The one package whose file name matches."""
     (path,) = packages().glob(pattern)
     return path
-
-
-@functools.cache
-def actionlint():
-    directory = TARGET / f"actionlint-{ACTIONLINT_VERSION}"
-    if not (directory / "bin/actionlint").exists():
-        package = ["-c", "conda-forge", f"actionlint={ACTIONLINT_VERSION}"]
-        run(require("micromamba"), "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
-    return directory / "bin/actionlint"
 
 
 @functools.cache
@@ -191,6 +197,23 @@ def buf():
 
 
 @functools.cache
+def go():
+    """The installed Go if it can download the toolchain that a module needs (since 1.21), or else conda-forge's."""
+    installed = shutil.which("go")
+    if installed and int(re.search(r"go1\.(\d+)", run(installed, "version"))[1]) >= 21:
+        return require("go")
+    directory = TARGET / f"go-{GO_VERSION}"
+    if not (directory / "bin/go").exists():
+        if not shutil.which("micromamba"):
+            raise RuntimeError("this suite needs Go 1.21 or later, or micromamba to install it: add one to PATH")
+        package = ["-c", "conda-forge", f"go-nocgo={GO_VERSION}"]
+        run("micromamba", "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
+    # Scripts such as sdk/go/generate.sh also run it.
+    os.environ["PATH"] = f"{directory / 'bin'}:{os.environ['PATH']}"
+    return directory / "bin/go"
+
+
+@functools.cache
 def go_workload():
     """The command that starts the go-spiffe workload."""
     program = TARGET / "go/workload"
@@ -216,7 +239,7 @@ def go_driver():
 
 def go_in_sdk(*arguments, **variables):
     """Runs `go` in sdk/go."""
-    _go(*arguments, module=REPOSITORY / "sdk/go", BUF=buf(), **variables)
+    _go(*arguments, module=REPOSITORY / "sdk/go", **variables)
 
 
 def rust_driver():
@@ -491,7 +514,7 @@ def _go(*arguments, module="go", **variables):
     caches = {"GOMODCACHE": TARGET / "go/mod", "GOCACHE": TARGET / "go/cache"}
     # Without -modcacherw, `cargo clean` cannot delete the module cache.
     env = caches | {"GOFLAGS": "-modcacherw -buildvcs=false", "CGO_ENABLED": 0} | variables
-    run(require("go"), *arguments, env=env, cwd=WORKLOADS / module, timeout=INSTALL_TIMEOUT)
+    run(go(), *arguments, env=env, cwd=WORKLOADS / module, timeout=INSTALL_TIMEOUT)
 
 
 def _download_maven(artifact, directory):

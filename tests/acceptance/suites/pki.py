@@ -111,7 +111,8 @@ class Chains(PkiCase):
         self.assertEqual(meanwhile.with_name("chain.pem").read_text(), short.read_text())
         renewed = self.root.sign(csr, days=(-1, 200))
         issuer = self.pki("issuer", "import", "aging", "--file", renewed, self.root.certificate)
-        self.assertEqual([version["state"] for version in issuer["versions"]], ["retired", "active"])
+        states = [version["state"].removeprefix("CERTIFICATE_ISSUER_VERSION_STATE_") for version in issuer["versions"]]
+        self.assertEqual(states, ["RETIRED", "ACTIVE"])
         self.assert_due("aging", False)
         new = self.issue("aging")
         self.assertEqual(new.with_name("chain.pem").read_text(), renewed.read_text())
@@ -134,7 +135,8 @@ class Chains(PkiCase):
     def assert_due(self, name, expected):
         """Checks every place that reports whether an issuer is due for renewal."""
         (issuer,) = (row for row in self.pki("issuer", "list") if row["name"] == f"certificateIssuers/{name}")
-        self.assertEqual((issuer["status"], bool(issuer["warning"])), ("expiring" if expected else "active", expected))
+        state = issuer["status"].removeprefix("CERTIFICATE_ISSUER_STATUS_")
+        self.assertEqual((state, bool(issuer["warning"])), ("EXPIRING" if expected else "ACTIVE", expected))
         status = wait_for("a healthy cluster", lambda: self.cluster.cli("cluster", "status", "-o", "json"))
         self.assertEqual(f"certificate issuer {name}:" in status, expected, status)
         metric = f'certificate_issuer_renewal_timestamp_seconds{{issuer="{name}"}}'
@@ -207,7 +209,7 @@ class Boundaries(PkiCase):
         self.assert_refused("is reserved", self.issue, "wide", "--csr", in_subject)
         self.assertEqual(self.pki("certificate", "list"), before)
         neighbors = ["--dns", f"db.{nodes}", "--dns", f"*.web.{teams}", "--ip", "10.0.0.8"]
-        self.verify(self.issue("wide", *neighbors, identity="alice"), "wide")
+        self.verify(self.issue("wide", *neighbors, credentials="alice"), "wide")
 
     def test_a_name_is_lost_when_another_namespace_gets_it(self):
         name = f"db.loans.{SUFFIX}"
@@ -218,14 +220,16 @@ class Boundaries(PkiCase):
     def test_a_tenant_stays_within_its_namespace(self):
         name, create = f"cards.teams.{SUFFIX}", ["profile", "create", "own", "--issuer", "wide", "--dns-suffix"]
         self.assert_refused("does not own", self.pki, *create, name)
-        self.assert_refused("PERMISSION_DENIED", self.pki, *create, SUFFIX, identity="alice")
+        self.assert_refused("PERMISSION_DENIED", self.pki, *create, SUFFIX, credentials="alice")
         self.pki(*create, name, namespace="cards")
         self.assert_refused("does not allow wildcards", self.issue, "own", "--dns", f"*.{name}", namespace="cards")
         theirs, denied = self.issue("own", "--dns", name, namespace="cards"), "PERMISSION_DENIED|NOT_FOUND"
-        self.assert_refused(denied, self.issue, "own", "--dns", name, namespace="cards", identity="alice")
+        self.assert_refused(denied, self.issue, "own", "--dns", name, namespace="cards", credentials="alice")
         for namespace, target in itertools.product(("pay", "cards"), (["--file", theirs], [x509(theirs, "-serial")])):
             revoke = ["certificate", "revoke", *target]
-            self.assert_refused(f"{denied}|OUTSIDE_NAMESPACE", self.pki, *revoke, namespace=namespace, identity="alice")
+            self.assert_refused(
+                f"{denied}|OUTSIDE_NAMESPACE", self.pki, *revoke, namespace=namespace, credentials="alice"
+            )
         self.verify(theirs, "wide")
 
     def test_a_certificate_is_not_an_api_credential(self):

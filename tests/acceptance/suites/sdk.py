@@ -5,8 +5,6 @@ docs/sdk.md describes the same behavior for users.
 
 import contextlib
 import functools
-import hashlib
-import hmac
 import itertools
 import json
 import os
@@ -39,7 +37,7 @@ class GoPackage(unittest.TestCase):
 
     def test_generated_code_is_up_to_date(self):
         with tempfile.TemporaryDirectory() as directory:
-            tools.go_in_sdk("generate", "./kmsv1", OUTPUT=directory)
+            tools.go_in_sdk("generate", "./kmsv1", OUTPUT=directory, BUF=tools.buf())
             run("diff", "--recursive", "--exclude=doc.go", directory, tools.REPOSITORY / "sdk/go/kmsv1")
 
     def test_one_command_changes_the_module_path(self):
@@ -109,9 +107,7 @@ class Compatibility(unittest.TestCase):
         cluster, context, plaintext = self.cluster, {"a": "b"}, os.urandom(2 * SEGMENT + 20)
         cluster.cli("key", "create", "old")
         encrypt = functools.partial(self.drivers[0].call, "encrypt_value", key="old", context=context)
-        data_key = os.urandom(32)
         files = {"unary": encrypt(plaintext[:1000]), "envelope": encrypt(plaintext)}
-        files["legacy"] = legacy_file(data_key, encrypt(data_key), context, plaintext[:1000])
         cluster.cli("key", "rotate", "old")
 
         results = []
@@ -143,14 +139,14 @@ class Compatibility(unittest.TestCase):
     def test_go_follows_a_token_file(self):
         cluster = self.cluster
         cluster.add_operator("ci", "key-user")
-        token = cluster.write("token", cluster.cli("auth", "token", "create", identity="ci"))
+        token = cluster.write("token", cluster.cli("auth", "token", "create", credentials="ci"))
         ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
         driver = start_driver(cluster, "go", self.env | {"CHANCERY_TOKEN_FILE": token, "CHANCERY_CACERT": ca_file})
         driver.call("encrypt_value", b"")
         (issued,) = cluster.json("auth", "token", "list")
         cluster.cli("auth", "token", "revoke", issued["name"])
         self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", driver.call, "encrypt_value", b"")
-        cluster.write("token.new", cluster.cli("auth", "token", "create", identity="ci")).rename(token)
+        cluster.write("token.new", cluster.cli("auth", "token", "create", credentials="ci")).rename(token)
         driver.call("encrypt_value", b"")
 
     def test_go_refuses_a_workload_that_poses_as_a_node(self):
@@ -243,7 +239,7 @@ class Continuity(unittest.TestCase):
         def retired():
             self.advance()
             states = {row["id"]: row["state"] for row in self.cluster.json("ca", "status")}
-            return states.get(authority, "RETIRED") == "RETIRED"
+            return states.get(authority, "AUTHORITY_STATE_RETIRED") == "AUTHORITY_STATE_RETIRED"
 
         wait_for("the tainted authority to leave the bundle", retired, retry_on=())
         self.assertNotEqual(self.cluster.authority_of(self.svid()[0]), authority)
@@ -311,22 +307,6 @@ def start_driver(cluster, language, env):
     else:
         command = [tools.go_driver() if language == "go" else tools.rust_driver()]
     return Driver(cluster, language, command, env)
-
-
-def legacy_file(data_key, wrapped, context, plaintext):
-    """A legacy envelope file with one segment, as docs/spec/ciphertext.md specifies it."""
-
-    def prefixed(*parts):
-        return b"".join(len(part).to_bytes(4, "big") + part for part in parts)
-
-    prefix, salt = wrapped[:5] + b"\3" + wrapped[6:26], os.urandom(32)
-    pairs = prefixed(*(text.encode() for pair in sorted(context.items()) for text in pair))
-    info = prefix + hashlib.sha512(prefixed(b"default", pairs, b"", wrapped)).digest()
-    prk = hmac.digest(salt, data_key, "sha512")
-    key, commitment = (hmac.digest(prk, label + info + b"\1", "sha512")[:32] for label in (b"enc", b"commit"))
-    program = "from cryptography.hazmat.primitives.ciphers.aead import AESGCM\n"
-    program += f"print(AESGCM({key}).encrypt({bytes(11) + bytes([1])}, {plaintext}, None).hex())"
-    return prefix + salt + commitment + prefixed(wrapped) + bytes.fromhex(run(python(), "-c", program))
 
 
 def tampered(data):

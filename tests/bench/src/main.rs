@@ -1,12 +1,11 @@
-//! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy | --fleet]
-//! [--etcd PATH]`.
+//! Benchmarks Chancery's components, each against a baseline measured in the same run (`make bench`).
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
 //! is the median of interleaved runs. No result is checked against a threshold, so a slow machine cannot fail a build.
 //!
-//! Servers run in child processes, which execute this binary with a hidden subcommand.
+//! Nodes run the binary that `CHANCERY_BIN` names, or else the `chancery` next to this one. Other servers run in child
+//! processes, which execute this binary with a hidden subcommand.
 #![expect(clippy::print_stdout, reason = "this program prints its results to stdout")]
 
 mod audit_log;
@@ -23,7 +22,6 @@ mod fleet;
 mod host;
 mod identities;
 mod load;
-mod node;
 mod privacy;
 mod report;
 mod scale;
@@ -79,8 +77,7 @@ struct Arguments {
     /// docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities", "audit", "policy", "etcd"])]
     privacy: bool,
-    /// Measure only a fleet of simulated agents, on nodes that run CHANCERY_BIN if it is set; does not update
-    /// docs/BENCHMARKS.md
+    /// Measure only a fleet of simulated agents; does not update docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = [
         "short", "scale", "unseal", "durable", "uses", "identities", "audit", "policy", "privacy", "etcd",
     ])]
@@ -98,24 +95,6 @@ struct Arguments {
 #[derive(Subcommand)]
 #[command(hide = true)]
 enum ChildCommand {
-    /// Run a node
-    Node {
-        data_dir: PathBuf,
-        /// Read a join token from stdin, which keeps it out of the process list
-        #[arg(long)]
-        join: bool,
-        /// Like --join, but remain a learner
-        #[arg(long)]
-        learner: bool,
-    },
-    /// Run a node from a configuration file
-    Server {
-        #[arg(long)]
-        config: PathBuf,
-        /// File with a join token
-        #[arg(long)]
-        join: Option<PathBuf>,
-    },
     /// Run the baseline echo server
     Echo { client: String },
     /// Start a Raft node with many keys and report the startup time
@@ -161,6 +140,10 @@ pub(crate) struct BenchConfig {
     pub(crate) subjects: usize,
     /// Number of keys in the compliance report benchmark.
     pub(crate) report_keys: usize,
+    /// The numbers of voters and learners in the cluster size benchmark. The first is its baseline.
+    pub(crate) cluster_sizes: &'static [(usize, usize)],
+    /// How long the nodes get to copy, compress and evaluate the last records in that benchmark.
+    pub(crate) settle_time: Duration,
 }
 
 impl BenchConfig {
@@ -187,6 +170,8 @@ const FULL: BenchConfig = BenchConfig {
     policies: 1_000,
     subjects: 1_000_000,
     report_keys: 100_000,
+    cluster_sizes: &[(1, 0), (3, 0), (5, 0), (3, 2)],
+    settle_time: Duration::from_secs(3),
 };
 /// The configuration for `--short`.
 const SHORT: BenchConfig = if cfg!(debug_assertions) { SMOKE_TEST } else { SHORT_OPTIMIZED };
@@ -205,24 +190,27 @@ const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     policies: 1_000,
     subjects: 20_000,
     report_keys: 2_000,
+    ..FULL
 };
 /// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
 /// work.
 const SMOKE_TEST: BenchConfig = BenchConfig {
     runs: 1,
     window: Duration::from_millis(100),
-    warm_up_calls: 50,
-    file_bytes: [16 * MIB, 8 * MIB],
-    keys: 2_000,
-    unseal_keys: 500,
-    versions: 50,
-    renewals: 200,
-    workloads: 50,
-    agents: 5,
-    audit_records: 3_000,
-    policies: 50,
-    subjects: 1_000,
-    report_keys: 500,
+    warm_up_calls: 10,
+    file_bytes: [2 * MIB, MIB],
+    keys: 200,
+    unseal_keys: 20,
+    versions: 10,
+    renewals: 20,
+    workloads: 10,
+    agents: 2,
+    audit_records: 5_000,
+    policies: 10,
+    subjects: 100,
+    report_keys: 20,
+    cluster_sizes: &[(1, 0), (1, 1)],
+    settle_time: Duration::ZERO,
 };
 /// The configuration for `--scale` and `--unseal`, where each run is slow.
 const AT_SCALE: BenchConfig = BenchConfig { runs: 3, ..FULL };
@@ -263,10 +251,6 @@ fn main() -> Result<(), BoxError> {
             Some(ChildCommand::OpenScale { dir, keys, index, index_offset }) => {
                 scale::open(dir, *keys, *index, *index_offset).await
             }
-            Some(ChildCommand::Node { data_dir, join, learner }) => {
-                node::serve(data_dir.clone(), *join, *learner).await
-            }
-            Some(ChildCommand::Server { config, join }) => fleet::nodes::serve(config, join.as_deref()).await,
             Some(ChildCommand::Echo { client }) => echo::serve(client).await,
             Some(ChildCommand::Agent { dir, users }) => identities::run_agent(dir, *users).await,
             Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
@@ -300,7 +284,7 @@ async fn uses(dir: &Path, bench_config: BenchConfig) -> Result<Vec<report::Row>,
     let cluster = cluster::Cluster::bootstrap(dir, 1).await?;
     let mut rows = unary::compare(&cluster, 1, bench_config).await?;
     rows.push(batches::compare(&cluster, bench_config).await?);
-    cluster.stop().await?;
+    cluster.stop()?;
     rows.extend(cluster_size::compare(dir, bench_config).await?);
     Ok(rows)
 }
@@ -310,10 +294,10 @@ async fn identities(dir: &Path, bench_config: BenchConfig) -> Result<Vec<report:
     let cluster = cluster::Cluster::bootstrap(&dir.join("one"), 1).await?;
     // Print immediately, so that a later failure does not lose these results.
     report::print(&identities::compare(&cluster, bench_config).await?);
-    cluster.stop().await?;
+    cluster.stop()?;
     let cluster = cluster::Cluster::bootstrap(&dir.join("three"), 3).await?;
     let rows = taint_drill::compare(&cluster, bench_config).await?;
-    cluster.stop().await?;
+    cluster.stop()?;
     Ok(rows)
 }
 
@@ -357,9 +341,9 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
             }
         }
         add(durable::compare(&cluster, nodes, dir.path(), etcd.as_deref(), bench_config).await?);
-        cluster.stop().await?;
+        cluster.stop()?;
     }
-    if !short && !durable {
+    if !durable && (!short || cfg!(debug_assertions)) {
         add(cluster_size::compare(dir.path(), bench_config).await?);
     }
     if *short && !durable {
@@ -367,6 +351,10 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
     }
     dir.close()?;
 
+    // The results of an unoptimized build must not replace real ones.
+    if cfg!(debug_assertions) {
+        return Ok(());
+    }
     report::write_json(&target.join("bench.json"), &rows)?;
     if !short && !durable {
         report::write_markdown(&root.join("docs/BENCHMARKS.md"), &host, &rows, bench_config)?;

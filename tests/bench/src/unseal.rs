@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use chancery_client::tls::unix_channel;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as wire;
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
+use transport::tls::unix_channel;
 
 use crate::cluster::{Cluster, NAMESPACE};
 use crate::load::RoundRobin;
@@ -49,7 +49,7 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
         decrypts.push(decrypt?);
         creates.push(create?);
     }
-    node.stop().await?;
+    node.stop()?;
     let row = |operation: &str, seconds: Vec<f64>| {
         let value = median(seconds.into_iter());
         Row {

@@ -16,15 +16,19 @@ const BELOW_FEATURES: &[&str] = &[
     "state",
     "raft",
     "daemon",
-    "client",
+    "transport",
     "proto",
     "policy",
+    "access",
     "audit",
     "kms",
     "ca",
     "crypto",
     "types",
 ];
+
+/// What every crate of the command line may depend on.
+const BELOW_CLI: &[&str] = &["client", "transport", "proto", "audit", "kms", "ca", "crypto", "types"];
 
 /// Each crate and the workspace crates that it may depend on. A crate can have several rows.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
@@ -33,28 +37,35 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("kms", &["crypto", "types"]),
     ("ca", &["crypto", "types"]),
     ("audit", &["crypto", "types"]),
+    ("access", &["ca", "crypto", "types"]),
     ("policy", &["types"]),
     ("detect", &["types"]),
     ("compliance", &["crypto", "types"]),
     ("console", &["proto", "policy", "ca", "audit", "crypto", "types"]),
-    ("state", &["kms", "ca", "audit", "crypto", "types"]),
+    ("state", &["access", "kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
     ("daemon", &[]),
     ("base2histogram", &[]),
     ("raft", &["daemon", "proto", "types"]),
-    ("client", &["proto", "kms", "ca", "crypto", "types"]),
-    ("config", &["state", "client", "ca", "crypto", "types"]),
+    ("transport", &["proto", "ca", "crypto", "types"]),
+    ("vault-role", &["proto", "kms", "crypto", "types"]),
+    ("client", &["transport", "proto", "kms", "ca", "crypto", "types"]),
+    ("config", &["state", "transport", "ca", "crypto", "types"]),
     ("audit-store", &["daemon", "audit", "crypto", "types"]),
     ("kernel", BELOW_FEATURES),
     ("kms-service", BELOW_FEATURES),
     ("ca-service", BELOW_FEATURES),
     ("access-service", BELOW_FEATURES),
     ("audit-service", BELOW_FEATURES),
+    ("gateway", BELOW_FEATURES),
+    ("gateway", &["vault-role"]),
     ("vault-api", BELOW_FEATURES),
-    ("aws-api", BELOW_FEATURES),
+    ("vault-api", &["gateway", "vault-role"]),
+    ("aws-api", &["gateway", "kernel", "proto", "kms", "crypto", "types"]),
     ("security-service", BELOW_FEATURES),
     ("security-service", &["detect", "compliance"]),
     ("cluster-service", BELOW_FEATURES),
+    ("cluster-service", &["client"]),
     ("server", BELOW_FEATURES),
     (
         "server",
@@ -63,6 +74,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "ca-service",
             "access-service",
             "audit-service",
+            "gateway",
             "vault-api",
             "aws-api",
             "security-service",
@@ -70,14 +82,22 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "console",
         ],
     ),
-    ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
+    ("agent", &["daemon", "client", "transport", "proto", "policy", "access", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
-    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "state"]),
-    ("cli", &["daemon", "client", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
+    // Only `cli` may depend on `server`, so that the other crates of the command line compile beside it.
+    ("cli-common", BELOW_CLI),
+    ("cli-commands", BELOW_CLI),
+    ("cli-commands", &["cli-common", "daemon", "policy", "detect", "compliance", "state"]),
+    ("cli-dev", BELOW_CLI),
+    ("cli-dev", &["cli-common", "compliance"]),
+    ("cli-migrate", BELOW_CLI),
+    ("cli-migrate", &["cli-common", "vault-role"]),
+    ("cli", BELOW_CLI),
+    ("cli", &["cli-common", "cli-commands", "cli-dev", "cli-migrate", "server", "agent", "kubernetes", "compliance"]),
 ];
 
 /// Additional dependencies allowed in tests.
-const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), ("server", &["compliance"])];
+const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), ("server", &["compliance", "client"])];
 
 /// Third-party crates, each with the only workspace crate that may depend on it directly.
 const RESTRICTED_CRATES: &[(&str, &str)] = &[
@@ -217,7 +237,9 @@ pub fn check_restricted_crates(members: &[Member]) -> Vec<String> {
 /// Reports dependencies that the crate's code never mentions. Each adds build time and supply chain risk. `code` is
 /// every Rust file, including generated ones.
 pub fn check_unused_dependencies(member: &Member, code: &[TextFile]) -> Vec<String> {
-    let crate_files: Vec<_> = code.iter().filter(|p| p.path.starts_with(&format!("{}/", member.dir))).collect();
+    // A directory such as `cli/dev` is another crate.
+    let dirs = ["src", "tests", "examples", "benches"].map(|dir| format!("{}/{dir}/", member.dir));
+    let crate_files: Vec<_> = code.iter().filter(|p| dirs.iter().any(|dir| p.path.starts_with(dir))).collect();
     let is_mentioned = |name: &str| {
         crate_files.iter().any(|p| p.text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == name))
     };
@@ -296,8 +318,11 @@ mod tests {
     fn unused_dependency_is_reported() {
         let kms = member("kms", "kms", &[("serde", false), ("raft-log", false), ("hex", true)]);
         let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
-        let code =
-            [file("kms/src/lib.rs", "use raft_log::A;\nfn hexagon() {}"), file("ca/src/lib.rs", "use hex; use serde;")];
+        let code = [
+            file("kms/src/lib.rs", "use raft_log::A;\nfn hexagon() {}"),
+            file("ca/src/lib.rs", "use hex;"),
+            file("kms/nested/src/lib.rs", "use serde;"),
+        ];
         let violations = check_unused_dependencies(&kms, &code);
         assert_eq!(violations, ["kms/Cargo.toml: `serde` is unused", "kms/Cargo.toml: `hex` is unused"]);
     }

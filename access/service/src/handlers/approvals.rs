@@ -11,23 +11,15 @@ use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
-use kernel::wire::approval::{approval_response, to_wire};
+use kernel::wire::approval::{approval_response, parse_name, to_wire};
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::cluster::v1 as wire;
 use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::ApprovalKind;
-use types::{Action, Reason, Refusal, Revision};
+use types::{Reason, Refusal, Revision};
 
 use crate::AccessFeature;
-
-/// Parses a resource name of the form `approvals/{n}`.
-fn number(name: &str) -> Result<Revision, Refusal> {
-    let number = name.strip_prefix("approvals/").and_then(|number| number.parse().ok()).map(Revision);
-    number.ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{name}` is not a valid approval name: use approvals/NUMBER"))
-    })
-}
 
 fn rules(state: &State) -> wire::ApprovalRules {
     let Some(rules) = state.approval_rules() else {
@@ -38,8 +30,6 @@ fn rules(state: &State) -> wire::ApprovalRules {
 }
 
 impl Mutation<AccessFeature> for wire::ApproveRequest {
-    const ACTION: Action = Action::Approve;
-    type Output = wire::Approval;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -48,17 +38,15 @@ impl Mutation<AccessFeature> for wire::ApproveRequest {
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (spki, signature) = (self.spki.clone(), self.signature.clone());
-        Ok(Command::Approval(ApprovalCommand::Approve { approval: number(&self.name)?, spki, signature }))
+        Ok(Command::Approval(ApprovalCommand::Approve { approval: parse_name(&self.name)?, spki, signature }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
-        approval_response(context.state, number(&self.name)?)
+        approval_response(context.state, parse_name(&self.name)?)
     }
 }
 
 impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
-    const ACTION: Action = Action::DeleteApproval;
-    type Output = wire::DeleteApprovalResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -66,7 +54,7 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::Approval(ApprovalCommand::Delete { approval: number(&self.name)?, action: Self::ACTION }))
+        Ok(Command::Approval(ApprovalCommand::Delete { approval: parse_name(&self.name)?, action: Self::ACTION }))
     }
 
     fn response(
@@ -79,8 +67,6 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
 }
 
 impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
-    const ACTION: Action = Action::SetApprovalRules;
-    type Output = wire::ApprovalRules;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -118,22 +104,16 @@ impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRequest {
-    const ACTION: Action = Action::GetApproval;
-    type Output = wire::Approval;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Approval, Detail), Refusal> {
-        Ok((approval_response(&context.state, number(&self.name)?)?, Detail::new()))
+        Ok((approval_response(&context.state, parse_name(&self.name)?)?, Detail::new()))
     }
 }
 
 impl Query<AccessFeature> for wire::ListApprovalsRequest {
-    const ACTION: Action = Action::ListApprovals;
-    type Output = wire::ListApprovalsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -143,9 +123,9 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListApprovalsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| text.parse().ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Approval"), page::size(self.page_size)?);
+        let size = page::size(self.page_size)?;
         let (state, now) = (&context.state, effective_time(&context.state));
-        let listing = list_page(filter, size, after, |after, size| {
+        let listing = list_page(&self.filter, "chancery.cluster.v1.Approval", size, after, |after, size| {
             let page = state.approvals(after.copied().map(Revision), size, now);
             let next = page.next.map(|id| id.0);
             state::Page { items: page.items, next }.map(|(id, row)| to_wire(state, id, row))
@@ -159,9 +139,6 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
 }
 
 impl Query<AccessFeature> for wire::GetApprovalRulesRequest {
-    const ACTION: Action = Action::GetApprovalRules;
-    type Output = wire::ApprovalRules;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }

@@ -19,15 +19,12 @@ use policy::{Authorizer, Decision, Document, PolicySet, Request, Resource};
 use proto::access::v1 as wire;
 use state::State;
 use types::limits::{ASSUMED_ATTRIBUTES_MAX, BATCH_ITEMS_MAX};
-use types::{Action, Authentication, GroupName, NamespaceName, PolicyName, Principal, Reason, Refusal};
+use types::{Action, Authentication, GroupName, NamespaceName, PolicyName, Principal, Reason, Refusal, ResourceKind};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
 
 impl Query<AccessFeature> for wire::EvaluatePoliciesRequest {
-    const ACTION: Action = Action::EvaluatePolicies;
-    type Output = wire::EvaluatePoliciesResponse;
-
     fn trim(&mut self) {
         trim(&mut self.requests, BATCH_ITEMS_MAX);
         for request in &mut self.requests {
@@ -50,7 +47,7 @@ impl Query<AccessFeature> for wire::EvaluatePoliciesRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::EvaluatePoliciesResponse, Detail), Refusal> {
         let parent = context.target.containing_namespace().cloned();
         if let Some(namespace) = &parent {
-            context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+            context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         }
         if self.requests.len() > BATCH_ITEMS_MAX {
             let text = format!("a call can evaluate at most {BATCH_ITEMS_MAX} requests: split it into several calls");
@@ -91,9 +88,9 @@ fn evaluate_all(
                 Decision::NoPermit
             });
             if is_deactivated {
-                result
-                    .reason
-                    .push_str("; the user cannot authenticate: it is deactivated, or its issuer is quarantined");
+                result.reason.push_str(
+                    "; the user cannot authenticate: it is deactivated, or its identity provider is quarantined",
+                );
             }
             result
         };

@@ -1,7 +1,7 @@
 //! `LoginRoleService`: login roles, their secrets, and logging in with them (`docs/spec/authentication.md` §7).
 
+use access::provider::JwtConditions;
 use audit::{Detail, Text};
-use ca::issuer::JwtConditions;
 use ca::pki::IpRange;
 use crypto::hash::sha256;
 use kernel::common::etag::etag;
@@ -23,7 +23,7 @@ use types::limits::{
     LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
     LOGIN_TTL_DEFAULT, SECRET_ID_BYTES_MIN,
 };
-use types::{Action, Authentication, LoginRoleName, Principal, Reason, Refusal, SpiffeId, TokenId};
+use types::{Authentication, LoginRoleName, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId};
 use zeroize::Zeroizing;
 
 use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
@@ -42,8 +42,6 @@ struct VerifiedLogin<'a> {
 }
 
 impl Mutation<AccessFeature> for wire::SetLoginRoleRequest {
-    const ACTION: Action = Action::SetLoginRole;
-    type Output = wire::LoginRole;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -64,8 +62,6 @@ impl Mutation<AccessFeature> for wire::SetLoginRoleRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DeleteLoginRoleRequest {
-    const ACTION: Action = Action::DeleteLoginRole;
-    type Output = wire::DeleteLoginRoleResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -82,17 +78,14 @@ impl Mutation<AccessFeature> for wire::DeleteLoginRoleRequest {
 }
 
 impl Query<AccessFeature> for wire::ListLoginRolesRequest {
-    const ACTION: Action = Action::ListLoginRoles;
-    type Output = wire::ListLoginRolesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListLoginRolesResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| LoginRoleName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.access.v1.LoginRole"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.access.v1.LoginRole", size, after, |after, size| {
             context.state.login_roles_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
@@ -102,8 +95,6 @@ impl Query<AccessFeature> for wire::ListLoginRolesRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
-    const ACTION: Action = Action::CreateLoginSecret;
-    type Output = wire::CreateLoginSecretResponse;
     request_fields!(dry);
 
     fn redacted(mut self) -> Self {
@@ -127,7 +118,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         }
         if self.fixed_token {
             let id = derive_id(context);
-            let token = new_grant(context, id, (principal, authentication), TokenOrigin::FixedToken, expires)?;
+            let token = new_grant(context, id, principal, authentication, TokenOrigin::FixedToken, expires)?;
             return Ok(AccessTokenCommand::Create { id, token }.into());
         }
         if !role.settings.is_approle() {
@@ -165,8 +156,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
 }
 
 impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
-    const ACTION: Action = Action::LoginWithRole;
-    type Output = wire::LoginResponse;
+    const HAS_OWN_CREDENTIAL: bool = true;
     request_fields!(dry);
 
     /// Rejects an invalid login early, so that an unauthenticated client cannot cause a log entry.
@@ -189,7 +179,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        // The role, the issuer or the secret ID may have changed since the caller was authenticated.
+        // The role, the identity provider or the secret ID may have changed since the caller was authenticated.
         let VerifiedLogin { settings, principal, origin, .. } =
             verify(self, context.keyring, context.state, &context.caller.credentials()).map_err(rejected)?;
         // A login that outlasted its secret ID would escape `auth operator revoke`, which finds it through that.
@@ -199,7 +189,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         };
         let max_expires = effective_time(context.state).after(settings.token_max_ttl);
         let max_expires = secret.map_or(max_expires, |secret| max_expires.min(secret.expires()));
-        renewable_command(context, (principal, Authentication::login_role()), origin, settings.token_ttl, max_expires)
+        renewable_command(context, principal, Authentication::login_role(), origin, settings.token_ttl, max_expires)
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
@@ -230,8 +220,8 @@ fn verify<'a>(
     }
     let (origin, credential) = match row.settings.jwt() {
         Some(jwts) if request.secret_id.is_empty() => {
-            let issuer = state.issuer(&jwts.issuer).ok_or("the role's issuer was deleted")?;
-            let user = jwts.conditions.verify((&jwts.issuer, &issuer.issuer), &request.jwt, now)?;
+            let provider = state.identity_provider(&jwts.provider).ok_or("the role's identity provider was deleted")?;
+            let user = jwts.conditions.verify(&jwts.provider, &provider.config, &request.jwt, now)?;
             // A login would outlast the revocation of a JWT-SVID.
             let mut subjects = user.claims.get("sub").into_iter().flatten().filter_map(|sub| SpiffeId::parse(sub).ok());
             if subjects.any(|id| Some(id.trust_domain()) == state.trust_domain()) {
@@ -295,7 +285,10 @@ fn hash_secret_id(
 }
 
 fn find<'a>(state: &'a State, name: &LoginRoleName) -> Result<(&'a LoginRole, Principal), Refusal> {
-    state.login_role(name).zip(state.login_role_principal(name)).ok_or_else(|| Refusal::not_found("login role", name))
+    state
+        .login_role(name)
+        .zip(state.login_role_principal(name))
+        .ok_or_else(|| Refusal::not_found(ResourceKind::LoginRole, name))
 }
 
 fn requested(request: &wire::SetLoginRoleRequest) -> Result<&wire::LoginRole, Refusal> {
@@ -323,11 +316,13 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
         allows_long_lived: role.allow_long_lived_tokens,
     };
     let has_jwt_settings = conditions != JwtConditions::default() || role.is_default || !role.vault_name.is_empty();
-    let method = match (role.role_id.is_empty(), role.issuer.is_empty()) {
-        (false, false) => return Err(invalid("a login role has a role ID or an issuer: create one role for each")),
-        (_, true) if has_jwt_settings => return Err(invalid("the settings for JWTs need an `issuer`")),
+    let method = match (role.role_id.is_empty(), role.identity_provider.is_empty()) {
+        (false, false) => {
+            return Err(invalid("a login role has a role ID or an identity provider: create one role for each"));
+        }
+        (_, true) if has_jwt_settings => return Err(invalid("the settings for JWTs need an `identity_provider`")),
         (true, true) if !role.auth_path.is_empty() => {
-            return Err(invalid("an auth path needs a `role_id` or an `issuer`"));
+            return Err(invalid("an auth path needs a `role_id` or an `identity_provider`"));
         }
         (true, true) => None,
         (false, true) => Some(LoginMethod { auth_path: or(role.auth_path, "approle"), role: role.role_id, jwt: None }),
@@ -335,7 +330,7 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
             auth_path: or(role.auth_path, if conditions.service_accounts.is_empty() { "jwt" } else { "kubernetes" }),
             role: or(role.vault_name, name.as_str()).to_lowercase(),
             jwt: Some(LoginJwts {
-                issuer: resource_name::issuer(&role.issuer)?,
+                provider: resource_name::identity_provider(&role.identity_provider)?,
                 conditions,
                 is_default: role.is_default,
             }),
@@ -364,7 +359,7 @@ fn to_wire(state: &State, name: &LoginRoleName, row: &LoginRole) -> wire::LoginR
         spiffe_id: state.login_role_principal(name).map(|principal| principal.to_string()).unwrap_or_default(),
         auth_path: method.map(|method| method.auth_path.clone()).unwrap_or_default(),
         role_id: role(jwt.is_none()),
-        issuer: jwt.map(|jwt| format!("issuers/{}", jwt.issuer)).unwrap_or_default(),
+        identity_provider: jwt.map(|jwt| format!("identityProviders/{}", jwt.provider)).unwrap_or_default(),
         vault_name: role(jwt.is_some()),
         is_default: jwt.is_some_and(|jwt| jwt.is_default),
         audiences: conditions.audiences,

@@ -7,9 +7,9 @@ use kernel::common::etag::check_etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
@@ -19,20 +19,20 @@ use kernel::wire::page;
 use kernel::wire::time::parse_duration;
 use proto::cluster::v1 as wire;
 use state::{Command, NamespaceCommand, Reply, State};
-use types::{Action, KeyId, NamespaceName, Refusal};
+use types::{KeyId, NamespaceName, Refusal, ResourceKind};
 
 use crate::{AccessFeature, wire as cluster};
 
 /// Parses a namespace name and checks that the namespace still matches the caller's etag.
 fn check_namespace_etag(state: &State, full_name: &str, etag: &str) -> Result<NamespaceName, Refusal> {
     let name = resource_name::namespace(full_name)?;
-    let row = state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
+    let row = state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
     check_etag(state, etag, row.revision)?;
     Ok(name)
 }
 
 fn namespace_response(state: &State, ns: &NamespaceName) -> Result<wire::Namespace, Refusal> {
-    let row = state.namespace(ns).ok_or_else(|| Refusal::not_found("namespace", ns))?;
+    let row = state.namespace(ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, ns))?;
     Ok(cluster::namespace(state, ns, row))
 }
 
@@ -43,8 +43,6 @@ fn namespace_response_with_receipt(state: &State, ns: &NamespaceName) -> Result<
 }
 
 impl Mutation<AccessFeature> for wire::CreateNamespaceRequest {
-    const ACTION: Action = Action::CreateNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -80,8 +78,6 @@ fn parse_update(request: &wire::UpdateNamespaceRequest) -> Result<(NamespaceName
 }
 
 impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
-    const ACTION: Action = Action::UpdateNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -90,7 +86,7 @@ impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (name, namespace) = parse_update(self)?;
-        let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
+        let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
         check_etag(context.state, &namespace.etag, row.revision)?;
         Ok(Command::Namespace(NamespaceCommand::Update {
             name,
@@ -104,8 +100,6 @@ impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
 }
 
 impl Mutation<AccessFeature> for wire::ReleaseNamespaceRequest {
-    const ACTION: Action = Action::ReleaseNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -123,15 +117,13 @@ impl Mutation<AccessFeature> for wire::ReleaseNamespaceRequest {
 }
 
 impl Mutation<AccessFeature> for wire::DestroyNamespaceRequest {
-    const ACTION: Action = Action::DestroyNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
 
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         if !self.force {
             flush_all_nodes(node, unsealed).await;
         }
@@ -156,8 +148,6 @@ impl Mutation<AccessFeature> for wire::DestroyNamespaceRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RestoreNamespaceRequest {
-    const ACTION: Action = Action::RestoreNamespace;
-    type Output = wire::Namespace;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -175,9 +165,6 @@ impl Mutation<AccessFeature> for wire::RestoreNamespaceRequest {
 }
 
 impl Query<AccessFeature> for wire::GetNamespaceRequest {
-    const ACTION: Action = Action::GetNamespace;
-    type Output = wire::Namespace;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.name).map(Target::Namespace)
     }
@@ -188,9 +175,6 @@ impl Query<AccessFeature> for wire::GetNamespaceRequest {
 }
 
 impl Query<AccessFeature> for wire::ListNamespacesRequest {
-    const ACTION: Action = Action::ListNamespaces;
-    type Output = wire::ListNamespacesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -200,8 +184,8 @@ impl Query<AccessFeature> for wire::ListNamespacesRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListNamespacesResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| NamespaceName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Namespace"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.Namespace", size, after, |after, size| {
             context.state.namespaces_after(after, size).map(|(ns, row)| cluster::namespace(&context.state, ns, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

@@ -13,13 +13,13 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals};
 use proto::cluster::v1 as wire;
 use state::{Command, OperatorCommand, RemainingAccess, RemainingItem, Reply, State};
-use types::{Action, OperatorName, Principal, Reason, Refusal};
+use types::{OperatorName, Principal, Reason, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
 
 fn operator_response(state: &State, name: &OperatorName) -> Result<wire::Operator, Refusal> {
-    let row = state.operator(name).ok_or_else(|| Refusal::not_found("operator", name))?;
+    let row = state.operator(name).ok_or_else(|| Refusal::not_found(ResourceKind::Operator, name))?;
     Ok(principals::operator(state, name, row))
 }
 
@@ -28,8 +28,6 @@ fn parse_operator_name(text: &str) -> Result<OperatorName, Refusal> {
 }
 
 impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
-    const ACTION: Action = Action::EnrollOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -56,8 +54,6 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
-    const ACTION: Action = Action::RevokeOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -66,10 +62,7 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_may_change(context, resource_name::operator(&self.name)?)?;
-        let command = match self.revoke_secrets {
-            false if context.state.version() < 4 => OperatorCommand::Revoke { name },
-            with_secrets => OperatorCommand::EnsureRevoked { name, with_secrets },
-        };
+        let command = OperatorCommand::EnsureRevoked { name, with_secrets: self.revoke_secrets };
         context.require_etag(&self.etag, Command::Operator(command))
     }
 
@@ -84,7 +77,7 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
 }
 
 fn remaining_access(state: &State, name: &OperatorName, revoked_secret_count: u64) -> wire::RemainingAccess {
-    let RemainingAccess { items, omitted, unknown } = state.remaining_access(name);
+    let RemainingAccess { items, omitted } = state.remaining_access(name);
     let to_wire = |RemainingItem { item, creator, is_direct }| wire::RemainingItem {
         kind: item.kind().to_owned(),
         name: item.to_string(),
@@ -96,14 +89,11 @@ fn remaining_access(state: &State, name: &OperatorName, revoked_secret_count: u6
     wire::RemainingAccess {
         items: items.into_iter().map(to_wire).collect(),
         omitted_counts: omitted.into_iter().map(named).collect(),
-        unknown_creator_counts: unknown.into_iter().map(named).collect(),
         revoked_secret_count,
     }
 }
 
 impl Mutation<AccessFeature> for wire::SuspendOperatorRequest {
-    const ACTION: Action = Action::SuspendOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -125,8 +115,6 @@ impl Mutation<AccessFeature> for wire::SuspendOperatorRequest {
 }
 
 impl Mutation<AccessFeature> for wire::ResumeOperatorRequest {
-    const ACTION: Action = Action::ResumeOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -148,8 +136,6 @@ impl Mutation<AccessFeature> for wire::ResumeOperatorRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
-    const ACTION: Action = Action::RenewOperator;
-    type Output = wire::Operator;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -174,9 +160,6 @@ impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
 }
 
 impl Query<AccessFeature> for wire::ListOperatorsRequest {
-    const ACTION: Action = Action::ListOperators;
-    type Output = wire::ListOperatorsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -186,8 +169,8 @@ impl Query<AccessFeature> for wire::ListOperatorsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListOperatorsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| OperatorName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Operator"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.Operator", size, after, |after, size| {
             context.state.operators(after, size).map(|(name, row)| principals::operator(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

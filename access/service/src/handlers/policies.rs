@@ -8,9 +8,9 @@ use kernel::common::etag::etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::policies::documents;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -19,7 +19,7 @@ use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
 use types::limits::POLICY_SET_FILES_MAX;
-use types::{Action, IssuerName, NamespaceName, PolicyName, Reason, Refusal, Revision, Scope};
+use types::{IdentityProviderName, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Revision, Scope};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -28,8 +28,6 @@ use crate::AccessFeature;
 const DIAGNOSTICS_SHOWN: usize = 3;
 
 impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
-    const ACTION: Action = Action::ApplyPolicies;
-    type Output = wire::ApplyPoliciesResponse;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -42,8 +40,8 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
         parse_parent(&self.parent).map(target)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        let validated = validate(self, unsealed).await.map_err(ExecuteError::Refused)?;
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        let validated = validate(self, unsealed).await?;
         Ok(Prepared::new(validated))
     }
 
@@ -68,9 +66,6 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
 }
 
 impl Query<AccessFeature> for wire::ListPoliciesRequest {
-    const ACTION: Action = Action::ListPolicies;
-    type Output = wire::ListPoliciesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         parse_parent(&self.parent).map(target)
     }
@@ -79,7 +74,7 @@ impl Query<AccessFeature> for wire::ListPoliciesRequest {
         let state: &State = &context.state;
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
-            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let prefix = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
         let to_wire = |(name, row): (&PolicyName, &rows::PolicyDocument)| wire::Policy {
@@ -107,24 +102,24 @@ pub(super) fn check_user_names(state: &State, set: &BTreeMap<PolicyName, String>
         .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("invalid policy: {error}")))
 }
 
-/// Describes the first stored policy in one of the `scopes` that names a user in a form that cannot match if `issuer`
+/// Describes the first stored policy in one of the `scopes` that names a user in a form that cannot match if `provider`
 /// ignores case.
 pub(super) fn unmatched_user_name(
     state: &State,
-    issuer: &IssuerName,
+    provider: &IdentityProviderName,
     scopes: impl Fn(&Scope) -> bool,
 ) -> Option<String> {
     let mut rules = case_rules(state);
-    rules.insert(issuer.as_str(), true);
+    rules.insert(provider.as_str(), true);
     state.policy_sets().filter(|(scope, _)| scopes(scope)).find_map(|(scope, set)| {
         let error = policy::check_user_names(&documents(set), &rules).err()?;
         Some(format!("a policy of `{scope}` must be changed: {error}"))
     })
 }
 
-/// Returns whether each issuer ignores the case of user names.
+/// Returns whether each identity provider ignores the case of user names.
 fn case_rules(state: &State) -> BTreeMap<&str, bool> {
-    state.issuers().map(|(name, row)| (name.as_str(), row.issuer.lowercases_names())).collect()
+    state.identity_providers().map(|(name, row)| (name.as_str(), row.config.lowercases_names())).collect()
 }
 
 /// The parsed form of an `ApplyPoliciesRequest`.

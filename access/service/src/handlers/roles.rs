@@ -18,13 +18,11 @@ use policy::Settings;
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RoleCommand, State};
 use types::limits::BINDING_TTL_MAX;
-use types::{Action, Binding, Millis, Principal, Reason, Refusal, Role};
+use types::{Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
 
 use crate::{AccessFeature, wire as cluster};
 
 impl Mutation<AccessFeature> for wire::GrantRoleRequest {
-    const ACTION: Action = Action::GrantRole;
-    type Output = wire::Binding;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -58,8 +56,6 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
-    const ACTION: Action = Action::RevokeRole;
-    type Output = wire::RevokeRoleResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -82,9 +78,6 @@ impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
 }
 
 impl Query<AccessFeature> for wire::ListBindingsRequest {
-    const ACTION: Action = Action::ListBindings;
-    type Output = wire::ListBindingsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         match self.parent.as_str() {
             "" | "cluster" => Ok(Target::Cluster),
@@ -96,11 +89,11 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
         let state: &State = &context.state;
         let (namespace, now) = (context.target.containing_namespace(), effective_time(state));
         if let Some(name) = namespace {
-            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let after = page::parse_token(&self.page_token, parse_page_token)?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Binding"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.Binding", size, after, |after, size| {
             state.unexpired_bindings(namespace, after, size, now).map(|binding| principals::binding(state, binding))
         })?;
         let next_page_token = page::token(page.next.as_ref().map(page_token));
@@ -111,8 +104,8 @@ impl Query<AccessFeature> for wire::ListBindingsRequest {
 
 /// Checks that the caller may change who holds the admin role through `holder`.
 ///
-/// Only break-glass admins manage each other, so that a compromised issuer cannot lock them out, and a recovered admin
-/// cannot have a user clear its mark.
+/// Only break-glass admins manage each other, so that a compromised identity provider cannot lock them out, and a
+/// recovered admin cannot have a user clear its mark.
 pub(super) fn check_may_manage_admin(
     context: &MutationContext<'_>,
     holder: &Principal,

@@ -1,25 +1,26 @@
-//! `TokenService` and `IssuerService.CreateScimToken`: logins and access tokens (`docs/spec/authentication.md`).
+//! `TokenService` and `IdentityProviderService.CreateScimToken`: logins and access tokens
+//! (`docs/spec/authentication.md`).
 //!
 //! A token's secret is derived from the root key and the token's ID, like that of a join token. A retry can therefore
 //! return it again, although the log and the state have only its hash.
 
 use std::sync::Arc;
 
+use access::provider::{JwtRejection, VerifiedUser};
 use audit::Detail;
-use ca::issuer::{JwtRejection, VerifiedUser};
 use crypto::hash::sha256;
 use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::https_fetch::IssuerFetcher;
+use kernel::node::https_fetch::ProviderFetcher;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::aws_credentials::AwsCredentials;
 use kernel::pipeline::bearer::{aws_access_key_id, encode_token};
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::issuer_jwts::verify_login;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::operation::CustomRequest;
+use kernel::pipeline::provider_jwts::verify_login;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -29,7 +30,8 @@ use proto::access::v1 as wire;
 use serde_json::{Map, Value};
 use state::{AccessTokenCommand, AccessTokenKind, AwsSession, Command, Reply, State, TokenGrant, TokenOrigin, rows};
 use types::{
-    Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, Revision, Time, TokenId, limits,
+    Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Revision, Time, TokenId,
+    limits,
 };
 
 use crate::AccessFeature;
@@ -40,7 +42,6 @@ const OPENID_SCOPE: &str = "openid";
 /// Unauthenticated, because a client needs the response to obtain a credential. It contains nothing secret.
 impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
     const NAME: &'static str = "TokenService.GetLoginOptions";
-    type Output = wire::GetLoginOptionsResponse;
 
     async fn handle(
         self,
@@ -48,14 +49,12 @@ impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
         _context: RequestContext,
     ) -> Result<Response<wire::GetLoginOptionsResponse>, Refusal> {
         let unsealed = node.accept_request(Action::Login)?;
-        let issuers = login_options(&unsealed.state());
-        Ok(Response::new(wire::GetLoginOptionsResponse { issuers, audience: unsealed.cluster.audience() }))
+        let identity_providers = login_options(&unsealed.state());
+        Ok(Response::new(wire::GetLoginOptionsResponse { identity_providers, audience: unsealed.cluster.audience() }))
     }
 }
 
 impl Mutation<AccessFeature> for wire::LoginRequest {
-    const ACTION: Action = Action::Login;
-    type Output = wire::LoginResponse;
     request_fields!(dry);
 
     /// Rejects an invalid ID token early, so that an unauthenticated client cannot cause a log entry.
@@ -63,7 +62,8 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         match verify_id_token(state, &self.id_token, None) {
             Ok((id, user, _)) => Ok(Caller::for_login(id, user, credentials)),
             Err(rejection) if rejection.is_missing_claim() && self.access_token.is_empty() => {
-                let advice = "send the issuer's access token too, so that the cluster can ask its UserInfo endpoint";
+                let advice =
+                    "send the identity provider's access token too, so that the cluster can ask its UserInfo endpoint";
                 Err(Refusal::new(Reason::TokenRejected, format!("{} from the ID token: {advice}", rejection.reason)))
             }
             Err(rejection) if rejection.is_missing_claim() => Ok(Caller::for_incomplete_login(credentials)),
@@ -71,7 +71,7 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         }
     }
 
-    /// Asks the issuer for the claims that the ID token lacks. The client could forge them.
+    /// Asks the identity provider for the claims that the ID token lacks. The client could forge them.
     async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &mut Caller) -> Result<(), Refusal> {
         if caller.principal != Principal::Unauthenticated {
             return Ok(());
@@ -80,9 +80,9 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
             return Err(Refusal::rate_limited("too many logins: try again shortly", std::time::Duration::from_secs(1)));
         }
         let user_info = Box::pin(fetch_user_info(node, unsealed, self)).await.map_err(|reason| {
-            tracing::warn!(?reason, "failed to read a login's claims from the issuer's UserInfo endpoint");
-            let text = "the ID token lacks claims, and the issuer's UserInfo endpoint failed: try again, or ask an admin \
-                        to check the node's log";
+            tracing::warn!(?reason, "failed to read a login's claims from the identity provider's UserInfo endpoint");
+            let text = "the ID token lacks claims, and the identity provider's UserInfo endpoint failed: try again, or \
+                        ask an admin to check the node's log";
             Refusal::new(Reason::TokenRejected, text)
         })?;
         let verified = verify_id_token(&unsealed.state(), &self.id_token, Some(&user_info));
@@ -103,11 +103,13 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        // The issuer may have changed since the caller was authenticated.
+        // The identity provider may have changed since the caller was authenticated.
         let user_info = context.caller.user_info.as_deref();
         let (id, user, ttl) = verify_id_token(context.state, &self.id_token, user_info).map_err(rejected)?;
         let expires = effective_time(context.state).after(ttl);
-        create_command(context, id, (Principal::User(user.user), user.authentication), TokenOrigin::IdToken, expires)
+        let token =
+            new_grant(context, id, Principal::User(user.user), user.authentication, TokenOrigin::IdToken, expires)?;
+        Ok(AccessTokenCommand::Create { id, token }.into())
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
@@ -119,12 +121,15 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
 }
 
 impl Mutation<AccessFeature> for wire::LogoutRequest {
-    const ACTION: Action = Action::Logout;
-    type Output = wire::LogoutResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
+    }
+
+    /// Revoking a renewable token invalidates no other caller's proposal.
+    fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool {
+        caller.token.and_then(|id| state.access_token(&id)).is_none_or(|row| row.renewal.is_none())
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -141,8 +146,6 @@ impl Mutation<AccessFeature> for wire::LogoutRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
-    const ACTION: Action = Action::CreateAccessToken;
-    type Output = wire::CreateAccessTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -167,7 +170,7 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
         };
         let max_expires = effective_time(context.state).after(max_ttl).min(credential_expiry);
         let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
-        renewable_command(context, (caller.principal.clone(), authentication), origin, ttl, max_expires)
+        renewable_command(context, caller.principal.clone(), authentication, origin, ttl, max_expires)
     }
 
     fn response(
@@ -183,9 +186,6 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
 }
 
 impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
-    const ACTION: Action = Action::CreateAwsCredentials;
-    type Output = wire::AwsCredentials;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -234,8 +234,6 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
-    const ACTION: Action = Action::RenewAccessToken;
-    type Output = wire::AccessToken;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -254,12 +252,10 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
 }
 
 impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
-    const ACTION: Action = Action::CreateScimToken;
-    type Output = wire::CreateScimTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        resource_name::issuer(&self.issuer).map(Target::Issuer)
+        resource_name::identity_provider(&self.identity_provider).map(Target::IdentityProvider)
     }
 
     fn settings(&self, _state: &State) -> policy::Settings {
@@ -270,17 +266,17 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
         if context.caller.authentication.is_token {
             return Err(cannot_create_tokens());
         }
-        let issuer = resource_name::issuer(&self.issuer)?;
-        context.state.issuer(&issuer).ok_or_else(|| Refusal::not_found("issuer", &issuer))?;
+        let provider = resource_name::identity_provider(&self.identity_provider)?;
+        context
+            .state
+            .identity_provider(&provider)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::IdentityProvider, &provider))?;
         let expires = effective_time(context.state).after(scim_token_ttl(self)?);
         let authentication = Authentication { is_token: true, ..Authentication::default() };
-        create_command(
-            context,
-            derive_id(context),
-            (Principal::Issuer(issuer), authentication),
-            TokenOrigin::Scim,
-            expires,
-        )
+        let id = derive_id(context);
+        let token =
+            new_grant(context, id, Principal::IdentityProvider(provider), authentication, TokenOrigin::Scim, expires)?;
+        Ok(AccessTokenCommand::Create { id, token }.into())
     }
 
     fn response(
@@ -295,18 +291,15 @@ impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
 }
 
 impl Query<AccessFeature> for wire::ListAccessTokensRequest {
-    const ACTION: Action = Action::ListAccessTokens;
-    type Output = wire::ListAccessTokensResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListAccessTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.access.v1.AccessToken"), page::size(self.page_size)?);
+        let size = page::size(self.page_size)?;
         let now = effective_time(&context.state);
-        let page = list_page(filter, size, after, |after, size| {
+        let page = list_page(&self.filter, "chancery.access.v1.AccessToken", size, after, |after, size| {
             context.state.active_access_tokens(now, after, size).map(|(id, row)| to_wire(*id, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
@@ -316,8 +309,6 @@ impl Query<AccessFeature> for wire::ListAccessTokensRequest {
 }
 
 impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
-    const ACTION: Action = Action::RevokeAccessTokens;
-    type Output = wire::RevokeAccessTokensResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -336,7 +327,9 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
                 .map(|principal| AccessTokenCommand::RevokeAll {
                     principal: context.state.canonical_principal(principal),
                 })
-                .ok_or("`principal` must be users/ISSUER/NAME, operators/NAME, issuers/NAME or a SPIFFE ID"),
+                .ok_or(
+                    "`principal` must be users/PROVIDER/NAME, operators/NAME, identityProviders/NAME or a SPIFFE ID",
+                ),
             _ => Err("set exactly one of `name` and `principal`"),
         };
         command.map(Command::AccessToken).map_err(|text| Refusal::new(Reason::InvalidArgument, text))
@@ -354,21 +347,21 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
     }
 }
 
-/// Returns the issuers that allow logins.
+/// Returns the identity providers that allow logins.
 pub fn login_options(state: &State) -> Vec<wire::LoginOption> {
-    let issuers = state.issuers().filter_map(|(name, row)| {
-        let login = row.issuer.login.as_ref()?;
+    let providers = state.identity_providers().filter_map(|(name, row)| {
+        let login = row.config.login.as_ref()?;
         let other_scopes = login.scopes.iter().filter(|scope| *scope != OPENID_SCOPE).cloned();
         Some(wire::LoginOption {
-            name: format!("issuers/{name}"),
-            url: row.issuer.url.clone(),
+            name: format!("identityProviders/{name}"),
+            url: row.config.url.clone(),
             client_id: login.client_id.clone(),
             scopes: std::iter::once(OPENID_SCOPE.to_owned()).chain(other_scopes).collect(),
-            ca_certificates: row.issuer.ca_certificates.clone(),
+            ca_certificates: row.config.ca_certificates.clone(),
             public_client_secret: login.public_secret.clone().unwrap_or_default(),
         })
     });
-    issuers.collect()
+    providers.collect()
 }
 
 /// Verifies an ID token, and returns the ID, user and lifetime of its login. The ID depends only on the token's
@@ -378,9 +371,10 @@ fn verify_id_token(
     token: &str,
     user_info: Option<&Map<String, Value>>,
 ) -> Result<(TokenId, VerifiedUser, Millis), JwtRejection> {
-    let (name, issuer) = state.issuer_of_token(token).ok_or("no issuer has the token's `iss` claim as its URL")?;
-    let ttl = issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
-    let user = verify_login(state, name, issuer, token, user_info)?;
+    let (name, provider) =
+        state.provider_of_token(token).ok_or("no identity provider has the token's `iss` claim as its URL")?;
+    let ttl = provider.login.as_ref().ok_or("the identity provider allows no logins")?.ttl;
+    let user = verify_login(state, name, provider, token, user_info)?;
     Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
 }
 
@@ -394,8 +388,8 @@ async fn fetch_user_info(
     }
     let (fetcher, url) = {
         let state = unsealed.state();
-        let (_, issuer) = state.issuer_of_token(&request.id_token).ok_or("the issuer was deleted")?;
-        (IssuerFetcher::new(node, &state, &issuer.url, &issuer.ca_certificates)?, issuer.url.clone())
+        let (_, provider) = state.provider_of_token(&request.id_token).ok_or("the identity provider was deleted")?;
+        (ProviderFetcher::new(node, &state, &provider.url, &provider.ca_certificates)?, provider.url.clone())
     };
     fetcher.user_info(&url, &request.access_token).await.map_err(|reason| format!("{url}: {reason}"))
 }
@@ -407,7 +401,9 @@ fn rejected(rejection: JwtRejection) -> Refusal {
     // Debug level, because unauthenticated clients can trigger this at any rate.
     tracing::debug!(%reason, "rejected an ID token");
     let text = if is_about_claims {
-        format!("the login was rejected because {reason}: ask an admin to check the issuer's scopes and claims")
+        format!(
+            "the login was rejected because {reason}: ask an admin to check the identity provider's scopes and claims"
+        )
     } else {
         "the ID token was rejected: log in again, or ask an admin to search the audit log for the cause".to_owned()
     };
@@ -435,25 +431,14 @@ pub(super) fn access_token_grant(
     let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
     let expires = effective_time(context.state).after(ttl).min(credential_expiry);
     let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
-    new_grant(context, id, (caller.principal.clone(), authentication), origin, expires)
-}
-
-/// Builds the command that stores a login or token.
-fn create_command(
-    context: &MutationContext<'_>,
-    id: TokenId,
-    holder: (Principal, Authentication),
-    origin: TokenOrigin,
-    expires: Time,
-) -> Result<Command, Refusal> {
-    let token = new_grant(context, id, holder, origin, expires)?;
-    Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+    new_grant(context, id, caller.principal.clone(), authentication, origin, expires)
 }
 
 /// Builds the command that stores a token for `ttl`, which can be renewed until `max_expires`.
 pub(super) fn renewable_command(
     context: &MutationContext<'_>,
-    (principal, authentication): (Principal, Authentication),
+    principal: Principal,
+    authentication: Authentication,
     origin: TokenOrigin,
     ttl: Millis,
     max_expires: Time,
@@ -512,7 +497,8 @@ fn renewable_token<'a>(context: &MutationContext<'a>) -> Result<(TokenId, &'a ro
 pub(super) fn new_grant(
     context: &MutationContext<'_>,
     id: TokenId,
-    (principal, authentication): (Principal, Authentication),
+    principal: Principal,
+    authentication: Authentication,
     origin: TokenOrigin,
     expires: Time,
 ) -> Result<Box<TokenGrant>, Refusal> {
@@ -567,7 +553,8 @@ pub(super) fn parse_ttl(ttl: Option<&prost_types::Duration>, default: Millis, ma
 }
 
 fn cannot_create_tokens() -> Refusal {
-    let text = "this credential cannot create tokens: use an operator's key, a login, an SVID or an issuer's JWT";
+    let text =
+        "this credential cannot create tokens: use an operator's key, a login, an SVID or an identity provider's JWT";
     Refusal::new(Reason::PermissionDenied, text)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ca::mesh::{MeshChange, MeshGroup};
+use access::mesh::{MeshChange, MeshGroup};
 use ca::{RevocationTarget, Serial};
 use futures::StreamExt as _;
 use policy::{Context, HttpRequest, Request, Resource};
@@ -28,7 +28,6 @@ struct ScriptedUpstream {
     acknowledged: Mutex<Vec<u64>>,
     /// The count of each record in the reports.
     counts: Mutex<Vec<u64>>,
-    accepts_summaries: bool,
 }
 
 impl Upstream for ScriptedUpstream {
@@ -57,7 +56,7 @@ impl Upstream for ScriptedUpstream {
         self.acknowledged.lock().push(report.acknowledged);
         self.counts.lock().extend(report.records.iter().map(|(_, tally)| tally.count));
         let deferred = self.answers.lock().pop_front().expect("no more reports are expected")?;
-        Ok(TrafficReceipt { deferred, accepts_summaries: self.accepts_summaries })
+        Ok(TrafficReceipt { deferred })
     }
 }
 
@@ -107,7 +106,7 @@ fn namespace_whose_policies_have_not_arrived_is_denied() {
     };
     let mesh = policy_with(Vec::new());
     assert!(is_allowed(&mesh, "pay") && !is_allowed(&mesh, "other"));
-    let without_permit = MeshChange::Policies(None, Some(ca::mesh::MeshPolicies::default()));
+    let without_permit = MeshChange::Policies(None, Some(access::mesh::MeshPolicies::default()));
     for change in [without_permit, MeshChange::Policies(None, None), MeshChange::Policies(Some(ns("pay")), None)] {
         assert!(!is_allowed(&mesh.clone().updated(vec![change], Some(&mesh)), "pay"));
     }
@@ -165,7 +164,7 @@ fn path_prefixes_apply_to_existing_policies_and_revocations() {
 #[test]
 fn group_update_replaces_listed_and_provisioned_members() {
     let name = GroupName::parse("sre").expect("valid name");
-    let members: BTreeSet<Member> = Member::parse("issuers/corp/groups/SRE").into_iter().collect();
+    let members: BTreeSet<Member> = Member::parse("identityProviders/corp/groups/SRE").into_iter().collect();
     let group = MeshGroup { members: members.clone(), provisioned: UserId::parse("corp/alice").into_iter().collect() };
     let is_member = |mesh: &MeshPolicy, user: &str, claimed: &str| {
         let principal = Principal::parse(user).expect("valid principal");
@@ -258,31 +257,28 @@ async fn records_are_kept_until_the_cluster_takes_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn steady_traffic_is_held_back_only_if_the_cluster_accepts_summaries() {
-    for (accepts_summaries, records) in [(false, 60..=61), (true, 2..=3)] {
-        let (mesh, answers) = (MeshHandle::new(Millis::from_hours(1)), Mutex::new(vec![Ok(Vec::new()); 61].into()));
-        let upstream = Arc::new(ScriptedUpstream { answers, accepts_summaries, ..ScriptedUpstream::default() });
-        let traffic = async {
-            tokio::time::sleep(Duration::from_secs(5)).await;
-            for _ in 0..60 {
-                mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
-                tokio::time::sleep(ca::traffic::TICK.to_std()).await;
-            }
-        };
-        tokio::select! {
-            () = report_traffic(Arc::clone(&upstream), mesh.clone()) => {}
-            () = traffic => {}
+async fn steady_traffic_is_held_back() {
+    let (mesh, answers) = (MeshHandle::new(Millis::from_hours(1)), Mutex::new(vec![Ok(Vec::new()); 61].into()));
+    let upstream = Arc::new(ScriptedUpstream { answers, ..ScriptedUpstream::default() });
+    let traffic = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        for _ in 0..60 {
+            mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
+            tokio::time::sleep(access::traffic::TICK.to_std()).await;
         }
-        report_remaining(&*upstream, &mesh).await;
-        let counts = upstream.counts.lock();
-        assert!(records.contains(&counts.len()) && counts.iter().sum::<u64>() == 60, "{counts:?}");
+    };
+    tokio::select! {
+        () = report_traffic(Arc::clone(&upstream), mesh.clone()) => {}
+        () = traffic => {}
     }
+    report_remaining(&*upstream, &mesh).await;
+    let counts = upstream.counts.lock();
+    assert!((2..=3).contains(&counts.len()) && counts.iter().sum::<u64>() == 60, "{counts:?}");
 }
 
 #[test]
 fn summary_keeps_more_peers_than_one_tick() {
     let mesh = MeshHandle::new(Millis::from_hours(1));
-    mesh.0.traffic.lock().accepts_summaries = true;
     for peer in 0..200 {
         mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", peer) });
         mesh.0.traffic.lock().tick(clock::now(), true);

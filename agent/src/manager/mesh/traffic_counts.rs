@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use ca::traffic::{Decision, Summarizer, Tally};
+use access::traffic::{Decision, Summarizer, Tally};
 use types::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
 use types::{NamespaceName, SpiffeId, Time};
 
@@ -31,8 +31,6 @@ pub(super) struct TrafficCounts {
     summarizers: BTreeMap<NamespaceName, Summarizer<TrafficRecord>>,
     /// The allowed traffic to report.
     due: Namespaces,
-    /// Whether the cluster's last response allowed holding back steady traffic.
-    pub(super) accepts_summaries: bool,
     /// The number of decisions for which their namespace had no room.
     pub(super) dropped: u64,
     /// A copy of the decisions that are being reported.
@@ -72,7 +70,7 @@ impl TrafficCounts {
         }
     }
 
-    /// Ends a [`ca::traffic::TICK`]. Unless `may_hold` is set, all allowed traffic becomes due.
+    /// Ends a [`access::traffic::TICK`]. Unless `may_hold` is set, all allowed traffic becomes due.
     pub(super) fn tick(&mut self, now: Time, may_hold: bool) {
         let (mut recent, mut due) = (std::mem::take(&mut self.recent), Vec::new());
         for namespace in recent.keys() {
@@ -82,7 +80,7 @@ impl TrafficCounts {
         self.summarizers.retain(|namespace, summarizer| {
             let records = recent.remove(namespace).unwrap_or_default().tables.into_values().flatten();
             let decisions = records.map(|(record, tally)| (record, tally.count)).collect();
-            due.extend(summarizer.tick(now, decisions, may_hold && self.accepts_summaries));
+            due.extend(summarizer.tick(now, decisions, may_hold));
             !summarizer.is_empty()
         });
         self.add_due(due);

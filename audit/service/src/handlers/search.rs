@@ -20,7 +20,7 @@ use kernel::pipeline::target::Target;
 use kernel::wire::{page, time};
 use proto::audit::v1 as wire;
 use types::limits::AUDIT_SEARCHES_MAX;
-use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal};
+use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal, ResourceKind};
 
 use crate::{AuditFeature, wire as audit};
 
@@ -41,9 +41,7 @@ impl RelayedQuery<AuditFeature> for wire::SearchRequest {
 }
 
 impl Query<AuditFeature> for wire::SearchRequest {
-    const ACTION: Action = Action::SearchRecords;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = wire::SearchResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         parse_target(&self.namespace)
@@ -125,7 +123,7 @@ impl Filter {
     ) -> Result<Self, Refusal> {
         let namespace = match context.target {
             Target::Namespace(name) => {
-                context.state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+                context.state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
                 Some(context.target.to_string())
             }
             _ => None,

@@ -16,8 +16,7 @@ use types::{AgentName, ClusterId, NamespaceName, Reason, Refusal, SpkiHash, Time
 
 pub use aws::AwsSigners;
 pub use kubernetes::KubernetesTokens;
-pub use token::TokenIssuer;
-pub(crate) use token::{claim_values, find_claim, is_email_verified};
+pub use token::{TokenIssuer, claim_values, find_claim, is_email_verified};
 pub use x509::{MachineRoots, proof_bytes};
 
 use crate::{Template, TemplateValues};
@@ -81,9 +80,9 @@ pub enum TrustSource {
     Issuer(TokenIssuer),
     /// The root CAs that issue machine certificates.
     Roots(MachineRoots),
-    /// A Kubernetes API server, which reviews service account tokens. Since cluster version 2.
+    /// A Kubernetes API server, which reviews service account tokens.
     Kubernetes(KubernetesTokens),
-    /// AWS, which signs the identity documents of EC2 instances. Since cluster version 5.
+    /// AWS, which signs the identity documents of EC2 instances.
     Aws(AwsSigners),
 }
 

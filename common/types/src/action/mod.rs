@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 macro_rules! actions {
-    ($($variant:ident = $service:literal . $method:literal, $kind:ident, $since:expr;)*) => {
+    ($($(#[$attribute:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
         /// An RPC of the API, or a step that a node or an agent takes on its own.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
-            $(#[doc = concat!("`", $service, ".", $method, "`.")] $variant,)*
+            $(#[doc = concat!("`", $service, ".", $method, "`.")] $(#[$attribute])* $variant,)*
         }
 
         impl Action {
@@ -33,12 +33,6 @@ macro_rules! actions {
                 match self { $(Self::$variant => ActionKind::$kind,)* }
             }
 
-            /// Returns the cluster version that introduced the action, or `None` if every version has it.
-            #[must_use]
-            pub const fn since_version(self) -> Option<u32> {
-                match self { $(Self::$variant => $since,)* }
-            }
-
             /// Parses a `Service.Method` name.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
@@ -54,6 +48,31 @@ impl Action {
     #[must_use]
     pub const fn is_issuance(self) -> bool {
         matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
+    }
+
+    /// Returns the action of the RPC with the gRPC path `/package.Service/Method`.
+    ///
+    /// # Panics
+    /// Panics if there is none, so call it in a `const` block, where that is a compile error.
+    #[must_use]
+    #[expect(clippy::panic, reason = "callers run it at compile time")]
+    pub const fn of_rpc(path: &str) -> Self {
+        const fn ends_with(path: &[u8], name: &[u8]) -> bool {
+            match (path, name) {
+                ([.., b'.'], []) => true,
+                ([path @ .., b'/'], [name @ .., b'.']) => ends_with(path, name),
+                ([path @ .., left], [name @ .., right]) => *left == *right && ends_with(path, name),
+                _ => false,
+            }
+        }
+        let mut actions = Self::ALL;
+        while let [action, rest @ ..] = actions {
+            if ends_with(path.as_bytes(), action.as_str().as_bytes()) {
+                return *action;
+            }
+            actions = rest;
+        }
+        panic!("the RPC has no action")
     }
 }
 
@@ -79,6 +98,7 @@ mod tests {
     fn action_names_round_trip() {
         for action in Action::ALL {
             assert_eq!(Action::parse(action.as_str()), Some(*action));
+            assert_eq!(Action::of_rpc(&format!("/chancery.v1.{}", action.as_str().replace('.', "/"))), *action);
         }
         assert_eq!(Action::parse("KeyService.Explode"), None);
     }

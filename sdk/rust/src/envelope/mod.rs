@@ -30,9 +30,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes};
-use kms::Binding;
 use parking_lot::Mutex;
-use types::{NamespaceName, Reason, Refusal};
+use types::{Cause, NamespaceName, Reason, Refusal};
 
 pub use kms::envelope::ENVELOPE_HEADER_BYTES;
 pub use kms::{CiphertextKind, EncryptionContext, EnvelopeFormat, HEADER_BYTES, Header, Suite};
@@ -191,15 +190,15 @@ impl AssociatedData {
             .map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))?;
         Ok(Self { namespace, context: EncryptionContext::new(context)?, aad: Vec::new() })
     }
-
-    fn binding(&self) -> Result<Binding<'_>, Refusal> {
-        Binding::new(&self.namespace, &self.context, &self.aad)
-    }
 }
 
 /// Returns the kind of the ciphertext that starts with `start`.
 fn kind_of(start: &[u8]) -> Result<CiphertextKind, Refusal> {
     check_not_vault(start)?;
+    if let [b'C', b'H', b'C', b'Y', _suite, 0x03, ..] = start {
+        let message = "this is a legacy envelope file: decrypt it with the development build that wrote it";
+        return Err(Refusal::new(Reason::InvalidCiphertext, message));
+    }
     Ok(kms::Ciphertext::parse(start)?.header.kind)
 }
 
@@ -208,7 +207,7 @@ fn check_not_vault(ciphertext: &[u8]) -> Result<(), Refusal> {
     if ciphertext.starts_with(b"vault:v") {
         let message = "envelope encryption does not support keys and ciphertexts in Vault's format: use a native key, or \
                        call Encrypt and Decrypt with the key's name";
-        return Err(Refusal::new(Reason::WrongPurpose, message));
+        return Err(Refusal::new(Reason::WrongPurpose, message).with_cause(Cause::VaultFormat));
     }
     Ok(())
 }

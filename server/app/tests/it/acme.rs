@@ -3,7 +3,6 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use axum::extract::Path;
 use axum::{Router, routing};
@@ -11,7 +10,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use ca::acme::{AccountKey, ProblemType};
-use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use hickory_resolver::proto::op::Message;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
@@ -22,6 +20,7 @@ use server::config::AcmeSettings;
 use tokio::net::{TcpListener, UdpSocket};
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
+use transport::tls::Identity;
 use types::Reason;
 
 use crate::support::json_client::{JsonClient, text};
@@ -93,10 +92,7 @@ async fn client_registers_orders_and_revokes() {
     assert_eq!(challenge["type"], "http-01");
     assert_eq!(client.post(finalize, csr(HOST)).await.problem(), "orderNotReady");
     assert_eq!(client.post(text(&challenge["url"]), Some(json!({}))).await.status, 200);
-    wait_until("the validation", Duration::from_secs(30), || async {
-        client.post(&order_url, None).await.body["status"] == "ready"
-    })
-    .await;
+    wait_until("the validation", || async { client.post(&order_url, None).await.body["status"] == "ready" }).await;
     assert_eq!(client.post(finalize, csr("other.shop.example.org")).await.problem(), "badCSR");
     let finalized = client.post(finalize, csr(HOST)).await;
     assert_eq!(finalized.body["status"], "valid", "{finalized:?}");
@@ -136,10 +132,8 @@ async fn policies_govern_orders_and_acme_keys() {
     let order = client.order(HOST).await;
     let authorization = client.post(text(&order.body["authorizations"][0]), None).await;
     client.post(text(&authorization.body["challenges"][0]["url"]), Some(json!({}))).await;
-    wait_until("the validation", Duration::from_secs(30), || async {
-        client.post(&order.created(), None).await.body["status"] == "ready"
-    })
-    .await;
+    wait_until("the validation", || async { client.post(&order.created(), None).await.body["status"] == "ready" })
+        .await;
 
     let forbid = async |principal: &str| {
         let text = format!(

@@ -1,23 +1,22 @@
 //! Tests that the request pipeline enforces scoped roles and policies, and gives policies the right inputs.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
 use chancery_client::recipient::RecipientKey;
 use serde_json::{Value, json};
-use types::{Millis, Reason, Refusal};
+use types::{Millis, Reason, Refusal, ResourceKind};
 
 use crate::support::json_client::{JsonClient, Responses, entry_request, text};
-use crate::support::{Cluster, now, wait_until};
+use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
 
 const NAMESPACE: &str = "namespaces/default";
 const CARDS: &str = "namespaces/default/keys/cards";
 const PAYROLL: &str = "namespaces/default/keys/payroll";
 const FOREIGN: &str = "namespaces/other/keys/cards";
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Forms a cluster with the keys [`CARDS`] (label `team=a`), [`PAYROLL`] (`team=b`) and [`FOREIGN`].
 async fn set_up() -> (Cluster, JsonClient) {
@@ -43,7 +42,7 @@ async fn refusal(client: &JsonClient, rpc: &str, request: &Value) -> Refusal {
 
 /// Asserts that the call is denied, and that the error names the statement `id` of the policy `test`.
 async fn assert_forbidden(client: &JsonClient, rpc: &str, request: &Value, id: &str) {
-    let Refusal { reason, message } = refusal(client, rpc, request).await;
+    let Refusal { reason, message, .. } = refusal(client, rpc, request).await;
     assert_eq!(reason, Reason::PermissionDenied, "{rpc} {request}: {message}");
     assert!(message.contains(&format!("policies/test#{id}`")), "{rpc} {request}: {message}");
 }
@@ -52,7 +51,7 @@ async fn assert_forbidden(client: &JsonClient, rpc: &str, request: &Value, id: &
 async fn assert_audited(admin: &JsonClient, key: &str, outcome: &str, policy: Option<&str>) {
     let search =
         json!({"principal": "operators/app", "action": "CryptoService.Decrypt", "resource": key, "outcome": outcome});
-    wait_until(&format!("an `{outcome}` record for {key} by {policy:?}"), WAIT_TIMEOUT, || async {
+    wait_until(&format!("an `{outcome}` record for {key} by {policy:?}"), || async {
         let response = admin.must("AuditService.Search", &search).await;
         response["records"].as_array().into_iter().flatten().any(|record| record["detail"]["policy"].as_str() == policy)
     })
@@ -126,7 +125,7 @@ async fn check_pinned_recipient(cluster: &Cluster, admin: &JsonClient, decryptio
     assert_eq!(decrypt_value(&keys, &binding, &envelope).await.expect("decrypts").expose(), large.as_slice());
 
     let search = json!({"action": "CryptoService.Decrypt", "resource": CARDS, "outcome": "allow"});
-    wait_until("a record that names the recipient", WAIT_TIMEOUT, || async {
+    wait_until("a record that names the recipient", || async {
         let response = admin.must("AuditService.Search", &search).await;
         response["records"].as_array().into_iter().flatten().any(|record| {
             let has = |name: &str| record["detail"][name].as_str().is_some_and(|value| value.ends_with(&fingerprint));
@@ -157,7 +156,7 @@ async fn key_scoped_decrypter_is_denied_other_keys() {
     for rpc in ["KeyService.GetKey", "CryptoService.BatchDecrypt"] {
         for id in ["payroll", "missing"] {
             let request = json!({"name": format!("{NAMESPACE}/keys/{id}")});
-            assert_eq!(refusal(&app, rpc, &request).await, Refusal::not_found("key", &id), "{rpc}");
+            assert_eq!(refusal(&app, rpc, &request).await, Refusal::not_found(ResourceKind::Key, &id), "{rpc}");
         }
     }
     assert_audited(&admin, CARDS, "allow", Some("roles/key-decrypter")).await;
@@ -271,7 +270,7 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
     refusal(&outsider, "EntryService.BatchWriteEntries", &json!({"parent": NAMESPACE, "deletes": [{"name": denied}]}))
         .await;
     let search = json!({"principal": "operators/outsider", "outcome": "deny"});
-    wait_until("a record that names the denied entry", WAIT_TIMEOUT, || async {
+    wait_until("a record that names the denied entry", || async {
         let response = admin.must("AuditService.Search", &search).await;
         response["records"].as_array().into_iter().flatten().any(|record| record["detail"]["denied_resource"] == denied)
     })

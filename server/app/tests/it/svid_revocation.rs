@@ -3,11 +3,8 @@
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use chancery_client::freshness::IndexToken;
-use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
-use chancery_client::{Client, Error, ResponseStream};
+use chancery_client::{Client, Error, IndexToken, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1::{
@@ -15,11 +12,12 @@ use proto::cluster::v1::{
 };
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
+use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
 use types::{Profile, Reason};
 
 use crate::key_aliases::enroll_operator;
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::{Cluster, reason};
+use crate::support::{Cluster, WAIT_TIMEOUT, reason};
 
 const API: &str = "spiffe://test.chancery/ns/default/api";
 
@@ -189,7 +187,7 @@ async fn next_trust_update(stream: &mut ResponseStream<ca::WatchResponse>) -> ca
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), next).await.expect("trust update should arrive in time")
+    tokio::time::timeout(WAIT_TIMEOUT, next).await.expect("trust update should arrive in time")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -210,12 +208,9 @@ async fn svid_under_path_prefix_authenticates_until_revoked() {
     client.identities().revoke(ca::RevokeSvidsRequest { spiffe_id, ..revoke_request() }).await.expect("revokes");
     assert_eq!(workload.who_am_i(&nodes).await, None);
 
-    // An agent of an earlier build gets no entry, and an additional revocation that it cannot parse.
-    for (supports_path_prefixes, expected) in [(true, (1, 1, 1)), (false, (0, 0, 2))] {
-        let mut updates = agent.agents().watch(ca::WatchRequest { supports_path_prefixes }).await.expect("opens");
-        let update = next_trust_update(&mut updates).await;
-        assert_eq!((update.entries.len(), update.path_prefixes.len(), update.revocations.len()), expected);
-    }
+    let mut updates = agent.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    let update = next_trust_update(&mut updates).await;
+    assert_eq!((update.entries.len(), update.path_prefixes.len(), update.revocations.len()), (1, 1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

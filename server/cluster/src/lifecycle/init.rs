@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use chancery_client::private_file::FileError;
 use config::SealKind;
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
@@ -18,6 +17,7 @@ use kernel::wire::time;
 use proto::cluster::v1::{InitRequest, InitResponse};
 use raft::{Member, Members};
 use state::{ClusterCommand, Command, NewCluster, NodeInfo, Proposal};
+use transport::private_file::FileError;
 use types::{
     ClusterId, KeyId, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Time, TrustDomain, limits,
 };
@@ -262,6 +262,6 @@ fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Co
         operator_expires: clock::now().after(limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: keyring.generate_namespace_key(FIRST_EPOCH, &default)?,
         namespace_id: KeyId(crypto::entropy::array()),
-        version: state::VERSION_NEWEST,
+        version: node.config.versions.newest,
     })))
 }

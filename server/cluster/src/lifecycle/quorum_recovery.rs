@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use audit::{Head, LogName};
 use audit_store::AuditStore;
-use chancery_client::tls::Identity;
 use config::Config;
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
@@ -28,6 +27,7 @@ use proto::member::v1::member_service_client::MemberServiceClient;
 use raft::{Machine as _, Member, PeerHeaders};
 use state::{AuditLeaf, NodeInfo, SealKind, State};
 use tokio::runtime::Handle;
+use transport::tls::Identity;
 use types::{Generation, NodeId, Reason, Refusal, Time, limits};
 
 use super::restore::{AuditLogWriter, failed};
@@ -154,7 +154,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     restore::write_trust_document(&staged, &generation, &keyring)?;
-    copy_audit_logs((data_dir, membership.node()), &staged, &generation, leaves, &options.config)?;
+    copy_audit_logs(data_dir, membership.node(), &staged, &generation, leaves, &options.config)?;
     restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
     Membership::new(membership.cluster(), generation.node, membership.trust_domain)
         .write(&staged)
@@ -249,7 +249,7 @@ fn read_state(
     let others: Vec<&Root> =
         roots.iter().map(AsRef::as_ref).filter(|root: &&Root| root.epoch != active.epoch).collect();
     let cipher = StorageCipher::new(&others, active, membership.node()).map_err(|error| failed(&error))?;
-    let (mut machine, mut receivers) = StateMachine::new(None, state::VERSION_NEWEST, keyring.key_cache());
+    let (mut machine, mut receivers) = StateMachine::new(None, state::SupportedVersions::CURRENT, keyring.key_cache());
     let config = raft::Config::new(membership.cluster(), membership.node(), data_dir.path());
     raft::replay(&config, &mut machine, Arc::new(cipher)).map_err(|error| failed(&error))?;
     let leaves = std::iter::from_fn(|| receivers.leaves.try_recv().ok()).collect();
@@ -267,7 +267,8 @@ fn stored_node_heads(data_dir: &DataDir, node: NodeId, config: &Config) -> Resul
 
 /// Writes the audit logs of the new generation: the cluster log, and the closed logs of the previous nodes.
 fn copy_audit_logs(
-    (source, old_node): (&DataDir, NodeId),
+    source: &DataDir,
+    old_node: NodeId,
     staged: &DataDir,
     generation: &NewGeneration,
     replayed: Vec<AuditLeaf>,

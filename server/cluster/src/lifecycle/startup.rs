@@ -6,7 +6,6 @@ use std::sync::Arc;
 use audit::{Head, LogName};
 use audit_store::AuditStore;
 use axum::response::IntoResponse;
-use chancery_client::tls::{self, PinSet, PinnedClientVerifier, PinnedServerVerifier};
 use kernel::common::locals::Locals;
 use kernel::common::node_file::{Membership, read_members};
 use kernel::controllers::audit_recorder::AuditRecorder;
@@ -20,6 +19,7 @@ use kernel::node::unsealed::{UnsealedNode, UnsealedParts};
 use raft::{Config, Members, PeerPortConfig, RaftHandle};
 use rustls::pki_types::CertificateDer;
 use tokio_util::task::AbortOnDropHandle;
+use transport::tls::{self, PinSet, PinnedClientVerifier, PinnedServerVerifier};
 use types::{NodeId, SpkiHash};
 
 use crate::peer_discovery::DiscoveredPeers;
@@ -94,7 +94,7 @@ pub(crate) async fn start_raft(
     let others: Vec<&Root> = roots.iter().filter(|root| root.epoch != active).collect();
     let storage_cipher = Arc::new(StorageCipher::new(&others, active_root, id)?);
     let keyring = Arc::new(Keyring::new(cluster, roots));
-    let (machine, channels) = StateMachine::new(Some(id), node.config.state_version, keyring.key_cache());
+    let (machine, channels) = StateMachine::new(Some(id), node.config.versions, keyring.key_cache());
     let seed_members = read_members(&node.data_dir)?;
     node.pins.replace(seed_members.all.values().map(|member| member.spki));
     let config = Config {
@@ -206,9 +206,9 @@ fn open_ca_keys(
 /// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
 /// after writing `node.json`.
 pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (dir, reserve, budget) =
-        (node.data_dir.join("audit"), node.config.audit.reserve_bytes, node.config.audit.max_bytes);
-    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, reserve, budget)).await?)
+    let (dir, audit) = (node.data_dir.join("audit"), &node.config.audit);
+    let sizes = audit_store::DiskSizes { reserve_bytes: audit.reserve_bytes, budget_bytes: audit.max_bytes };
+    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, sizes)).await?)
 }
 
 /// Finishes opening the audit store, which must contain every record covered by the committed head in the local state.
@@ -239,7 +239,7 @@ fn peering(
     discovered_peers: Arc<DiscoveredPeers>,
     authenticator: Arc<RootKeyAuthenticator>,
 ) -> Result<PeerPortConfig, StartupError> {
-    let slot = chancery_client::tls::CertificateSlot::new(&node.identity);
+    let slot = transport::tls::CertificateSlot::new(&node.identity);
     let server_tls = tls::server_config(slot, PinnedClientVerifier::new(node.pins.clone()))?;
     let (identity, pins) = (node.identity.clone(), node.pins.clone());
     // Each peer gets a TLS configuration that pins its key. `fallback` accepts no key and should never be needed: if it

@@ -11,8 +11,8 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use http::{HeaderMap, StatusCode};
 use prost_types::Timestamp;
-use proto::access::v1::{LoginOption, LogoutRequest, LogoutResponse, RedeemLoginLinkRequest, RedeemLoginLinkResponse};
-use types::{Action, Millis, Reason, Refusal};
+use proto::access::v1::{LoginOption, LogoutRequest, RedeemLoginLinkRequest};
+use types::{Millis, Reason, Refusal};
 
 pub(crate) use self::oidc::DiscoveryCache;
 use crate::guard::{RequestInfo, field, is_foreign, message, sentence, status_of};
@@ -27,8 +27,8 @@ const NEXT_BYTES_MAX: usize = 1_024;
 pub(crate) fn routes() -> Router<Console> {
     Router::new()
         .route(LOGIN_PATH, get(show_login))
-        .route("/console/login/oidc/{issuer}", get(oidc::start))
-        .route("/console/callback/{issuer}", get(oidc::finish))
+        .route("/console/login/oidc/{provider}", get(oidc::start))
+        .route("/console/callback/{provider}", get(oidc::finish))
         .route(LINK_PATH, get(show_link).post(redeem_link))
         .route("/console/logout", post(log_out))
 }
@@ -59,10 +59,8 @@ async fn redeem_link(
         request_id: String::new(),
         validate_only: false,
     };
-    let redeemed: Result<RedeemLoginLinkResponse, Refusal> =
-        backend::call(&*console.backend, (None, info.source), Action::RedeemLoginLink, request).await;
-    match redeemed {
-        Ok(redeemed) => start_session(&console, &info, (&redeemed.token, redeemed.expire_time.as_ref()), HOME),
+    match backend::call(&*console.backend, None, info.source, request).await {
+        Ok(redeemed) => start_session(&console, &info, &redeemed.token, redeemed.expire_time.as_ref(), HOME),
         Err(refusal) => login_failed(&info, &refusal, HOME),
     }
 }
@@ -73,9 +71,7 @@ async fn log_out(
     Extension(info): Extension<Arc<RequestInfo>>,
     headers: HeaderMap,
 ) -> Response {
-    let caller = (info.token(&headers), info.source);
-    let result: Result<LogoutResponse, Refusal> =
-        backend::call(&*console.backend, caller, Action::Logout, LogoutRequest::default()).await;
+    let result = backend::call(&*console.backend, info.token(&headers), info.source, LogoutRequest::default()).await;
     if let Err(refusal) = result
         && refusal.reason != Reason::CredentialRejected
     {
@@ -90,7 +86,8 @@ async fn log_out(
 fn start_session(
     console: &Console,
     info: &RequestInfo,
-    (token, expire_time): (&str, Option<&Timestamp>),
+    token: &str,
+    expire_time: Option<&Timestamp>,
     next: &str,
 ) -> Response {
     let expires = expire_time.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();
@@ -105,12 +102,12 @@ fn login_failed(info: &RequestInfo, refusal: &Refusal, next: &str) -> Response {
 }
 
 fn login_page(info: &RequestInfo, error: Option<String>, next: String) -> LoginPage {
-    let issuers = info.cluster.issuers.iter().map(|issuer| issuer_name(issuer).to_owned()).collect();
-    LoginPage { issuers, error, next }
+    let providers = info.cluster.providers.iter().map(|provider| provider_name(provider).to_owned()).collect();
+    LoginPage { providers, error, next }
 }
 
-fn issuer_name(issuer: &LoginOption) -> &str {
-    issuer.name.strip_prefix("issuers/").unwrap_or(&issuer.name)
+fn provider_name(provider: &LoginOption) -> &str {
+    provider.name.strip_prefix("identityProviders/").unwrap_or(&provider.name)
 }
 
 /// Returns the `next` field of a query if it is the path of a console page, and otherwise the first page.

@@ -14,16 +14,16 @@ use proto::ca::v1::{
     ListAgentsResponse, ListCertificateIssuersResponse, ListCertificatesRequest, ListCertificatesResponse,
     ListEntriesResponse, RevocationReason, RevokeCertificateRequest,
 };
-use proto::cluster::v1::{Binding, ClusterStatus, WhoAmIResponse};
+use proto::cluster::v1::{Binding, WhoAmIResponse};
 use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
 use proto::kms::v1::{
     CreateKeyRequest, Hold, Key, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
 };
 use proto::security::v1::{Chart, Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
 use tower::ServiceExt as _;
-use types::{Action, Reason, Refusal, RequestId, SpkiHash, Time};
+use types::{Action, Cause, Reason, Refusal, RequestId, Revision, SpkiHash, Time};
 
-use crate::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+use crate::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 
 const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
 const NOW: Time = Time(1_800_000_000_000);
@@ -38,7 +38,7 @@ struct FakeNode {
 
 impl Backend for FakeNode {
     fn cluster(&self) -> Result<ClusterInfo, Refusal> {
-        Ok(ClusterInfo { key_hash: SpkiHash([0xab; 32]), issuers: Vec::new() })
+        Ok(ClusterInfo { key_hash: SpkiHash([0xab; 32]), providers: Vec::new() })
     }
 
     fn now(&self) -> Time {
@@ -50,8 +50,8 @@ impl Backend for FakeNode {
         Box::pin(ready(self.replies.lock().get(&call.action).cloned().unwrap_or(Ok(Vec::new()))))
     }
 
-    fn call_issuer<'a>(&'a self, _request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
-        Box::pin(ready(Err(Refusal::new(Reason::Unimplemented, "no issuer"))))
+    fn call_provider<'a>(&'a self, _request: ProviderRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(ready(Err(Refusal::new(Reason::Unimplemented, "no identity provider"))))
     }
 }
 
@@ -253,16 +253,10 @@ async fn subjects_page_shows_counts_and_holds() {
 #[tokio::test]
 async fn overview_shows_external_authorities_only_if_there_are_any() {
     let admin = Browser::with_role("admin", "cluster");
-    let set_version =
-        |state_version| admin.reply(Action::GetClusterStatus, &ClusterStatus { state_version, ..Default::default() });
-    set_version(5);
     assert!(!admin.get("/console/").await.html.contains("External authorities"));
     let external = ExternalAuthorities { etag: "r1".to_owned(), sync_stopped: true, ..Default::default() };
     admin.reply(Action::GetExternalAuthorities, &external);
     assert!(admin.get("/console/").await.html.contains("The sync has stopped"));
-    set_version(4);
-    admin.get("/console/").await;
-    assert!(!admin.actions().contains(&Action::GetExternalAuthorities));
 }
 
 #[tokio::test]
@@ -367,7 +361,8 @@ async fn form_keeps_its_input_and_reports_the_result_once() {
     assert!(retry.html.contains("value=\"cards\"") && retry.html.contains("value=\"ed25519\" selected"));
     assert_eq!(id(&retry), id(&form));
 
-    tenant.refuse(Action::CreateKey, Reason::ApprovalRequired, "run `chancery auth approval approve approvals/4`");
+    let refusal = Refusal::new(Reason::ApprovalRequired, "wait").with_cause(Cause::ApprovalPending(Revision(4)));
+    tenant.0.replies.lock().insert(Action::CreateKey, Err(refusal));
     let pending = tenant.submit(path, &retry, fields).await;
     assert!(pending.html.contains("<code>chancery auth approval approve approvals/4</code>"));
     assert_ne!(id(&pending), id(&form));

@@ -1,11 +1,11 @@
 //! Error responses in the format of AIP-193.
 
 use axum::response::{IntoResponse, Response};
-use chancery_client::ERROR_DOMAIN;
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::json;
 use tonic::Code;
+use transport::status::ERROR_DOMAIN;
 use types::{Reason, Refusal};
 
 use super::JSON;
@@ -57,6 +57,7 @@ impl IntoResponse for HttpError {
                 "@type": "type.googleapis.com/google.rpc.ErrorInfo",
                 "reason": refusal.reason.as_str(),
                 "domain": ERROR_DOMAIN,
+                "metadata": grpc_status::metadata(&refusal),
             }],
         }});
         let mut headers = HeaderMap::from_iter(header);

@@ -15,13 +15,13 @@ pub mod connection_limits;
 pub mod disks;
 pub mod fence;
 pub mod https_fetch;
-pub mod issuer_keys;
 pub mod journal;
 pub mod key_generation;
 pub mod lease;
 pub mod peer_auth;
 pub mod policies;
 pub mod proposal_queue;
+pub mod provider_keys;
 pub mod rate_limits;
 pub mod revocation_gate;
 pub mod serving;
@@ -32,7 +32,6 @@ pub mod unsealed;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chancery_client::tls::{CertificateSlot, Identity, PinSet};
 use config::Config;
 use crypto::sign::P256Signer;
 use daemon::Supervisor;
@@ -43,6 +42,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use transport::tls::{CertificateSlot, Identity, PinSet};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::common::clock::ClockReading;
@@ -253,9 +253,7 @@ impl Node {
         let unsealed = self.unsealed()?;
         unsealed.check_alive()?;
         self.check_not_removed(&unsealed)?;
-        if let Some(version) = action.since_version() {
-            unsealed.state().check_version(version)?;
-        }
+        self.config.versions.check_action(&unsealed.state(), action)?;
         // Requests about this node itself are served even while it is draining.
         let is_about_this_node = matches!(action, Action::GetClusterStatus | Action::DrainNode | Action::Seal);
         // Calls that suspend or revoke an operator are served too, so that an admin cannot prevent their own removal by

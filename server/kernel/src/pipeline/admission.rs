@@ -26,7 +26,8 @@ pub(super) fn admit(
     node: &Node,
     state: &StateView,
     caller: &mut Caller,
-    (action, authorized): (Action, Option<&Target>),
+    action: Action,
+    authorized: Option<&Target>,
     mut cost: Cost,
 ) -> Result<(), Refusal> {
     let (principal, no_overrides) = (&caller.principal, LimitValues::new());
@@ -40,7 +41,7 @@ pub(super) fn admit(
         let call = Call { principal, action, source, namespace: None, overrides: &no_overrides, is_denied, cost };
         let is_active = |id| state.response(id).is_some_and(state::rows::Response::is_active);
         let usual_rate = state.response(response).and_then(|row| row.usual_rate);
-        node.rate_limits.admit_throttled((response, usual_rate), &call, is_active).map_err(reject)?;
+        node.rate_limits.admit_throttled(response, usual_rate, &call, is_active).map_err(reject)?;
     }
     let target_namespace = authorized.and_then(Target::containing_namespace);
     // An admin is exempt except for data-plane calls, so that no tenant can lock an admin out.
@@ -89,7 +90,7 @@ pub fn admit_traffic<'a>(
     events: impl Iterator<Item = &'a Event>,
 ) -> Result<(), Refusal> {
     let (mut caller, target) = (caller.clone(), Target::Namespace(namespace.clone()));
-    admit(node, state, &mut caller, (Action::HttpRequest, Some(&target)), Cost::default())?;
+    admit(node, state, &mut caller, Action::HttpRequest, Some(&target), Cost::default())?;
     caller.admission.charge_audit_bytes(events.map(record_bytes).sum());
     Ok(())
 }
@@ -98,7 +99,7 @@ pub fn admit_traffic<'a>(
 pub(super) fn record_bytes(event: &Event) -> u64 {
     let principal = match &event.principal {
         Principal::Workload(id) => id.trust_domain().as_str().len() + id.path().len(),
-        Principal::User(user) => user.issuer().as_str().len() + user.name().len(),
+        Principal::User(user) => user.provider().as_str().len() + user.name().len(),
         _ => 0,
     };
     let credential = event.credential.as_ref().map_or(0, |text| r#","credential":"""#.len() + text.as_str().len());

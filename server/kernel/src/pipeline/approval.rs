@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::CreateApprovalRequest;
 use state::{ApprovalCommand, Command, Reply};
-use types::{Action, Reason, Refusal};
+use types::{Action, Cause, Reason, Refusal};
 
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
@@ -19,53 +19,57 @@ use super::target::Target;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 use crate::request_fields;
-use crate::wire::approval::approval_response;
+use crate::wire::approval::{approval_response, parse_name};
 
-/// Creates an approval for a refused request, unless one exists. Returns a refusal that reports the approval's status.
+/// Creates an approval for a refused request, unless one exists. `request` is encoded as approvers sign it. Returns a
+/// refusal that reports the approval's status.
 pub fn request_approval<'a>(
     node: &'a Arc<Node>,
     unsealed: &'a UnsealedNode,
-    request: (Action, Vec<u8>),
-    caller: (Caller, &'a Credentials),
+    caller: &'a Caller,
+    action: Action,
+    request: Vec<u8>,
     refusal: Refusal,
 ) -> BoxFuture<'a, Refusal> {
-    Box::pin(create_approval(node, unsealed, request, caller, refusal))
+    Box::pin(create_approval(node, unsealed, caller, action, request, refusal))
 }
 
 async fn create_approval(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
-    (action, request): (Action, Vec<u8>),
-    (caller, credentials): (Caller, &Credentials),
+    caller: &Caller,
+    action: Action,
+    request: Vec<u8>,
     refusal: Refusal,
 ) -> Refusal {
     let scope = AuditScope::new(node, Action::CreateApproval);
     let mut message = CreateApprovalRequest { action: action.as_str().to_owned(), request, ..Default::default() };
     ensure_request_id(&mut message.request_id);
-    let result = execute_on_leader(node, unsealed, &scope, erase(message), caller, credentials).await;
+    let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller).await;
     let result = result.and_then(Response::decode::<wire::Approval>);
     scope.record_metrics(&result);
-    let text = match result {
-        Ok(approval) => {
-            let approval = approval.message;
-            let (given, required) = (approval.signatures.len(), approval.required_approvals);
-            format!(
-                "{given} of {required} other admins have approved this request: have each run `chancery auth approval \
-                 approve {}`, then send the request again",
-                approval.name
-            )
+    let approval = match result {
+        Ok(approval) => approval.message,
+        Err(error) => {
+            let text = format!("{}; the approval could not be created: {}", refusal.message, error.message);
+            return Refusal::new(Reason::ApprovalRequired, text);
         }
-        Err(error) => format!("{}; the approval could not be created: {}", refusal.message, error.message),
     };
-    Refusal::new(Reason::ApprovalRequired, text)
+    let (given, required, name) = (approval.signatures.len(), approval.required_approvals, approval.name);
+    let text = format!(
+        "{given} of {required} other admins have approved this request: have each run `chancery auth approval approve \
+         {name}`, then send the request again"
+    );
+    Refusal::new(Reason::ApprovalRequired, text).with_cause(parse_name(&name).ok().map(Cause::ApprovalPending))
 }
 
 /// Like [`request_approval`], for a key operation, which does not go through the leader. Returns `refused` unchanged
 /// unless it reports a missing approval.
 pub async fn request_key_use_approval(
     node: &Arc<Node>,
-    request: (Action, Vec<u8>),
     credentials: &Credentials,
+    action: Action,
+    request: Vec<u8>,
     refused: Refusal,
 ) -> Refusal {
     if refused.reason != Reason::ApprovalRequired {
@@ -73,7 +77,7 @@ pub async fn request_key_use_approval(
     }
     let Ok(unsealed) = node.accept_request(Action::CreateApproval) else { return refused };
     let Ok(caller) = authenticate(&unsealed.state(), credentials) else { return refused };
-    request_approval(node, &unsealed, request, (caller, credentials), refused).await
+    request_approval(node, &unsealed, &caller, action, request, refused).await
 }
 
 /// Has the leader consume the approval for a key operation that this node then executes.
@@ -85,8 +89,8 @@ pub async fn consume_approval<F: 'static, M: Mutation<F>>(
     unsealed: &UnsealedNode,
     message: M,
     caller: &Caller,
-) -> Result<M::Output, Refusal> {
-    Ok(execute_for_caller(node, unsealed, erase(message), caller).await?.decode()?.message)
+) -> Result<(), Refusal> {
+    execute_for_caller(node, unsealed, erase(message), caller).await.map(drop)
 }
 
 fn execute_for_caller<'a>(
@@ -98,13 +102,11 @@ fn execute_for_caller<'a>(
     Box::pin(async move {
         let scope = AuditScope::new(node, message.action());
         ensure_request_id(message.request_id());
-        execute_on_leader(node, unsealed, &scope, message, caller.clone(), &caller.credentials()).await
+        execute_on_leader(node, unsealed, &scope, &message, caller).await
     })
 }
 
 impl Mutation<()> for wire::CreateApprovalRequest {
-    const ACTION: Action = Action::CreateApproval;
-    type Output = wire::Approval;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -4,8 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use audit::Detail;
 use policy::roles::{
-    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE,
-    SEAL, SUSPENDED_APPROVER,
+    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, IDENTITY_PROVIDER, JOIN_TOKEN,
+    LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
@@ -108,12 +108,12 @@ pub fn request(
     context: Context,
 ) -> Request {
     let resource = Access::new(action, target).with_settings(context.settings.clone()).resource(state);
-    build_request(state, principal, authentication, (action, resource), context)
+    build_request(state, principal, authentication, action, resource, context)
 }
 
 /// Decides a request. Cedar governs operators, users, workloads, the delivery of SVIDs and the certificates of ACME
-/// accounts. Fixed tables govern the calls of nodes, issuers and joining machines, an ACME client's other calls, and an
-/// agent's calls about itself, so that no policy can break them.
+/// accounts. Fixed tables govern the calls of nodes, identity providers and joining machines, an ACME client's other
+/// calls, and an agent's calls about itself, so that no policy can break them.
 pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
     let built_in = |actions: &[Action]| match actions.contains(&request.action) {
         true => Decision::Permit(Arc::clone(&BUILT_IN)),
@@ -135,7 +135,7 @@ pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Deci
         // Only a valid code authenticates the caller of this action, and creating the link was authorized.
         _ if request.action == Action::RedeemLoginLink => built_in(&[Action::RedeemLoginLink]),
         Principal::Node(_) => built_in(NODE),
-        Principal::Issuer(_) => built_in(ISSUER),
+        Principal::IdentityProvider(_) => built_in(IDENTITY_PROVIDER),
         Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),
         Principal::Agent(_) | Principal::Operator(_) | Principal::User(_) | Principal::Workload(_) => {
             match authorizer.decide(request) {
@@ -204,8 +204,7 @@ fn check_all(
             (access.recipient.map(kms::RecipientPublicKey::fingerprint), access.settings.clone());
         let context = Context { now, source_ip, encryption_context, recipient, settings, ..Context::default() };
         let resource = access.resource(state);
-        let request =
-            build_request(state, &caller.principal, &caller.authentication, (access.action, resource), context);
+        let request = build_request(state, &caller.principal, &caller.authentication, access.action, resource, context);
         let may_reach_target = is_within_reach(state, &caller.principal, access);
         let decision = if may_reach_target { decide(&authorizer, state, &request) } else { Decision::NoPermit };
         if !decision.is_allowed() {
@@ -220,7 +219,7 @@ fn check_all(
             }
             let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
             return (
-                Err(denial::refusal(state, (&request, caller.front_end), &access.target, &decision, has_own_target)),
+                Err(denial::refusal(state, &request, caller.front_end, &access.target, &decision, has_own_target)),
                 detail,
             );
         }
@@ -250,7 +249,8 @@ fn build_request(
     state: &State,
     principal: &Principal,
     authentication: &Authentication,
-    (action, resource): (Action, policy::Resource),
+    action: Action,
+    resource: policy::Resource,
     context: Context,
 ) -> Request {
     let groups = state.groups_of(principal, &authentication.external_groups);
@@ -274,19 +274,19 @@ fn build_request(
     Request { principal: principal.clone(), groups, roles, action, resource, context }
 }
 
-/// Confines an agent to itself and the entries that it delivers (invariant 13), an issuer to itself, and an ACME client
-/// to its namespace.
+/// Confines an agent to itself and the entries that it delivers (invariant 13), an identity provider to itself, and an
+/// ACME client to its namespace.
 pub fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
     match (principal, &access.target) {
         (Principal::Agent(agent), Target::Agent(name)) => agent == name,
         (Principal::Agent(agent), Target::Entry(ns, name)) => {
             state.entry(ns, name).is_some_and(|entry| state.is_parent(agent, ns, entry))
         }
-        (Principal::Issuer(issuer), Target::Issuer(name)) => issuer == name,
+        (Principal::IdentityProvider(provider), Target::IdentityProvider(name)) => provider == name,
         (Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own), target) => {
             target.containing_namespace() == Some(own)
         }
-        (Principal::Agent(_) | Principal::Issuer(_), _) => ANY_AUTHENTICATED.contains(&access.action),
+        (Principal::Agent(_) | Principal::IdentityProvider(_), _) => ANY_AUTHENTICATED.contains(&access.action),
         _ => true,
     }
 }

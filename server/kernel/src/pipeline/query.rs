@@ -1,11 +1,12 @@
 //! Requests that do not change state: reads of the replicated state, and uses of keys and authorities under the lease.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use audit::{Detail, Tenant};
 use futures::future::BoxFuture;
-use policy::roles::ACME_ACCOUNT;
 use prost::Message;
+use proto::rpc::Unary;
 use types::action::ActionKind;
 use types::budget::Disclosure;
 use types::{Action, Reason, Refusal};
@@ -21,6 +22,7 @@ use super::denied_versions::DeniedVersions;
 use super::freshness;
 use super::freshness::ReadOptions;
 use super::policy_time;
+use super::request::ApiRequest;
 use super::stream::MessageStream;
 use super::target::Target;
 use crate::common::clock::ClockReading;
@@ -62,9 +64,9 @@ pub enum Consistency {
 }
 
 /// A request that does not change state. `F` is the feature that handles it.
-pub trait Query<F>: Send + Sized + 'static {
+pub trait Query<F, Kind = Unary>: ApiRequest<Kind> + Send + Sized + 'static {
     /// The action that is authorized and written to the audit record.
-    const ACTION: Action;
+    const ACTION: Action = Action::of_rpc(Self::PATH);
     /// The consistency level. By default, reads are linearizable and key uses rely on the lease.
     const CONSISTENCY: Consistency = match Self::ACTION.kind() {
         ActionKind::Use => Consistency::Local,
@@ -72,8 +74,9 @@ pub trait Query<F>: Send + Sized + 'static {
     };
     /// Whether the node must hold a lease. True for queries that use keys or sign.
     const REQUIRES_LEASE: bool = matches!(Self::ACTION.kind(), ActionKind::Use);
-    /// The response message.
-    type Output: Send;
+    /// Whether [`Query::caller`] reads a credential from the message. A client without any credential must not be able
+    /// to cause a linearizable read.
+    const HAS_OWN_CREDENTIAL: bool = false;
 
     /// Authenticates the caller. The default uses [`authenticate`].
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
@@ -145,6 +148,7 @@ pub(super) struct AnyQuery<T> {
     action: Action,
     consistency: Consistency,
     requires_lease: bool,
+    has_own_credential: bool,
     request: Box<dyn DynQuery<T>>,
 }
 
@@ -155,10 +159,16 @@ impl AnyQuery<Vec<u8>> {
 }
 
 impl<T: 'static> AnyQuery<T> {
-    pub(super) fn new<F: 'static, Q: Query<F>>(mut query: Q, encode: fn(Q::Output) -> T) -> Self {
+    pub(super) fn new<F: 'static, K: 'static, Q: Query<F, K>>(mut query: Q, encode: fn(Q::Output) -> T) -> Self {
         query.trim();
-        let request = Box::new(TypedQuery { query, encode });
-        Self { action: Q::ACTION, consistency: Q::CONSISTENCY, requires_lease: Q::REQUIRES_LEASE, request }
+        let request = Box::new(TypedQuery::<F, K, Q, T> { query, encode, feature: PhantomData });
+        Self {
+            action: Q::ACTION,
+            consistency: Q::CONSISTENCY,
+            requires_lease: Q::REQUIRES_LEASE,
+            has_own_credential: Q::HAS_OWN_CREDENTIAL,
+            request,
+        }
     }
 }
 
@@ -174,12 +184,13 @@ trait DynQuery<T>: Send {
     fn execute<'a>(self: Box<Self>, context: &'a QueryContext<'_>) -> BoxFuture<'a, Result<(T, Detail), Refusal>>;
 }
 
-struct TypedQuery<F, Q: Query<F>, T> {
+struct TypedQuery<F, K, Q: Query<F, K>, T> {
     query: Q,
     encode: fn(Q::Output) -> T,
+    feature: PhantomData<fn(F)>,
 }
 
-impl<F: 'static, Q: Query<F>, T: 'static> DynQuery<T> for TypedQuery<F, Q, T> {
+impl<F: 'static, K: 'static, Q: Query<F, K>, T: 'static> DynQuery<T> for TypedQuery<F, K, Q, T> {
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         self.query.caller(state, credentials)
     }
@@ -272,12 +283,12 @@ async fn execute_with_options<T>(
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
     })?;
     let mut target = query.request.target(&state, &caller);
-    policy_time::admit(node, unsealed, &state, &caller, (query.action, target.as_ref().ok()))
+    policy_time::admit(node, unsealed, &state, &caller, query.action, target.as_ref().ok())
         .await
         .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     let mut authorization = authorize_query(unsealed, &state, &mut caller, &query, &target);
     let authorized = target.as_ref().ok().filter(|_| authorization.is_ok());
-    admit(node, &state, &mut caller, (query.action, authorized), query.request.cost())
+    admit(node, &state, &mut caller, query.action, authorized, query.request.cost())
         .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     // Wait only for authorized callers. Otherwise the delay would reveal what exists, and let any caller put load on
     // the leader.
@@ -293,9 +304,8 @@ async fn execute_with_options<T>(
     if let (Ok(()), Ok(()), Ok(resolved)) = (&authorization, &read_result, &target)
         && let Some(disclosure) = budget::limited_disclosure(&state, query.action, &caller, resolved)
     {
-        let call = (&mut state, &mut caller, &mut target);
-        let reserved = Box::pin(reserve_plaintext((node, unsealed), call, &mut query, disclosure)).await;
-        authorization = reserved.map(|reserved| reservation = Some(reserved));
+        let reserved = reserve_plaintext(node, unsealed, &mut state, &mut caller, &mut target, &mut query, disclosure);
+        authorization = Box::pin(reserved).await.map(|reserved| reservation = Some(reserved));
     }
     let read_state = state.clone();
     let result = match (&target, authorization) {
@@ -342,7 +352,7 @@ async fn read_and_authenticate<T>(
 ) -> Result<(Caller, StateView, Result<(), Refusal>), Refusal> {
     credentials.catch_up_with_bearer(node, unsealed).await;
     let read_result = match (options, query.consistency) {
-        _ if credentials.is_empty() && !ACME_ACCOUNT.contains(&query.action) => Ok(unsealed.state()),
+        _ if credentials.is_empty() && !query.has_own_credential => Ok(unsealed.state()),
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(options), consistency) => match options.await_min_index(unsealed).await {
             Err(refusal) => Err(refusal),
@@ -381,15 +391,18 @@ fn authorize_query<T>(
 /// Reserves an authorized query's items in its plaintext budgets. After each wait for the leader, the query is
 /// authenticated and authorized again, and continues with the newer state.
 async fn reserve_plaintext<'a, T>(
-    (node, unsealed): (&Node, &'a UnsealedNode),
-    (state, caller, target): (&mut StateView, &mut Caller, &mut Result<Target, Refusal>),
+    node: &Node,
+    unsealed: &'a UnsealedNode,
+    state: &mut StateView,
+    caller: &mut Caller,
+    target: &mut Result<Target, Refusal>,
     query: &mut AnyQuery<T>,
     disclosure: Disclosure,
 ) -> Result<Reservation<'a>, Refusal> {
     loop {
         let resolved = target.as_ref().map_err(Clone::clone)?;
-        let needed = (disclosure, query.request.plaintext_items(state, resolved));
-        if let Some(reserved) = budget::try_reserve((node, unsealed), state, (&mut *caller, resolved), needed).await? {
+        let items = query.request.plaintext_items(state, resolved);
+        if let Some(reserved) = budget::try_reserve(node, unsealed, state, caller, resolved, disclosure, items).await? {
             return Ok(reserved);
         }
         *state = unsealed.state();

@@ -1,7 +1,10 @@
 //! The resource that a request acts on. It is used for authorization, the audit record and revision checks.
 
 use state::State;
-use types::{AgentName, AliasName, EntryName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal};
+use types::{
+    AgentName, AliasName, EntryName, IdentityProviderName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
+    ResourceKind,
+};
 
 use crate::common::resource_name;
 use crate::common::resource_name::KeyOrAlias;
@@ -30,8 +33,8 @@ pub enum Target {
     Aliased(NamespaceName, AliasName, Option<KeyName>),
     /// The key that a ciphertext names, or `None` if the namespace has no such key. Refusals must not reveal which.
     Ciphertext(NamespaceName, Option<KeyName>),
-    /// `issuers/{name}`, with its provisioned users and groups.
-    Issuer(IssuerName),
+    /// `identityProviders/{name}`, with its provisioned users and groups.
+    IdentityProvider(IdentityProviderName),
     /// Another resource outside any namespace, such as `groups/sre`. It is authorized as the cluster.
     Named(String),
 }
@@ -62,7 +65,7 @@ impl Target {
             Self::Key(ns, key) | Self::Aliased(ns, _, Some(key)) | Self::Ciphertext(ns, Some(key)) => {
                 Ok((ns.clone(), key.clone()))
             }
-            Self::Aliased(_, alias, None) => Err(Refusal::not_found("key", alias)),
+            Self::Aliased(_, alias, None) => Err(Refusal::not_found(ResourceKind::Key, alias)),
             _ => Err(Refusal::new(Reason::Internal, "the request's target is not a key")),
         }
     }
@@ -85,7 +88,7 @@ impl Target {
             | Self::Alias(ns, _)
             | Self::Aliased(ns, ..)
             | Self::Ciphertext(ns, _) => Some(ns),
-            Self::Cluster | Self::Agent(_) | Self::Operator(_) | Self::Issuer(_) | Self::Named(_) => None,
+            Self::Cluster | Self::Agent(_) | Self::Operator(_) | Self::IdentityProvider(_) | Self::Named(_) => None,
         }
     }
 
@@ -109,7 +112,7 @@ impl std::fmt::Display for Target {
             Self::Entry(ns, entry) => write!(f, "namespaces/{ns}/entries/{entry}"),
             Self::Agent(agent) => write!(f, "agents/{agent}"),
             Self::Operator(operator) => write!(f, "operators/{operator}"),
-            Self::Issuer(issuer) => write!(f, "issuers/{issuer}"),
+            Self::IdentityProvider(provider) => write!(f, "identityProviders/{provider}"),
             Self::Named(name) => f.write_str(name),
             Self::Alias(ns, alias) | Self::Aliased(ns, alias, None) => write!(f, "namespaces/{ns}/aliases/{alias}"),
         }

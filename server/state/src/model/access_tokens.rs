@@ -66,24 +66,12 @@ pub enum AccessTokenCommand {
     },
 }
 
-impl AccessTokenCommand {
-    pub(super) fn min_version(&self) -> u32 {
-        match self {
-            Self::CreateRenewable { .. } | Self::Renew { .. } => 4,
-            Self::CreateLink { token, .. } => token.origin.min_version().max(2),
-            Self::RedeemLink { .. } => 2,
-            Self::Create { token, .. } => token.origin.min_version(),
-            Self::Logout { .. } | Self::Revoke { .. } | Self::RevokeAll { .. } => 1,
-        }
-    }
-}
-
 /// The credential with which a token was obtained.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TokenOrigin {
     /// An ID token: the token is a login.
     IdToken,
-    /// None: an admin created the token for an issuer's SCIM client.
+    /// None: an admin created the token for an identity provider's SCIM client.
     Scim,
     /// The login with this ID.
     Login(TokenId),
@@ -96,7 +84,7 @@ pub enum TokenOrigin {
         /// The authority that signed the SVID.
         authority: SpkiHash,
     },
-    /// A trusted issuer's JWT.
+    /// An identity provider's JWT.
     Jwt {
         /// The ID of the key that signed the JWT.
         key_id: String,
@@ -112,7 +100,7 @@ pub enum TokenOrigin {
     },
     /// The secret ID with this ID. The login ends with it.
     SecretIdLogin(TokenId),
-    /// A trusted issuer's JWT that a login role accepted. The login outlasts it.
+    /// An identity provider's JWT that a login role accepted. The login outlasts it.
     JwtLogin {
         /// The user that the JWT identified.
         user: UserId,
@@ -145,10 +133,10 @@ pub struct AccessToken {
     pub created: Time,
     /// When the token was revoked. The row is kept for a while, so that a login's ID token cannot be used again.
     pub revoked: Option<Time>,
-    /// The login link through which the token is obtained, from cluster version 2.
+    /// The login link through which the token is obtained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<LoginLink>,
-    /// How the token can be extended, from cluster version 4.
+    /// How the token can be extended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewal: Option<Renewal>,
 }
@@ -182,7 +170,7 @@ pub enum AccessTokenKind {
     Login,
     /// A token that a principal created for itself.
     Created,
-    /// The token of an issuer's SCIM client.
+    /// The token of an identity provider's SCIM client.
     Scim,
     /// A program's login with a login role.
     RoleLogin,
@@ -199,15 +187,6 @@ impl TokenOrigin {
         match self {
             Self::Login(id) | Self::Parent(id) | Self::SecretIdLogin(id) => Some(*id),
             _ => None,
-        }
-    }
-
-    /// Has no wildcard, so that a new value does not compile until it is given a version.
-    const fn min_version(&self) -> u32 {
-        match self {
-            Self::IdToken | Self::Scim | Self::Login(_) | Self::Key(_) | Self::Svid { .. } | Self::Jwt { .. } => 1,
-            Self::Parent(_) | Self::FixedToken | Self::SecretId { .. } => 4,
-            Self::SecretIdLogin(_) | Self::JwtLogin { .. } => 4,
         }
     }
 }

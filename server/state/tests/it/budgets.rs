@@ -140,7 +140,7 @@ fn call_must_fit_in_every_budget_that_covers_it() {
     }
     let items = |caller: &str, disclosure, namespace: &str, name: Option<&str>| {
         let (caller, groups, name) = (principal(caller), BTreeSet::new(), name.map(key));
-        let budgets = cluster.state.budgets_of_call((&caller, &groups), disclosure, (&ns(namespace), name.as_ref()));
+        let budgets = cluster.state.budgets_of_call(&caller, &groups, disclosure, &ns(namespace), name.as_ref());
         assert!(budgets.iter().all(|(account, _)| account.caller == caller), "a group shares no count");
         assert!(cluster.state.has_budgets(&ns(namespace)));
         budgets.iter().map(|(_, budget)| budget.items).collect::<Vec<_>>()
@@ -193,9 +193,5 @@ fn budget_is_refused_where_it_would_not_be_enforced() {
     let mut cluster = Cluster::initialized();
     for command in [create_key(Algorithm::HmacSha256, "1/1h").into(), grant(&format!("{API} masker cluster"), "1/1h")] {
         assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::InvalidArgument));
-    }
-    let create = create_key(Algorithm::Aes256Gcm, "1/1h").into();
-    for command in [create, set_budget("1/1h"), grant(&format!("{API} key-user cluster"), "1/1h")] {
-        assert_eq!(command.min_version(), 8, "{command:?}");
     }
 }

@@ -2,9 +2,9 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests should panic if setup fails")]
 
 use kms::vault::VaultSettings;
-use kms::{Algorithm, KeyChange, KeySettings, Origin, RotationCause, WrappedMaterial};
+use kms::{Algorithm, ImportedMaterial, KeyChange, KeySettings, Origin, RotationCause, WrappedMaterial};
 use state::rows::{MountKind, MountSettings};
-use state::{ImportedMaterial, KeyCommand, MountCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
+use state::{KeyCommand, MountCommand, NamespaceCommand, NamespaceSettings, Reply, read_snapshot};
 use types::{KeyId, Millis, NodeId, Principal, Reason, Refusal, Time};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, key, ns, proposal, refusal_reason, root, snapshot_bytes};
@@ -68,7 +68,6 @@ fn mounts_cannot_overlap_or_hide_system_routes() {
     let split = |path| cluster.state.mount_of(path).map(|(own, _, rest)| (own, rest));
     assert_eq!(split("team/transit/keys/a"), Some(("team/transit", "keys/a")));
     assert_eq!(split("transit2/keys"), None);
-    assert_eq!(refusal_reason(Cluster::at_version(3).execute(mount("transit"))), Some(Reason::PreconditionFailed));
 }
 
 #[test]

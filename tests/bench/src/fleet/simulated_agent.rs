@@ -11,13 +11,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use access::mesh::MeshChange;
 use agent::Backoff;
 use agent::upstream::{heartbeat_timeout, mesh_request};
-use ca::mesh::MeshChange;
+use chancery_client::KeepAlive;
 use chancery_client::api::request_id;
-use chancery_client::tls::{Identity, KeepAlive, PinSet, PinnedServerVerifier, client_config};
 use crypto::sign::P256Signer;
 use hyper_util::rt::TokioIo;
+use launcher::now;
 use parking_lot::Mutex;
 use proto::access::v1::{ReportPostureRequest, ReportTrafficRequest};
 use proto::ca::v1::{AckBundleRequest, Posture, RedeemTokenRequest, WatchRequest};
@@ -29,11 +30,11 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::transport::{Channel, Endpoint, Uri};
+use transport::tls::{Identity, PinSet, PinnedServerVerifier, client_config};
 use types::limits::{CALL_TIMEOUT, HANDSHAKE_TIMEOUT, MESH_HEARTBEAT_TIMEOUT};
 use types::{Scope, SpkiHash};
 
 use crate::BoxError;
-use crate::cluster::now;
 
 /// The source address of the first agent. Linux routes all of 127.0.0.0/8 to loopback.
 const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
@@ -100,7 +101,7 @@ impl Agent {
         node: SocketAddr,
         pins: &[SpkiHash],
     ) -> Result<Self, BoxError> {
-        let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{}", agent_id(index)), now()?)?;
+        let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{}", agent_id(index)), now())?;
         let tls = client_config(&identity, PinnedServerVerifier::new(PinSet::new(pins.iter().copied())))?;
         let number = u32::try_from(index)?;
         Ok(Self {
@@ -205,7 +206,7 @@ impl Agent {
     }
 
     async fn watch_entries(&self, channel: &Channel, backoff: &mut Backoff) -> Result<(), BoxError> {
-        let mut stream = call(channel.server_streaming(WatchRequest { supports_path_prefixes: true })).await?;
+        let mut stream = call(channel.server_streaming(WatchRequest {})).await?;
         let (round, mut received) = (self.shared.round.load(SeqCst), 0);
         while let Some(message) = stream.message().await? {
             received += message.entries.len() as u64;

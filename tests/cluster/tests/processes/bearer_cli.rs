@@ -2,10 +2,9 @@
 
 use std::process::{Output, Stdio};
 
-use chancery_client::credentials::{CredentialsDir, Profile};
-use chancery_client::tls::Identity;
-use chancery_client::{BearerToken, Client, Config};
+use chancery_client::{BearerToken, Client, Config, Credentials};
 use proto::kms::v1::EncryptStreamStart;
+use transport::credentials::{CredentialsDir, Profile};
 
 use crate::backup_restore::parse_json;
 use crate::support::{Cluster, ClusterSpec, command, create_key, write_private_file};
@@ -47,11 +46,15 @@ async fn token_authenticates_until_revoked() {
     assert!(!run(&job, &["auth", "token", "create"]).status.success(), "a token must not create tokens");
     let root_dir = cluster.root.credentials_dir();
     let root_dir = root_dir.to_str().expect("UTF-8 path");
-    assert_fails(&run(&job, &["auth", "whoami", "--identity", root_dir]), 2, "different credentials");
-    assert_fails(&run(&[("CHANCERY_TOKEN", ""), ("CHANCERY_IDENTITY", root_dir)], &["auth", "whoami"]), 2, "is empty");
+    assert_fails(&run(&job, &["auth", "whoami", "--credentials", root_dir]), 2, "different credentials");
+    assert_fails(
+        &run(&[("CHANCERY_TOKEN", ""), ("CHANCERY_CREDENTIALS", root_dir)], &["auth", "whoami"]),
+        2,
+        "is empty",
+    );
     assert_fails(&cluster.cli(&cluster.root, &["auth", "login"]), 5, "holds an operator key");
 
-    let identity = Identity::bearer(BearerToken::from_file(&path).expect("reads"));
+    let identity = Credentials::bearer(BearerToken::from_file(&path).expect("reads"));
     let client = Client::connect(Config::new(vec![address.clone()], identity, cluster.key_hash)).await;
     let (crypto, start) = (client.expect("connects").crypto(), EncryptStreamStart { name: key, ..Default::default() });
     crypto.encrypt_stream(start, b"order".as_slice(), tokio::io::sink()).await.expect("a stream carries the token");

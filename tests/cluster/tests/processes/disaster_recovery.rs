@@ -7,7 +7,7 @@ use std::process::Output;
 
 use crate::backup_restore::{parse_json, path_str};
 use crate::membership::wait_for_record;
-use crate::node_join::{ShamirCluster, stderr, stdout, wait_for_socket};
+use crate::node_join::{ShamirCluster, stderr, stdout};
 use crate::support::{
     Cluster, ClusterSpec, Node, command, create_join_token, create_key, status, wait_until, write_private_file,
 };
@@ -102,7 +102,6 @@ fn restore(cluster: &ShamirCluster, node: &Node, data_dir: &Path, seal: &[&str])
 
 /// Unseals a node over its API with two shares, and checks that it has the key.
 async fn unseal_remotely(cluster: &ShamirCluster, node: &Node, shares: &Path) {
-    wait_for_socket(node).await;
     let address = node.api_address().to_string();
     for share in ["share-1.txt", "share-2.txt"] {
         stdout(&cluster.cli(&["--addr", &address, "seal", "unseal", "--share-file", path_str(&shares.join(share))]));
@@ -188,7 +187,7 @@ async fn cluster_recovers_from_one_surviving_node() {
     let create = ["--addr", &address, "--timeout", "4s", "key", "create", "late"];
     let suggests_recovery = async || stderr(&cluster.cli(&cluster.root, &create)).contains("chancery cluster recover");
     wait_until("an error that suggests `cluster recover`", suggests_recovery).await;
-    let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "cluster", "status"]));
+    let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "--timeout", "10s", "cluster", "status"]));
     assert!(error.contains("chancery cluster recover"), "{error}");
     assert!(stderr(&premature_recovery).contains("has not lost its quorum"));
     assert!(stderr(&run_offline("recover", &cluster.nodes[1], &[])).contains("stop the node"));

@@ -99,7 +99,7 @@ async fn client_decrypts_all_client_side_vectors() {
             client_side += 1;
         }
     }
-    assert_eq!((client_side, server_only), (19, 5));
+    assert_eq!((client_side, server_only), (15, 5));
 }
 
 #[tokio::test]
@@ -113,5 +113,16 @@ async fn client_rejects_all_invalid_vectors() {
                 .await;
         assert!(decrypted.is_err(), "{}: {}", invalid.name, invalid.why);
     }
-    assert_eq!(set.refused.len(), 28);
+    assert_eq!(set.refused.len(), 26);
+}
+
+#[tokio::test]
+async fn client_explains_a_legacy_envelope_file() {
+    let set: VectorSet =
+        serde_json::from_slice(&std::fs::read(vectors_dir().join("vectors.json")).expect("reads")).expect("parses");
+    let legacy = set.refused.iter().find(|invalid| invalid.name == "envelope-legacy").expect("exists");
+    let associated_data = AssociatedData::new("default", [("", ""); 0]).expect("valid");
+    let encrypted = ciphertext(legacy.ciphertext.as_ref(), None);
+    let error = decrypt_value(&LocalKey([0; 32]), &associated_data, &encrypted).await.map(drop).expect_err("refused");
+    assert!(error.to_string().contains("legacy envelope file"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! `SignalService`: security events from issuers, and risk levels that admins set.
+//! `SignalService`: security events from identity providers, and risk levels that admins set.
 
 pub(crate) mod event;
 
@@ -14,21 +14,19 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
-use state::{Command, Reply, SignalCommand};
-use types::{Action, IssuerName, Principal, Reason, Refusal, RiskLevel, Signals};
+use state::{Command, Reply, SignalCommand, State};
+use types::{IdentityProviderName, Principal, Reason, Refusal, RiskLevel, Signals};
 
 use crate::AccessFeature;
 use crate::security_event::verify_event;
 
 impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
-    const ACTION: Action = Action::ReceiveSecurityEvent;
-    type Output = wire::ReceiveSecurityEventResponse;
     request_fields!(dry);
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let issuer = resource_name::issuer(&self.issuer)?;
-        verify_event(state, &issuer, &self.token).map_err(|reason| rejected(&issuer, &reason))?;
-        Ok(Caller::for_issuer(issuer, credentials))
+        let provider = resource_name::identity_provider(&self.identity_provider)?;
+        verify_event(state, &provider, &self.token).map_err(|reason| rejected(&provider, &reason))?;
+        Ok(Caller::for_provider(provider, credentials))
     }
 
     fn jwt(&self) -> Option<&str> {
@@ -36,16 +34,20 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        resource_name::issuer(&self.issuer).map(Target::Issuer)
+        resource_name::identity_provider(&self.identity_provider).map(Target::IdentityProvider)
+    }
+
+    fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
+        true
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let issuer = resource_name::issuer(&self.issuer)?;
-        // Verify again, because the issuer may have changed since authentication.
-        let verified = verify_event(context.state, &issuer, &self.token);
-        let (claims, url) = verified.map_err(|reason| rejected(&issuer, &reason))?;
-        let event = event::parse(&issuer, url, &claims)?;
-        Ok(Command::Signal(SignalCommand::Receive { issuer, event }))
+        let provider = resource_name::identity_provider(&self.identity_provider)?;
+        // Verify again, because the identity provider may have changed since authentication.
+        let verified = verify_event(context.state, &provider, &self.token);
+        let (claims, url) = verified.map_err(|reason| rejected(&provider, &reason))?;
+        let event = event::parse(&provider, url, &claims)?;
+        Ok(Command::Signal(SignalCommand::Receive { provider, event }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -54,8 +56,6 @@ impl Mutation<AccessFeature> for wire::ReceiveSecurityEventRequest {
 }
 
 impl Mutation<AccessFeature> for wire::SetRiskRequest {
-    const ACTION: Action = Action::SetRisk;
-    type Output = wire::SignalRecord;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -75,16 +75,13 @@ impl Mutation<AccessFeature> for wire::SetRiskRequest {
 }
 
 impl Query<AccessFeature> for wire::ListSignalsRequest {
-    const ACTION: Action = Action::ListSignals;
-    type Output = wire::ListSignalsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListSignalsResponse, Detail), Refusal> {
         let (after, size) = (page::parse_token(&self.page_token, Principal::parse)?, page::size(self.page_size)?);
-        let result = list_page((&self.filter, "chancery.access.v1.SignalRecord"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.access.v1.SignalRecord", size, after, |after, size| {
             context.state.signals_after(after, size).map(|(principal, row)| record(principal, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
@@ -92,16 +89,16 @@ impl Query<AccessFeature> for wire::ListSignalsRequest {
     }
 }
 
-fn rejected(issuer: &IssuerName, reason: &str) -> Refusal {
+fn rejected(provider: &IdentityProviderName, reason: &str) -> Refusal {
     // Any client can cause this line, so it is not a warning.
-    tracing::debug!(%issuer, reason, "rejected a security event");
+    tracing::debug!(%provider, reason, "rejected a security event");
     let message = "the security event was not accepted: check its `typ`, `iss`, `aud` and signing key against the \
-                   issuer's settings";
+                   identity provider's settings";
     Refusal::new(Reason::CredentialRejected, message)
 }
 
 fn parse_principal(text: &str) -> Result<Principal, Refusal> {
-    let message = "`principal` must be `operators/NAME`, `users/ISSUER/NAME`, `agents/NAME` or a SPIFFE ID";
+    let message = "`principal` must be `operators/NAME`, `users/PROVIDER/NAME`, `agents/NAME` or a SPIFFE ID";
     Principal::parse(text).ok_or_else(|| Refusal::new(Reason::InvalidArgument, message))
 }
 

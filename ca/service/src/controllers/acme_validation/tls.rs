@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use ca::acme::is_challenge_certificate;
 use ca::pki::CertificateName;
-use chancery_client::https::tls_from_verifier;
 use config::AcmeConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use transport::https::tls_from_verifier;
 use url::Host;
 
 use super::Failure;
@@ -22,7 +22,8 @@ const PROTOCOL: &[u8] = b"acme-tls/1";
 pub(super) async fn validate(
     config: &AcmeConfig,
     resolver: &Resolver,
-    (name, host): (&CertificateName, Host<&str>),
+    name: &CertificateName,
+    host: Host<&str>,
     key_authorization: &str,
 ) -> Result<(), Failure> {
     let addresses = allowed_addresses(config, resolver, &host, config.tls_port).await?;

@@ -10,10 +10,10 @@ use kernel::keystore::certificate_issuers::{SigningRequest, sign_certificate};
 use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use proto::ca::v1 as wire;
 use state::rows::AcmeOrder;
@@ -28,8 +28,7 @@ use crate::handlers::pki::{prepare_command, prepared_command};
 macro_rules! signed_mutations {
     ($($request:ident => $action:ident,)*) => {$(
         impl Mutation<CaFeature> for wire::$request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::AcmeResponse;
+            const HAS_OWN_CREDENTIAL: bool = true;
 
             fn caller_with_keyring(
                 &self,
@@ -37,7 +36,7 @@ macro_rules! signed_mutations {
                 state: &StateView,
                 credentials: &Credentials,
             ) -> Result<Caller, Refusal> {
-                authenticate(Action::$action, (&self.url, &self.jws), Some(keyring), state, credentials)
+                authenticate(Action::$action, &self.url, &self.jws, Some(keyring), state, credentials)
             }
 
             fn request_id(&mut self) -> &mut String {
@@ -50,7 +49,7 @@ macro_rules! signed_mutations {
             }
 
             fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
-                let certificate = certificate_access(state, caller, target, (&self.url, &self.jws));
+                let certificate = certificate_access(state, caller, target, &self.url, &self.jws);
                 [Access::new(Action::$action, target)].into_iter().chain(certificate).collect()
             }
 
@@ -58,7 +57,7 @@ macro_rules! signed_mutations {
                 cost(&self.url)
             }
 
-            async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+            async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
                 Box::pin(prepare_finalization(unsealed, &self.url, &self.jws)).await
             }
 
@@ -102,10 +101,8 @@ pub(super) fn check_repeats_finalization(
 
 /// Returns the permission that an order or its finalization needs for the certificate. The handler rejects a request
 /// that does not parse, or whose order does not exist.
-///
-/// Policies govern orders from cluster version 4, so that an admin can first review those that are stored.
-fn certificate_access(state: &State, caller: &Caller, target: &Target, (url, jws): (&str, &[u8])) -> Option<Access> {
-    let request = AcmeRequest::parse(url, jws).ok().filter(|_| state.version() >= 4)?;
+fn certificate_access(state: &State, caller: &Caller, target: &Target, url: &str, jws: &[u8]) -> Option<Access> {
+    let request = AcmeRequest::parse(url, jws).ok()?;
     let AcmePath { namespace, profile, .. } = &request.signed.path;
     let names = match &request.operation {
         Operation::NewOrder(names) => names.clone(),
@@ -122,12 +119,12 @@ fn nonce_id(jws: &[u8]) -> String {
 }
 
 /// Builds the command of a finalization on a blocking thread. Other requests need no preparation.
-async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) -> Result<Prepared, ExecuteError> {
-    let request = AcmeRequest::parse(url, jws).map_err(ExecuteError::Refused)?;
+async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) -> Result<Prepared, ProposalError> {
+    let request = AcmeRequest::parse(url, jws)?;
     if request.mutation() != Some(Action::FinalizeAcmeOrder) {
         return Ok(Prepared::default());
     }
-    let now = unsealed.clock_monitor.signing_time().map_err(ExecuteError::Refused)?;
+    let now = unsealed.clock_monitor.signing_time()?;
     let namespace = request.namespace().clone();
     prepare_command(unsealed, Some(&namespace), Box::new(move |keyring, state| finalize(keyring, state, &request, now)))
         .await
@@ -241,7 +238,7 @@ fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) 
         check_repeats_finalization(state, path, order, csr)?;
         None
     } else {
-        Some(Box::new(sign(keyring, state, (path, order), csr, &sender.key, now)?))
+        Some(Box::new(sign(keyring, state, path, order, csr, &sender.key, now)?))
     };
     let (signer, change) = (sender.key.thumbprint(), AcmeChange::Finalize { order: *id, certificate });
     Ok(Command::Acme(AcmeCommand::Signed { namespace: namespace.clone(), account: *account, signer, change }))
@@ -251,7 +248,8 @@ fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) 
 fn sign(
     keyring: &Keyring,
     state: &State,
-    (path, order): (&AcmePath, &AcmeOrder),
+    path: &AcmePath,
+    order: &AcmeOrder,
     csr: &[u8],
     account_key: &AccountKey,
     now: Time,

@@ -34,7 +34,8 @@ pub(super) struct Sender {
 /// Returns `CredentialRejected` with the problem type if the request is invalid or belongs to another RPC.
 pub(super) fn authenticate(
     action: Action,
-    (url, jws): (&str, &[u8]),
+    url: &str,
+    jws: &[u8],
     keyring: Option<&Keyring>,
     state: &State,
     credentials: &Credentials,
@@ -51,7 +52,7 @@ pub(super) fn authenticate(
         Err(refusal) if matches!(refusal.reason, Reason::NotFound | Reason::LimitExceeded | Reason::Internal) => {
             Err(refusal)
         }
-        Err(refusal) => Err(Refusal::new(Reason::CredentialRejected, refusal.message)),
+        Err(refusal) => Err(refusal.with_reason(Reason::CredentialRejected)),
     }
 }
 
@@ -235,7 +236,7 @@ mod tests {
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use policy::roles::ACME_ACCOUNT;
     use serde_json::json;
-    use types::FrontEnd;
+    use types::{Cause, FrontEnd};
 
     use super::*;
 
@@ -247,8 +248,8 @@ mod tests {
         let jws = json!({"protected": protected, "payload": payload, "signature": ""}).to_string();
         let (url, state, credentials) = (url(sent_to), State::new(), Credentials::anonymous(FrontEnd::Grpc));
         let is_accepted = |action: &Action| {
-            let result = authenticate(*action, (url.as_str(), jws.as_bytes()), None, &state, &credentials);
-            result.is_err_and(|refusal| refusal.message.starts_with("accountDoesNotExist"))
+            let result = authenticate(*action, &url, jws.as_bytes(), None, &state, &credentials);
+            result.is_err_and(|refusal| refusal.cause() == Some(Cause::Acme(ProblemType::AccountDoesNotExist)))
         };
         ACME_ACCOUNT.iter().copied().filter(is_accepted).collect()
     }

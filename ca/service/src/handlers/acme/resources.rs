@@ -8,7 +8,7 @@ use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::State;
 use state::rows::{AcmeAccount, AcmeAuthorization, AcmeChallengeState, AcmeOrder, AcmeStatus};
-use types::{AcmeAccountId, AcmeOrderId, NamespaceName, Principal, Refusal, Time};
+use types::{AcmeAccountId, AcmeOrderId, NamespaceName, Principal, Refusal, ResourceKind, Time};
 
 /// Returns the resource that a verified request's URL names, if it belongs to the request's account.
 pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeResponse, Refusal> {
@@ -33,14 +33,13 @@ pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeR
             response.order = Some(order(id, state.acme_order(namespace, owner, id)?, now));
         }
         Resource::Authorization(id, index) => {
-            response.authorization =
-                Some(authorization(state.acme_order(namespace, owner, id)?, index, now, state.version())?);
+            response.authorization = Some(authorization(state.acme_order(namespace, owner, id)?, index, now)?);
         }
         Resource::Challenge(id, index, kind) => {
             let row = state.acme_order(namespace, owner, id)?;
             let found = row.authorization(index)?;
-            if !found.offered(state.version()).contains(&kind) {
-                return Err(Refusal::not_found("challenge", &kind.as_str()));
+            if !found.offered().contains(&kind) {
+                return Err(Refusal::not_found(ResourceKind::Challenge, &kind.as_str()));
             }
             response.challenge = Some(challenge(found, kind, challenge_token(&row.seed, index)));
         }
@@ -81,15 +80,9 @@ pub(super) fn order(id: AcmeOrderId, row: &AcmeOrder, now: Time) -> wire::AcmeOr
     }
 }
 
-fn authorization(
-    order: &AcmeOrder,
-    index: usize,
-    now: Time,
-    cluster_version: u32,
-) -> Result<wire::AcmeAuthorization, Refusal> {
+fn authorization(order: &AcmeOrder, index: usize, now: Time) -> Result<wire::AcmeAuthorization, Refusal> {
     let row = order.authorization(index)?;
-    let kinds =
-        row.challenge.as_ref().map_or(row.offered(cluster_version), |chosen| std::slice::from_ref(&chosen.kind));
+    let kinds = row.challenge.as_ref().map_or(row.offered(), |chosen| std::slice::from_ref(&chosen.kind));
     Ok(wire::AcmeAuthorization {
         identifier: row.name.dns_name().map_or_else(|| row.name.to_string(), ToString::to_string),
         wildcard: matches!(row.name, CertificateName::Wildcard(_)),
@@ -128,7 +121,7 @@ fn certificate_chain(
     owner: AcmeAccountId,
     serial: Serial,
 ) -> Result<String, Refusal> {
-    let not_found = || Refusal::not_found("certificate", &serial.to_hex());
+    let not_found = || Refusal::not_found(ResourceKind::Certificate, &serial.to_hex());
     let requester = Some(Principal::AcmeAccount(namespace.clone(), owner));
     let row = state.certificate(namespace, &serial).filter(|row| row.requester == requester).ok_or_else(not_found)?;
     let chain = state.certificate_chain(row).ok_or_else(not_found)?;

@@ -11,7 +11,6 @@ use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
-use kernel::pipeline::stream::MessageStream;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::watch_stream::watch_stream;
 use kernel::pipeline::{mutation, query};
@@ -19,21 +18,20 @@ use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
+use proto::rpc::ServerStreaming;
 use state::{AgentCommand, Command, Reply, State};
-use types::{Action, AgentName, Reason, Refusal, limits};
+use types::{AgentName, Reason, Refusal, ResourceKind, limits};
 
 use crate::CaFeature;
 use crate::connected_agents::ConnectedAgents;
 use crate::wire::identity as ca;
 
 pub(super) fn agent_response(state: &State, name: &AgentName) -> Result<wire::Agent, Refusal> {
-    let row = state.agent(name).ok_or_else(|| Refusal::not_found("agent", name))?;
+    let row = state.agent(name).ok_or_else(|| Refusal::not_found(ResourceKind::Agent, name))?;
     Ok(ca::agent(state, name, row))
 }
 
 impl Mutation<CaFeature> for wire::RedeemTokenRequest {
-    const ACTION: Action = Action::RedeemAgentToken;
-    type Output = wire::Agent;
     request_fields!();
 
     fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
@@ -67,8 +65,6 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
 }
 
 impl Mutation<CaFeature> for wire::RevokeAgentRequest {
-    const ACTION: Action = Action::RevokeAgent;
-    type Output = wire::Agent;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -88,8 +84,6 @@ impl Mutation<CaFeature> for wire::RevokeAgentRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteAgentRequest {
-    const ACTION: Action = Action::DeleteAgent;
-    type Output = wire::DeleteAgentResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -112,13 +106,7 @@ impl Mutation<CaFeature> for wire::DeleteAgentRequest {
     }
 }
 
-fn lacks_external(request: &wire::AckBundleRequest, state: &State) -> bool {
-    !request.supports_external_authorities && state.external_authorities().is_some()
-}
-
 impl Mutation<CaFeature> for wire::AckBundleRequest {
-    const ACTION: Action = Action::AckBundle;
-    type Output = wire::AckBundleResponse;
     request_fields!();
 
     fn target(&self, caller: &Caller) -> Result<Target, Refusal> {
@@ -129,7 +117,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
         let row = state.agent(&calling_agent(caller).ok()?)?;
         let is_known =
             self.sequence <= row.acknowledged && (self.replacement_pending || self.sequence <= row.tainted_replaced);
-        (is_known && row.lacks_external == lacks_external(self, state)).then_some(wire::AckBundleResponse {})
+        is_known.then_some(wire::AckBundleResponse {})
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
@@ -144,7 +132,6 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
             agent,
             sequence: self.sequence,
             tainted_replaced: !self.replacement_pending,
-            lacks_external: lacks_external(self, context.state),
         }))
     }
 
@@ -158,29 +145,24 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
 }
 
 impl Query<CaFeature> for wire::ListAgentsRequest {
-    const ACTION: Action = Action::ListAgents;
-    type Output = wire::ListAgentsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListAgentsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AgentName::parse(text).ok())?;
-        let page =
-            list_page((&self.filter, "chancery.ca.v1.Agent"), page::size(self.page_size)?, after, |after, size| {
-                context.state.agents(after, size).map(|(name, row)| ca::agent(&context.state, name, row))
-            })?;
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Agent", size, after, |after, size| {
+            context.state.agents(after, size).map(|(name, row)| ca::agent(&context.state, name, row))
+        })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListAgentsResponse { agents: page.items, next_page_token: page::token(page.next) }, detail))
     }
 }
 
-impl Query<CaFeature> for wire::WatchRequest {
-    const ACTION: Action = Action::WatchAgent;
+impl Query<CaFeature, ServerStreaming> for wire::WatchRequest {
     /// Local, so that an agent can keep watching a node that has lost its quorum.
     const CONSISTENCY: query::Consistency = query::Consistency::Local;
-    type Output = MessageStream<wire::WatchResponse>;
 
     fn target(&self, _state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
         calling_agent(caller).map(Target::Agent)
@@ -188,11 +170,7 @@ impl Query<CaFeature> for wire::WatchRequest {
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let agent = calling_agent(context.caller)?;
-        let mut watch = crate::handlers::identity::agent_watch::AgentWatch::new(
-            agent,
-            context.caller.clone(),
-            self.supports_path_prefixes,
-        );
+        let mut watch = crate::handlers::identity::agent_watch::AgentWatch::new(agent, context.caller.clone());
         let registration =
             context.caller.spki.map(|key| context.unsealed.local::<Arc<ConnectedAgents>>().register(key));
         let stream = watch_stream(context, None, move |check| {

@@ -8,9 +8,9 @@ use audit::Detail;
 use kernel::common::etag::etag;
 use kernel::common::{clock, resource_name};
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials, join_token_caller};
-use kernel::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
@@ -21,7 +21,7 @@ use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
 use state::{AttestorCommand, Command, Reply, State, rows};
-use types::{Action, AttestorName, Reason, Refusal, Time, limits};
+use types::{AttestorName, Reason, Refusal, ResourceKind, Time, limits};
 
 use super::agents::agent_response;
 use super::token_review;
@@ -119,8 +119,6 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
 }
 
 impl Mutation<CaFeature> for wire::SetAttestorRequest {
-    const ACTION: Action = Action::SetAttestor;
-    type Output = wire::Attestor;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -128,15 +126,14 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
     }
 
     /// Checks that the leader can review tokens, so that a missing setting or permission is reported to the admin.
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        // `command` reports an invalid attestor, and the pipeline a cluster version that is too old.
+    async fn prepare(&self, node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        // `command` reports an invalid attestor.
         let source = self.attestor.as_ref().and_then(|attestor| from_wire(attestor).ok());
-        let is_supported = unsealed.state().version() >= 2;
-        if is_supported && let Some(TrustSource::Kubernetes(source)) = source.map(|attestor| attestor.trust_source) {
+        if let Some(TrustSource::Kubernetes(source)) = source.map(|attestor| attestor.trust_source) {
             let review = Box::pin(token_review::review(&node.config.kubernetes, &source, "connection-test")).await;
             review.map_err(|reason| {
                 let message = format!("the leader cannot review Kubernetes tokens: {reason}");
-                ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, message))
+                ProposalError::Refused(Refusal::new(Reason::PreconditionFailed, message))
             })?;
         }
         Ok(Prepared::default())
@@ -150,14 +147,12 @@ impl Mutation<CaFeature> for wire::SetAttestorRequest {
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Attestor, Refusal> {
         let name = resource_name::attestor(&self.attestor.clone().unwrap_or_default().name)?;
-        let row = context.state.attestor(&name).ok_or_else(|| Refusal::not_found("attestor", &name))?;
+        let row = context.state.attestor(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Attestor, &name))?;
         Ok(to_wire(context.state, &name, row))
     }
 }
 
 impl Mutation<CaFeature> for wire::DeleteAttestorRequest {
-    const ACTION: Action = Action::DeleteAttestor;
-    type Output = wire::DeleteAttestorResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -181,9 +176,6 @@ impl Mutation<CaFeature> for wire::DeleteAttestorRequest {
 }
 
 impl Query<CaFeature> for wire::ListAttestorsRequest {
-    const ACTION: Action = Action::ListAttestors;
-    type Output = wire::ListAttestorsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -193,8 +185,8 @@ impl Query<CaFeature> for wire::ListAttestorsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListAttestorsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| AttestorName::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.ca.v1.Attestor"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Attestor", size, after, |after, size| {
             context.state.attestors_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
@@ -253,8 +245,6 @@ struct VerifiedApplicant {
 }
 
 impl Mutation<CaFeature> for wire::AttestRequest {
-    const ACTION: Action = Action::Attest;
-    type Output = wire::Agent;
     request_fields!();
 
     /// Rejects invalid evidence early, so that an unauthenticated client cannot cause a log entry.

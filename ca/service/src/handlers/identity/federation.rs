@@ -16,7 +16,7 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{Command, FederationCommand, Reply, State, rows};
-use types::{Action, Reason, Refusal, SpiffeId, TrustDomain};
+use types::{Reason, Refusal, ResourceKind, SpiffeId, TrustDomain};
 
 use crate::CaFeature;
 use crate::wire::identity::parse_trust_domain;
@@ -73,8 +73,6 @@ fn endpoint(relationship: &wire::Relationship) -> Result<Option<Endpoint>, Refus
 }
 
 impl Mutation<CaFeature> for wire::SetRelationshipRequest {
-    const ACTION: Action = Action::SetRelationship;
-    type Output = wire::Relationship;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -93,14 +91,13 @@ impl Mutation<CaFeature> for wire::SetRelationshipRequest {
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Relationship, Refusal> {
         let name = parse_trust_domain(&self.relationship.clone().unwrap_or_default().trust_domain)?;
-        let row = context.state.federation(&name).ok_or_else(|| Refusal::not_found("trust domain", &name))?;
+        let row =
+            context.state.federation(&name).ok_or_else(|| Refusal::not_found(ResourceKind::TrustDomain, &name))?;
         Ok(to_wire(context.state, &name, row))
     }
 }
 
 impl Mutation<CaFeature> for wire::DeleteRelationshipRequest {
-    const ACTION: Action = Action::DeleteRelationship;
-    type Output = wire::DeleteRelationshipResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -122,9 +119,6 @@ impl Mutation<CaFeature> for wire::DeleteRelationshipRequest {
 }
 
 impl Query<CaFeature> for wire::ListRelationshipsRequest {
-    const ACTION: Action = Action::ListRelationships;
-    type Output = wire::ListRelationshipsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -134,8 +128,8 @@ impl Query<CaFeature> for wire::ListRelationshipsRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListRelationshipsResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| TrustDomain::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.ca.v1.Relationship"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Relationship", size, after, |after, size| {
             context.state.federations_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

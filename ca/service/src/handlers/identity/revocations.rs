@@ -14,7 +14,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{Command, Reply, RevocationAction, RevocationCommand};
-use types::{Action, Reason, Refusal};
+use types::{Reason, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -39,10 +39,8 @@ fn parse_subject(spiffe_id: &str, serial: &str) -> Result<RevocationTarget, Refu
 
 /// Implements `Mutation` for the quarantine, release and revoke requests.
 macro_rules! impl_revocation_mutation {
-    ($request:ty, $action:ident, $revocation_action:ident, $target:expr) => {
+    ($request:ty, $revocation_action:ident, $target:expr) => {
         impl Mutation<CaFeature> for $request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::Revocation;
             request_fields!(dry);
 
             fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -67,27 +65,24 @@ macro_rules! impl_revocation_mutation {
                 let (ns, target) = (resource_name::namespace(&self.parent)?, $target(self)?);
                 let row = context.state.revocations(&ns).find(|(stored, _)| **stored == target);
                 row.map(|(target, row)| ca::revocation(&ns, target, row))
-                    .ok_or_else(|| Refusal::not_found("revocation", &target))
+                    .ok_or_else(|| Refusal::not_found(ResourceKind::Revocation, &target))
             }
         }
     };
 }
 
-impl_revocation_mutation!(wire::QuarantineIdentityRequest, QuarantineIdentity, Quarantine, |request: &Self| {
+impl_revocation_mutation!(wire::QuarantineIdentityRequest, Quarantine, |request: &Self| {
     parse_subject(&request.spiffe_id, "")
 });
-impl_revocation_mutation!(wire::ReleaseIdentityRequest, ReleaseIdentity, ReleaseQuarantine, |request: &Self| {
+impl_revocation_mutation!(wire::ReleaseIdentityRequest, ReleaseQuarantine, |request: &Self| {
     parse_subject(&request.spiffe_id, "")
 });
-impl_revocation_mutation!(wire::RevokeSvidsRequest, RevokeSvids, Revoke, |request: &Self| parse_subject(
+impl_revocation_mutation!(wire::RevokeSvidsRequest, Revoke, |request: &Self| parse_subject(
     &request.spiffe_id,
     &request.serial
 ));
 
 impl Query<CaFeature> for wire::ListRevocationsRequest {
-    const ACTION: Action = Action::ListRevocations;
-    type Output = wire::ListRevocationsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
@@ -98,8 +93,8 @@ impl Query<CaFeature> for wire::ListRevocationsRequest {
     ) -> Result<(wire::ListRevocationsResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| RevocationTarget::parse(text).ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.ca.v1.Revocation"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Revocation", size, after, |after, size| {
             context.state.revocations_after(&ns, after, size).map(|(subject, row)| ca::revocation(&ns, subject, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);

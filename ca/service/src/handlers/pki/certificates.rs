@@ -9,9 +9,9 @@ use kernel::common::errors::internal;
 use kernel::common::{clock, resource_name};
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -21,15 +21,13 @@ use kernel::wire::time::parse_duration;
 use proto::ca::v1 as wire;
 use state::{CertificateCommand, Command, Page, Reply, SignedCertificate, State};
 use types::limits::CERTIFICATE_FILE_BYTES_MAX;
-use types::{Action, NamespaceName, Reason, Refusal, Time};
+use types::{NamespaceName, Reason, Refusal, ResourceKind, Time};
 
 use super::{invalid, prepare_command, prepared_command};
 use crate::CaFeature;
 use crate::wire::pki::certificate_summary;
 
 impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
-    const ACTION: Action = Action::RevokeCertificate;
-    type Output = wire::Certificate;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -45,13 +43,13 @@ impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
         Cost { rsa_operations: u64::from(!self.certificate.is_empty()), ..Cost::default() }
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         // A revocation by serial number verifies nothing, so it does not queue behind signatures.
         if self.certificate.is_empty() {
             return Ok(Prepared::default());
         }
         let request = self.clone();
-        let namespace = resource_name::namespace(&self.parent).map_err(ExecuteError::Refused)?;
+        let namespace = resource_name::namespace(&self.parent)?;
         prepare_command(unsealed, Some(&namespace), Box::new(move |_, state| revoke(state, &request))).await
     }
 
@@ -65,9 +63,6 @@ impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::GetCertificateRequest {
-    const ACTION: Action = Action::GetCertificate;
-    type Output = wire::Certificate;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::certificate(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
     }
@@ -79,22 +74,19 @@ impl Query<CaFeature> for wire::GetCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificatesRequest {
-    const ACTION: Action = Action::ListCertificates;
-    type Output = wire::ListCertificatesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
-        state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let within = self.expires_within.as_ref().map(|within| parse_duration("expires_within", within)).transpose()?;
         let now = clock::now();
         let after = page::parse_token(&self.page_token, parse_cursor)?.max(within.map(|_| (now, Serial::MIN)));
         let end = within.map_or(Time::NEVER, |within| now.after(within));
-        let filter = (self.filter.as_str(), "chancery.ca.v1.Certificate");
-        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.Certificate", size, after, |after, size| {
             let mut rows = state
                 .certificates_by_expiry(Some(namespace), after.copied())
                 .take_while(|(_, row)| row.not_after <= end)
@@ -174,8 +166,9 @@ pub(super) fn replied_serial(reply: &Reply) -> Result<Serial, Refusal> {
 
 /// Returns a certificate with its DER and its chain.
 pub(super) fn describe(state: &State, namespace: &NamespaceName, serial: Serial) -> Result<wire::Certificate, Refusal> {
-    let row =
-        state.certificate(namespace, &serial).ok_or_else(|| Refusal::not_found("certificate", &serial.to_hex()))?;
+    let row = state
+        .certificate(namespace, &serial)
+        .ok_or_else(|| Refusal::not_found(ResourceKind::Certificate, &serial.to_hex()))?;
     Ok(wire::Certificate {
         certificate: row.der.clone(),
         chain: state.certificate_chain(row).map(|chain| chain.certificates().to_vec()).unwrap_or_default(),

@@ -13,11 +13,11 @@ use kernel::keystore::certificate_issuers::{SigningRequest, check_certificate, s
 use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::mutation::{self, ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{self, Mutation, MutationContext, Prepared};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::{self, Consistency, Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
@@ -40,9 +40,6 @@ const NAME_AUDIT_FIELDS: [&str; (CERTIFICATE_NAMES_MAX * 256).div_ceil(AUDIT_TEX
     ["names", "names_02", "names_03", "names_04"];
 
 impl CustomRequest<CaFeature> for wire::CreateCertificateRequest {
-    const NAME: &'static str = Action::CreateCertificate.as_str();
-    type Output = wire::Certificate;
-
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::Certificate>, Refusal> {
         if node.unsealed().is_ok_and(|unsealed| skips_inventory(&unsealed.state(), &self)) {
             query::serve::<CaFeature, _>(node, context, self).await
@@ -53,8 +50,6 @@ impl CustomRequest<CaFeature> for wire::CreateCertificateRequest {
 }
 
 impl Mutation<CaFeature> for wire::CreateCertificateRequest {
-    const ACTION: Action = Action::CreateCertificate;
-    type Output = wire::Certificate;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -73,7 +68,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
         cost(self)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let prepared = async {
             // A refusal from here is final, so a new leader must not base it on a stale state.
             let state = unsealed.fresh_state().await?;
@@ -84,7 +79,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             let sign = move || Ok((issuance.sign(&keyring, &state, now)?, issuance));
             unsealed.keyring.run_blocking(Some(&namespace), sign).await
         };
-        Box::pin(prepared).await.map(Prepared::new).map_err(ExecuteError::Refused)
+        Box::pin(prepared).await.map(Prepared::new).map_err(ProposalError::Refused)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -114,10 +109,8 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
 }
 
 impl Query<CaFeature> for wire::CreateCertificateRequest {
-    const ACTION: Action = Action::CreateCertificate;
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = true;
-    type Output = wire::Certificate;
 
     fn trim(&mut self) {
         trim_request(self);

@@ -12,9 +12,9 @@ use kernel::node::Node;
 use kernel::node::authority::issue_error_to_refusal;
 use kernel::node::key_generation::generate_material;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::UnsealedNode;
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::trim;
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -24,7 +24,7 @@ use proto::ca::v1 as wire;
 use state::rows::{CertificateIssuer, CertificateIssuerKey, CertificateIssuerState, CertificateIssuerVersion};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATION_COST};
-use types::{Action, Millis, Reason, Refusal, Time};
+use types::{Millis, Reason, Refusal, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
 use super::{CommandBuilder, invalid, issuer_import, prepare_command, prepared_command};
@@ -32,8 +32,6 @@ use crate::CaFeature;
 use crate::wire::pki::parse_issuer_key_type;
 
 impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
-    const ACTION: Action = Action::CreateCertificateIssuer;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -56,8 +54,8 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
         generation_cost(self.issuer.as_ref().and_then(|issuer| parse_issuer_key_type(issuer.key_type).ok()?))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        prepare_command(unsealed, None, create(self, unsealed).await.map_err(ExecuteError::Refused)?).await
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        prepare_command(unsealed, None, create(self, unsealed).await?).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -70,8 +68,6 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
 }
 
 impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
-    const ACTION: Action = Action::RenewCertificateIssuer;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -83,8 +79,8 @@ impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
         generation_cost(parse_issuer_key_type(self.key_type).ok().flatten().or_else(newest))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        prepare_command(unsealed, None, renew(self, unsealed).await.map_err(ExecuteError::Refused)?).await
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        prepare_command(unsealed, None, renew(self, unsealed).await?).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -97,8 +93,6 @@ impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
 }
 
 impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
-    const ACTION: Action = Action::ImportCertificateChain;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -109,7 +103,7 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
         target(&self.name)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (name, files) = (self.name.clone(), self.files.clone());
         prepare_command(unsealed, None, Box::new(move |_, state| import(state, &name, &files, clock::now()))).await
     }

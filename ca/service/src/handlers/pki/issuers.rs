@@ -15,7 +15,7 @@ use proto::ca::v1 as wire;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
-use types::{Action, CertificateIssuerName, Refusal};
+use types::{CertificateIssuerName, Refusal, ResourceKind};
 
 use super::invalid;
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
@@ -25,8 +25,6 @@ use crate::{CaFeature, crls};
 const UPDATE_PATHS_MAX: usize = 2;
 
 impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
-    const ACTION: Action = Action::UpdateCertificateIssuer;
-    type Output = wire::CertificateIssuer;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -65,8 +63,6 @@ impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteCertificateIssuerRequest {
-    const ACTION: Action = Action::DeleteCertificateIssuer;
-    type Output = wire::DeleteCertificateIssuerResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -85,9 +81,6 @@ impl Mutation<CaFeature> for wire::DeleteCertificateIssuerRequest {
 }
 
 impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
-    const ACTION: Action = Action::GetCertificateIssuer;
-    type Output = wire::CertificateIssuer;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }
@@ -98,18 +91,15 @@ impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
-    const ACTION: Action = Action::ListCertificateIssuers;
-    type Output = wire::ListCertificateIssuersResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, |text| CertificateIssuerName::parse(text).ok())?;
-        let filter = (self.filter.as_str(), "chancery.ca.v1.CertificateIssuer");
         let state: &State = &context.state;
-        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.CertificateIssuer", size, after, |after, size| {
             state.certificate_issuers_after(after, size).map(|(name, row)| issuer_summary(state, name, row))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
@@ -119,9 +109,6 @@ impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
 }
 
 impl Query<CaFeature> for wire::GetCrlRequest {
-    const ACTION: Action = Action::GetCrl;
-    type Output = wire::GetCrlResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }
@@ -150,7 +137,8 @@ pub(super) fn find<'a>(
     name: &str,
 ) -> Result<(CertificateIssuerName, &'a CertificateIssuer), Refusal> {
     let name = resource_name::certificate_issuer(name)?;
-    let row = state.certificate_issuer(&name).ok_or_else(|| Refusal::not_found("certificate issuer", &name))?;
+    let row =
+        state.certificate_issuer(&name).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, &name))?;
     Ok((name, row))
 }
 

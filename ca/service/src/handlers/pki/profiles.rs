@@ -14,15 +14,13 @@ use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{CertificateProfileCommand, Command, Reply, State};
 use types::limits::PROFILE_RULES_MAX;
-use types::{Action, CertificateProfileName, Refusal};
+use types::{CertificateProfileName, Refusal, ResourceKind};
 
 use super::invalid;
 use crate::CaFeature;
 use crate::wire::pki;
 
 impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
-    const ACTION: Action = Action::SetCertificateProfile;
-    type Output = wire::PkiProfile;
     request_fields!(dry);
 
     fn trim(&mut self) {
@@ -57,8 +55,6 @@ impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
 }
 
 impl Mutation<CaFeature> for wire::DeleteCertificateProfileRequest {
-    const ACTION: Action = Action::DeleteCertificateProfile;
-    type Output = wire::DeleteCertificateProfileResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -77,9 +73,6 @@ impl Mutation<CaFeature> for wire::DeleteCertificateProfileRequest {
 }
 
 impl Query<CaFeature> for wire::GetCertificateProfileRequest {
-    const ACTION: Action = Action::GetCertificateProfile;
-    type Output = wire::PkiProfile;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::certificate_profile(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
     }
@@ -91,19 +84,16 @@ impl Query<CaFeature> for wire::GetCertificateProfileRequest {
 }
 
 impl Query<CaFeature> for wire::ListCertificateProfilesRequest {
-    const ACTION: Action = Action::ListCertificateProfiles;
-    type Output = wire::ListCertificateProfilesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
-        state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let after = page::parse_token(&self.page_token, |text| CertificateProfileName::parse(text).ok())?;
-        let filter = (self.filter.as_str(), "chancery.ca.v1.PkiProfile");
-        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.ca.v1.PkiProfile", size, after, |after, size| {
             let rows = state.certificate_profiles(namespace, after, size);
             rows.map(|(name, row)| pki::profile(state, namespace, name, row))
         })?;
@@ -126,6 +116,6 @@ fn required(request: &wire::SetCertificateProfileRequest) -> Result<&wire::PkiPr
 fn describe(state: &State, name: &str) -> Result<wire::PkiProfile, Refusal> {
     let (namespace, name) = resource_name::certificate_profile(name)?;
     let row = state.certificate_profile(&namespace, &name);
-    let row = row.ok_or_else(|| Refusal::not_found("certificate profile", &name))?;
+    let row = row.ok_or_else(|| Refusal::not_found(ResourceKind::CertificateProfile, &name))?;
     Ok(pki::profile(state, &namespace, &name, row))
 }

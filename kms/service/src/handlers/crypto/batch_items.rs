@@ -7,11 +7,11 @@
 use std::time::{Duration, Instant};
 
 use audit::{BatchItem, BatchSummary, Detail, DetailValue};
-use chancery_client::batch::ItemResult;
-use chancery_client::checksums::Checksummed;
 use kernel::common::grpc_status;
 use kernel::pipeline::query::QueryContext;
 use proto::kms::v1 as wire;
+use transport::batch::ItemResult;
+use transport::checksums::Checksummed;
 use types::{Action, Reason, Refusal, limits};
 
 use super::key_usage::required_purpose;
@@ -106,7 +106,7 @@ impl<A: Checksummed> BatchOutput<A> {
 }
 
 /// Converts the refusal of one item to its wire form.
-pub(crate) fn item_error(Refusal { reason, message }: Refusal) -> wire::ItemError {
+pub(crate) fn item_error(Refusal { reason, message, .. }: Refusal) -> wire::ItemError {
     wire::ItemError { code: grpc_status::code(reason).into(), reason: reason.as_str().to_owned(), message }
 }
 
@@ -154,16 +154,13 @@ pub(crate) fn verify_checksums<T: Checksummed>(items: Vec<T>) -> ItemResults<T> 
 /// and `does` performs the operation.
 macro_rules! batch {
     (
-        $action:ident($request:ident) -> $response:ident,
+        $request:ident -> $response:ident,
         $(needs |$needs_batch:ident, $needs_state:ident, $target:ident| $accesses:expr,)?
         $(discloses |$items_batch:ident, $items_state:ident, $items_target:ident| $plaintext_items:expr,)?
         lacks |$this:ident, $state:ident| $lacks:expr,
         does |$batch:ident, $context:ident, $items:ident| $work:expr
     ) => {
         impl Query<$crate::KmsFeature> for wire::$request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::$response;
-
             fn trim(&mut self) {
                 kernel::pipeline::query::trim(&mut self.items, types::limits::BATCH_ITEMS_MAX);
             }

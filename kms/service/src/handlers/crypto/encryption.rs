@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use ::kms::{Binding, Ciphertext, CiphertextKind, EncryptionContext, Key, KeyMaterial, UnaryCipher, vault};
 use audit::{BatchItem, Detail};
-use chancery_client::checksums::Checksummed;
 use crypto::{SecretBytes, entropy};
 use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
@@ -14,6 +13,7 @@ use kernel::pipeline::pseudonym::{context_pseudonym, fingerprinter};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use transport::checksums::Checksummed;
 use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal, limits};
 
 use super::batch_items::{
@@ -149,7 +149,7 @@ async fn encrypt_items<'a>(
     let encrypted = {
         let (mut materials, mut pseudonyms) =
             (MaterialCache::new(&current, key_use.key), ContextPseudonyms::new(&current));
-        let mut cipher = UnaryCipher::for_cluster_version(current.state.version());
+        let mut cipher = UnaryCipher::default();
         let (salts, nonces) = if vault_key.is_some() { (0, items.len()) } else { (items.len(), 0) };
         let (mut next_salt, mut next_nonce) = (entropy::arrays(salts), entropy::arrays(nonces));
         let encrypt_one = |(version, item): (u32, PlaintextItem)| {
@@ -212,10 +212,19 @@ async fn encrypt(
     }))
 }
 
+/// The fields of a request for data keys that apply to all of its items.
+struct DataKeyOptions<'a> {
+    /// Zero means the primary version.
+    version: u32,
+    length_bytes: u32,
+    without_plaintext: bool,
+    recipient_public_key: &'a [u8],
+}
+
 async fn generate_data_keys(
     context: &QueryContext<'_>,
     action: Action,
-    (version, length_bytes, without_plaintext, recipient_public_key): (u32, u32, bool, &[u8]),
+    DataKeyOptions { version, length_bytes, without_plaintext, recipient_public_key }: DataKeyOptions<'_>,
     items: ItemResults<wire::DataKeyItem>,
 ) -> Result<BatchOutput<wire::GenerateDataKeyResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
@@ -225,7 +234,7 @@ async fn generate_data_keys(
             "set only one of `without_plaintext` and `recipient_public_key`",
         ));
     }
-    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
+    let recipient = Recipient::parse(recipient_public_key)?;
     // Shorter keys are insecure, but AWS allows them.
     let min_bytes = if context.caller.front_end == FrontEnd::Aws { 1 } else { 16 };
     let length = match usize::try_from(length_bytes).unwrap_or(usize::MAX) {
@@ -352,7 +361,8 @@ async fn decrypt(
 async fn re_encrypt(
     context: &QueryContext<'_>,
     (ns, source): (&NamespaceName, &KeyName),
-    (destination, version): (&str, u32),
+    destination: &str,
+    version: u32,
     items: ItemResults<wire::ReEncryptItem>,
 ) -> Result<BatchOutput<wire::ReEncryptResponse>, Refusal> {
     let destination = match destination {
@@ -360,7 +370,7 @@ async fn re_encrypt(
         destination => Target::resolve_key(&context.state, destination)?,
     };
     if let Ok((to_ns, to_key)) = destination.key() {
-        context.denied_versions.set_destination((&to_ns, &to_key));
+        context.denied_versions.set_destination(&to_ns, &to_key);
     }
     let (to_ns, to_key) = destination.key()?;
     let version = chosen_version(context, (&to_ns, &to_key), version)?;
@@ -510,9 +520,6 @@ pub(crate) fn ciphertext_target(
 }
 
 impl Query<KmsFeature> for wire::EncryptRequest {
-    const ACTION: Action = Action::Encrypt;
-    type Output = wire::EncryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -538,16 +545,13 @@ impl Query<KmsFeature> for wire::EncryptRequest {
 }
 
 batch! {
-    BatchEncrypt(BatchEncryptRequest) -> BatchEncryptResponse,
+    BatchEncryptRequest -> BatchEncryptResponse,
     needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
     does |batch, context, items| encrypt(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::DecryptRequest {
-    const ACTION: Action = Action::Decrypt;
-    type Output = wire::DecryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_named_version_missing(state, &self.name, &self.ciphertext)
     }
@@ -562,7 +566,7 @@ impl Query<KmsFeature> for wire::DecryptRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DecryptResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
+        let recipient = Recipient::parse(&self.recipient_public_key)?;
         let (ns, key) = decryption_key(context, &self.ciphertext)?;
         let item = wire::DecryptItem {
             ciphertext: self.ciphertext,
@@ -575,7 +579,7 @@ impl Query<KmsFeature> for wire::DecryptRequest {
 }
 
 batch! {
-    BatchDecrypt(BatchDecryptRequest) -> BatchDecryptResponse,
+    BatchDecryptRequest -> BatchDecryptResponse,
     needs |batch, _state, target| {
         let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
         Access::all_with_recipient(accesses, &batch.recipient_public_key)
@@ -585,15 +589,12 @@ batch! {
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        let recipient = Recipient::parse(&context.state, &batch.recipient_public_key)?;
+        let recipient = Recipient::parse(&batch.recipient_public_key)?;
         decrypt(context, (&ns, &key), recipient, items).await
     }
 }
 
 impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
-    const ACTION: Action = Action::GenerateDataKey;
-    type Output = wire::GenerateDataKeyResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -611,20 +612,30 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
         let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
         let item =
             wire::DataKeyItem { context: encryption_context, additional_authenticated_data, ..Default::default() };
-        let options = (self.version, self.length_bytes, self.without_plaintext, self.recipient_public_key.as_slice());
+        let options = DataKeyOptions {
+            version: self.version,
+            length_bytes: self.length_bytes,
+            without_plaintext: self.without_plaintext,
+            recipient_public_key: &self.recipient_public_key,
+        };
         generate_data_keys(context, Self::ACTION, options, vec![Ok(item)]).await?.into_single()
     }
 }
 
 batch! {
-    BatchGenerateDataKeys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse,
+    BatchGenerateDataKeysRequest -> BatchGenerateDataKeysResponse,
     needs |batch, _state, target| {
         let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
         Access::all_with_recipient(accesses, &batch.recipient_public_key)
     },
     lacks |batch, state| is_key_missing(state, &batch.name),
     does |batch, context, items| {
-        let options = (0, batch.length_bytes, batch.without_plaintext, batch.recipient_public_key.as_slice());
+        let options = DataKeyOptions {
+            version: 0,
+            length_bytes: batch.length_bytes,
+            without_plaintext: batch.without_plaintext,
+            recipient_public_key: &batch.recipient_public_key,
+        };
         generate_data_keys(context, Self::ACTION, options, items)
     }
 }
@@ -670,9 +681,6 @@ fn moved_contexts<'a, I: Iterator<Item = (&'a ContextPairs, &'a ContextPairs)>>(
 }
 
 impl Query<KmsFeature> for wire::ReEncryptRequest {
-    const ACTION: Action = Action::ReEncrypt;
-    type Output = wire::ReEncryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_named_version_missing(state, &self.source_name, &self.ciphertext)
             || is_destination_missing(state, &self.parent, &self.destination_name)
@@ -703,14 +711,14 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
             destination_additional_authenticated_data: self.destination_additional_authenticated_data,
             ..Default::default()
         };
-        re_encrypt(context, (&ns, &source), (&self.destination_name, self.destination_version), vec![Ok(item)])
+        re_encrypt(context, (&ns, &source), &self.destination_name, self.destination_version, vec![Ok(item)])
             .await?
             .into_single()
     }
 }
 
 batch! {
-    BatchReEncrypt(BatchReEncryptRequest) -> BatchReEncryptResponse,
+    BatchReEncryptRequest -> BatchReEncryptResponse,
     needs |batch, state, target| {
         let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
         re_encrypt_accesses(state, target, &batch.destination_name, &contexts.collect::<Vec<_>>())
@@ -727,6 +735,6 @@ batch! {
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        re_encrypt(context, (&ns, &key), (&batch.destination_name, batch.destination_version), items).await
+        re_encrypt(context, (&ns, &key), &batch.destination_name, batch.destination_version, items).await
     }
 }

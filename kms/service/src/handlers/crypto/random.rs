@@ -1,28 +1,25 @@
 //! The `GenerateRandom` method of `CryptoService`.
 
 use audit::Detail;
-use chancery_client::checksums::Checksummed;
 use kernel::common::resource_name;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
-use types::{Action, Reason, Refusal, limits};
+use transport::checksums::Checksummed;
+use types::{Reason, Refusal, ResourceKind, limits};
 
 use crate::KmsFeature;
 
 impl Query<KmsFeature> for wire::GenerateRandomRequest {
-    const ACTION: Action = Action::GenerateRandom;
-    type Output = wire::GenerateRandomResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateRandomResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
-        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found("namespace", &ns))?;
+        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         context.state.check_usable(&ns)?;
         let length = usize::try_from(self.length_bytes).unwrap_or(usize::MAX);
         if !(1..=limits::RANDOM_BYTES_MAX).contains(&length) {

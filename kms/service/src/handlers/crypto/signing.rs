@@ -3,7 +3,6 @@
 use ::kms::vault::{Derivation, derive_key_pair};
 use ::kms::{Key, KeyMaterial, MessageOrDigest, SignatureFormat, SignatureOptions};
 use audit::{BatchItem, Detail};
-use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
 use crypto::any_hash::AnyHash;
 use crypto::asymmetric::PssSalt;
@@ -15,8 +14,9 @@ use kernel::pipeline::pseudonym::pseudonym;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use transport::checksums::Checksummed;
 use types::limits::CONTEXT_TEXT_BYTES_MAX;
-use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal};
+use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
@@ -80,7 +80,7 @@ pub(crate) fn check_version_exists(
 ) -> Result<(), Refusal> {
     let id = find_key(&context.state, ns, key)?.id;
     match context.state.key_version(&id, number) {
-        None if number != 0 => Err(Refusal::not_found("key version", &number)),
+        None if number != 0 => Err(Refusal::not_found(ResourceKind::KeyVersion, &number)),
         _ => Ok(()),
     }
 }
@@ -136,7 +136,7 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
         let mut results = Vec::with_capacity(items.len());
         for item in items {
             results.push(match item {
-                Ok((version, item)) => run_blocking(context, &materials, is_decrypt, (version, item), operation).await,
+                Ok((version, item)) => run_blocking(context, &materials, is_decrypt, version, item, operation).await,
                 Err(refusal) => Err(refusal),
             });
         }
@@ -164,7 +164,8 @@ async fn run_blocking<I: Send + 'static, T: Send + 'static>(
     context: &QueryContext<'_>,
     materials: &MaterialCache<'_>,
     is_decrypt: bool,
-    (version, item): (u32, I),
+    version: u32,
+    item: I,
     operation: fn(&KeyMaterial, I) -> Result<T, Refusal>,
 ) -> Result<(u32, T), Refusal> {
     let permit = context.unsealed.keyring.acquire_cpu_permit(context.target.containing_namespace()).await?;
@@ -334,7 +335,7 @@ async fn verify(
             let (_, version_row) = usable_version(context, &ns, &key, version).inspect_err(|refusal| {
                 let denied = denied_version(context, (&ns, &key), version, refusal);
                 if denied.is_some_and(|(_, denied)| check(&denied.public).is_ok()) {
-                    context.denied_versions.add((&ns, &key), version, 1);
+                    context.denied_versions.add(&ns, &key, version, 1);
                 }
             })?;
             check(&version_row.public)?;
@@ -399,7 +400,7 @@ async fn asymmetric_decrypt(
     recipient_public_key: &[u8],
     items: ItemResults<wire::AsymmetricDecryptItem>,
 ) -> Result<BatchOutput<wire::AsymmetricDecryptResponse>, Refusal> {
-    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
+    let recipient = Recipient::parse(recipient_public_key)?;
     let (ns, key) = context.target.key()?;
     let fingerprint_of = kernel::pipeline::pseudonym::fingerprinter(context)?;
     let check = |item: wire::AsymmetricDecryptItem| {
@@ -421,9 +422,6 @@ async fn asymmetric_decrypt(
 }
 
 impl Query<KmsFeature> for wire::SignRequest {
-    const ACTION: Action = Action::Sign;
-    type Output = wire::SignResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -441,15 +439,12 @@ impl Query<KmsFeature> for wire::SignRequest {
 }
 
 batch! {
-    BatchSign(BatchSignRequest) -> BatchSignResponse,
+    BatchSignRequest -> BatchSignResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
     does |batch, context, items| sign(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::VerifyRequest {
-    const ACTION: Action = Action::Verify;
-    type Output = wire::VerifyResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -468,15 +463,12 @@ impl Query<KmsFeature> for wire::VerifyRequest {
 }
 
 batch! {
-    BatchVerify(BatchVerifyRequest) -> BatchVerifyResponse,
+    BatchVerifyRequest -> BatchVerifyResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
     does |_batch, context, items| verify(context, items)
 }
 
 impl Query<KmsFeature> for wire::GenerateMacRequest {
-    const ACTION: Action = Action::GenerateMac;
-    type Output = wire::GenerateMacResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -494,15 +486,12 @@ impl Query<KmsFeature> for wire::GenerateMacRequest {
 }
 
 batch! {
-    BatchGenerateMacs(BatchGenerateMacsRequest) -> BatchGenerateMacsResponse,
+    BatchGenerateMacsRequest -> BatchGenerateMacsResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
     does |batch, context, items| generate_macs(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::VerifyMacRequest {
-    const ACTION: Action = Action::VerifyMac;
-    type Output = wire::VerifyMacResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -520,15 +509,12 @@ impl Query<KmsFeature> for wire::VerifyMacRequest {
 }
 
 batch! {
-    BatchVerifyMacs(BatchVerifyMacsRequest) -> BatchVerifyMacsResponse,
+    BatchVerifyMacsRequest -> BatchVerifyMacsResponse,
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
     does |_batch, context, items| verify_macs(context, items)
 }
 
 impl Query<KmsFeature> for wire::AsymmetricDecryptRequest {
-    const ACTION: Action = Action::AsymmetricDecrypt;
-    type Output = wire::AsymmetricDecryptResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -550,7 +536,7 @@ impl Query<KmsFeature> for wire::AsymmetricDecryptRequest {
 }
 
 batch! {
-    BatchAsymmetricDecrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse,
+    BatchAsymmetricDecryptRequest -> BatchAsymmetricDecryptResponse,
     needs |batch, _state, target| vec![Access::new(Self::ACTION, target).with_recipient(&batch.recipient_public_key)],
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
     does |batch, context, items| asymmetric_decrypt(context, Self::ACTION, &batch.recipient_public_key, items)

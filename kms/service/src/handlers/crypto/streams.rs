@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use ::kms::{Ciphertext, CiphertextKind, HEADER_BYTES, StreamDecryptor, StreamEncryptor, Usage};
 use audit::{Detail, DetailValue, Outcome};
-use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kernel::common::clock::ClockReading;
@@ -26,9 +25,11 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::stream::{MessageStream, StreamRequest};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use proto::rpc::BidiStreaming;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use transport::checksums::Checksummed;
 use types::{Action, KeyName, NamespaceName, Reason, Refusal, limits};
 
 use super::encryption::{
@@ -131,7 +132,7 @@ impl From<Refusal> for StreamAbort {
 }
 
 impl StreamSession {
-    fn new(context: &QueryContext<'_>, permit: Permit, (action, version): (Action, u32)) -> Result<Self, Refusal> {
+    fn new(context: &QueryContext<'_>, permit: Permit, action: Action, version: u32) -> Result<Self, Refusal> {
         Ok(Self {
             node: Arc::clone(context.node),
             unsealed: context.node.unsealed()?,
@@ -180,15 +181,17 @@ impl StreamSession {
     }
 
     /// Runs the stream to completion, and writes the audit record before reporting the outcome to the caller.
+    /// `data` is the input of the first message, and `out` is the output so far.
     async fn run<C: StreamCipher>(
         mut self,
         cipher: C,
-        initial: (SecretBytes, Vec<u8>),
+        data: SecretBytes,
+        out: Vec<u8>,
         mut channels: StreamChannels<C>,
     ) {
         let stop = self.unsealed.stop.clone();
         let result = tokio::select! {
-            result = self.process_input(cipher, initial, &mut channels) => result,
+            result = self.process_input(cipher, data, out, &mut channels) => result,
             () = stop.cancelled() => Err(Refusal::new(Reason::Sealed, "the node was sealed during the request").into()),
         };
         let (audit_outcome, completion) = match &result {
@@ -200,7 +203,7 @@ impl StreamSession {
         let mut entry = AuditScope::new(&self.node, self.action);
         entry.denied_versions = std::mem::take(&mut self.denied_versions);
         let recorded =
-            entry.record(&self.unsealed, &self.caller, Some(&self.target), None, (audit_outcome, detail)).await;
+            entry.record(&self.unsealed, &self.caller, Some(&self.target), None, audit_outcome, detail).await;
         // Release the unsealed node now, so that a stalled client cannot keep its keys in memory or delay sealing.
         drop(self);
         let refusal = match (result, recorded) {
@@ -227,7 +230,8 @@ impl StreamSession {
     async fn process_input<C: StreamCipher>(
         &mut self,
         mut cipher: C,
-        (mut data, mut out): (SecretBytes, Vec<u8>),
+        mut data: SecretBytes,
+        mut out: Vec<u8>,
         channels: &mut StreamChannels<C>,
     ) -> Result<(SendPermit<C>, C::Output), StreamAbort> {
         loop {
@@ -324,10 +328,7 @@ fn start_detail(version: u32, pseudonym: Option<[u8; 32]>) -> Detail {
     pseudonym.into_iter().fold(detail, |detail, pseudonym| detail.with("context", DetailValue::Hmac(pseudonym)))
 }
 
-impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
-    const ACTION: Action = Action::EncryptStream;
-    type Output = MessageStream<wire::EncryptStreamResponse>;
-
+impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamRequest> {
     fn needs_newer_state(&self, state: &StateView) -> bool {
         let start = self.first.as_ref().ok().and_then(|first| first.start.as_ref());
         start.is_some_and(|start| is_key_missing(state, &start.name))
@@ -360,10 +361,11 @@ impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
         let ((responses, response_rx), (finished, finished_rx)) = (mpsc::channel(1), oneshot::channel());
         let to_response =
             Box::new(move |ciphertext| wire::EncryptStreamResponse { ciphertext, version, ciphertext_crc32c: None });
-        let session = StreamSession::new(&current, permit, (Self::ACTION, version))?;
+        let session = StreamSession::new(&current, permit, Self::ACTION, version)?;
         let run = session.run(
             encryptor,
-            (SecretBytes::from_vec(first.plaintext), header),
+            SecretBytes::from_vec(first.plaintext),
+            header,
             StreamChannels { requests: self.rest, responses, finished, to_response },
         );
         Ok((
@@ -373,10 +375,7 @@ impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
     }
 }
 
-impl Query<KmsFeature> for StreamRequest<wire::DecryptStreamRequest> {
-    const ACTION: Action = Action::DecryptStream;
-    type Output = MessageStream<wire::DecryptStreamResponse>;
-
+impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamRequest> {
     fn needs_newer_state(&self, state: &StateView) -> bool {
         self.first.as_ref().is_ok_and(|first| is_version_missing(state, &first.ciphertext))
     }
@@ -420,10 +419,11 @@ impl Query<KmsFeature> for StreamRequest<wire::DecryptStreamRequest> {
         });
         let permit =
             context.node.local::<OpenStreams>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
-        let session = StreamSession::new(context, permit, (Self::ACTION, version))?;
+        let session = StreamSession::new(context, permit, Self::ACTION, version)?;
         let run = session.run(
             decryptor,
-            (SecretBytes::from_vec(body.to_vec()), Vec::new()),
+            SecretBytes::from_vec(body.to_vec()),
+            Vec::new(),
             StreamChannels { requests: self.rest, responses, finished, to_response },
         );
         Ok((

@@ -15,12 +15,12 @@ use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::rows::Alias;
 use state::{AliasCommand, Command, Reply, State};
-use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal};
+use types::{AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::{KmsFeature, wire as kms};
 
 fn find_alias<'a>(state: &'a State, ns: &NamespaceName, alias: &AliasName) -> Result<&'a Alias, Refusal> {
-    state.alias(ns, alias).ok_or_else(|| Refusal::not_found("alias", alias))
+    state.alias(ns, alias).ok_or_else(|| Refusal::not_found(ResourceKind::Alias, alias))
 }
 
 fn alias_response(state: &State, full_name: &str) -> Result<wire::Alias, Refusal> {
@@ -45,8 +45,6 @@ fn parse_key_in_namespace(ns: &NamespaceName, full_name: &str) -> Result<KeyName
 }
 
 impl Mutation<KmsFeature> for wire::CreateAliasRequest {
-    const ACTION: Action = Action::CreateAlias;
-    type Output = wire::Alias;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -70,8 +68,6 @@ impl Mutation<KmsFeature> for wire::CreateAliasRequest {
 }
 
 impl Mutation<KmsFeature> for wire::UpdateAliasRequest {
-    const ACTION: Action = Action::UpdateAlias;
-    type Output = wire::Alias;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -94,8 +90,6 @@ impl Mutation<KmsFeature> for wire::UpdateAliasRequest {
 }
 
 impl Mutation<KmsFeature> for wire::DeleteAliasRequest {
-    const ACTION: Action = Action::DeleteAlias;
-    type Output = wire::DeleteAliasResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -118,9 +112,6 @@ impl Mutation<KmsFeature> for wire::DeleteAliasRequest {
 }
 
 impl Query<KmsFeature> for wire::GetAliasRequest {
-    const ACTION: Action = Action::GetAlias;
-    type Output = wire::Alias;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }
@@ -133,9 +124,6 @@ impl Query<KmsFeature> for wire::GetAliasRequest {
 }
 
 impl Query<KmsFeature> for wire::ListAliasesRequest {
-    const ACTION: Action = Action::ListAliases;
-    type Output = wire::ListAliasesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
@@ -143,10 +131,10 @@ impl Query<KmsFeature> for wire::ListAliasesRequest {
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListAliasesResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| AliasName::parse(text).ok())?;
-        let result =
-            list_page((&self.filter, "chancery.kms.v1.Alias"), page::size(self.page_size)?, after, |after, size| {
-                context.state.aliases(&ns, after, size).map(|(name, row)| kms::alias(&context.state, &ns, name, row))
-            })?;
+        let size = page::size(self.page_size)?;
+        let result = list_page(&self.filter, "chancery.kms.v1.Alias", size, after, |after, size| {
+            context.state.aliases(&ns, after, size).map(|(name, row)| kms::alias(&context.state, &ns, name, row))
+        })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
         Ok((wire::ListAliasesResponse { aliases: result.items, next_page_token: page::token(result.next) }, detail))
     }

@@ -5,29 +5,28 @@ use std::sync::Arc;
 
 use ::kms::vault::{CheckedVersion, unwrap_versions};
 use ::kms::wrapping::MaterialWrapContext;
-use ::kms::{Algorithm, Recipient};
+use ::kms::{Algorithm, ImportedMaterial, Recipient};
 use audit::{Detail, DetailValue};
 use kernel::common::clock::ClockReading;
 use kernel::common::resource_name;
 use kernel::keystore::keyring::namespace_kek;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::context::{RequestContext, Response};
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared, encode_for_approval};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared, encode_for_approval, ensure_request_id};
 use kernel::pipeline::operation::CustomRequest;
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{approval, query};
 use kernel::request_fields;
-use proto::cluster::v1::Approval;
 use proto::kms::v1 as wire;
-use state::{ApprovalCommand, Command, ImportedMaterial, KeyCommand, Reply, State};
+use state::{ApprovalCommand, Command, KeyCommand, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
 use types::limits::VAULT_IMPORT_BYTES_MAX;
-use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
+use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, ResourceKind, Revision};
 
 use super::{
     added_version_response, check_key_etag, find_key, into_pre_active, key_settings, prepared_material, target,
@@ -39,8 +38,6 @@ use crate::key_generation::next_version_command;
 use crate::{KmsFeature, wire as kms};
 
 impl Mutation<KmsFeature> for wire::ImportKeyRequest {
-    const ACTION: Action = Action::ImportKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn redacted(mut self) -> Self {
@@ -65,7 +62,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
         import_cost(self.material.as_ref())
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let material = async {
             let key = create_request(self)?;
             let algorithm = kms::parse_algorithm(key.algorithm)?;
@@ -86,7 +83,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
             id,
             algorithm,
             settings: key_settings(context.state, &namespace, key)?,
-            versions: wrap_versions(context, (&namespace, id, algorithm), versions)?,
+            versions: wrap_versions(context, &namespace, id, algorithm, versions)?,
             namespace,
         }))
     }
@@ -97,8 +94,6 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
-    const ACTION: Action = Action::ImportKeyVersion;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn redacted(mut self) -> Self {
@@ -114,7 +109,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
         import_cost(self.material.as_ref())
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let material = async {
             let (namespace, name) = resource_name::key(&self.name)?;
             let algorithm = find_key(&*unsealed.fresh_state().await?, &namespace, &name)?.algorithm;
@@ -131,7 +126,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
                 return Err(invalid("numbered versions cannot be imported as pre-active"));
             }
             let key = find_key(context.state, &namespace, &name)?;
-            let versions = wrap_versions(context, (&namespace, key.id, key.algorithm), versions)?;
+            let versions = wrap_versions(context, &namespace, key.id, key.algorithm, versions)?;
             return Ok(Command::Key(KeyCommand::ImportVersions { namespace, name, versions }));
         }
         let (cause, material) = (::kms::RotationCause::Operator, prepared_material(&context.prepared));
@@ -163,10 +158,10 @@ fn invalid(message: &str) -> Refusal {
     Refusal::new(Reason::InvalidArgument, message)
 }
 
-fn import_to_prepared(unsealed: &UnsealedNode, material: Result<Prepared, Refusal>) -> Result<Prepared, ExecuteError> {
+fn import_to_prepared(unsealed: &UnsealedNode, material: Result<Prepared, Refusal>) -> Result<Prepared, ProposalError> {
     match material {
-        Err(refusal) if refusal.reason == Reason::NoQuorum && !unsealed.is_leader() => Err(ExecuteError::NotLeader),
-        material => material.map_err(ExecuteError::Refused),
+        Err(refusal) if refusal.reason == Reason::NoQuorum && !unsealed.is_leader() => Err(ProposalError::NotLeader),
+        material => material.map_err(ProposalError::Refused),
     }
 }
 
@@ -210,10 +205,13 @@ async fn unwrap_imported(
 /// Wraps numbered versions for a key under its namespace's key.
 fn wrap_versions(
     context: &MutationContext<'_>,
-    (namespace, key_id, algorithm): (&NamespaceName, KeyId, Algorithm),
+    namespace: &NamespaceName,
+    key_id: KeyId,
+    algorithm: Algorithm,
     versions: &[CheckedVersion],
 ) -> Result<Vec<ImportedMaterial>, Refusal> {
-    let row = context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let row =
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     let wrap = |version: &CheckedVersion| {
         let binding = MaterialWrapContext { namespace, key_id, version: version.number, algorithm };
         let material =
@@ -257,34 +255,28 @@ fn check_wrapping_key(state: &State, namespace: &NamespaceName, imported: &wire:
         ));
     }
     if state.key_version(&key.id, number).is_none() {
-        return Err(Refusal::not_found("key version", &number));
+        return Err(Refusal::not_found(ResourceKind::KeyVersion, &number));
     }
     usable_version_in(state, &ns, &name, number).map(drop)
 }
 
 /// Runs as a query, and creates the approval if the export is refused for lack of one.
 impl CustomRequest<KmsFeature> for wire::ExportKeyVersionRequest {
-    const NAME: &'static str = Action::ExportKeyVersion.as_str();
-    type Output = wire::ExportKeyVersionResponse;
-
     async fn handle(
         self,
         node: &Arc<Node>,
         context: RequestContext,
     ) -> Result<Response<wire::ExportKeyVersionResponse>, Refusal> {
-        let change = (Action::ExportKeyVersion, encode_for_approval(self.clone()));
+        let (action, change) = (Action::ExportKeyVersion, encode_for_approval(self.clone()));
         let credentials = context.credentials.clone();
         match query::serve(node, context, self).await {
-            Err(refusal) => Err(approval::request_key_use_approval(node, change, &credentials, refusal).await),
+            Err(refusal) => Err(approval::request_key_use_approval(node, &credentials, action, change, refusal).await),
             response => response,
         }
     }
 }
 
 impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
-    const ACTION: Action = Action::ExportKeyVersion;
-    type Output = wire::ExportKeyVersionResponse;
-
     fn needs_newer_state(&self, state: &StateView) -> bool {
         is_key_or_version_missing(state, &self.name, [self.version])
     }
@@ -331,8 +323,6 @@ impl Query<KmsFeature> for wire::ExportKeyVersionRequest {
 
 /// Consumes an export's approval. This is the only part of an export that changes state and runs on the leader.
 impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
-    const ACTION: Action = Action::ExportKeyVersion;
-    type Output = Approval;
     request_fields!();
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -349,11 +339,8 @@ impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
         Ok(Command::Approval(ApprovalCommand::Delete { approval, action: Action::ExportKeyVersion }))
     }
 
-    fn response(&self, _context: &MutationContext<'_>, reply: &Reply) -> Result<Approval, Refusal> {
-        match reply {
-            Reply::Approval(consumed) => Ok(Approval { name: approval_name(*consumed), ..Default::default() }),
-            _ => Err(Refusal::new(Reason::Internal, "the export did not consume an approval")),
-        }
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(Self::Output::default())
     }
 }
 
@@ -391,11 +378,15 @@ async fn consume_approval(
         }
         consumed => consumed,
     };
-    match consumed? {
+    if let Some(consumed) = consumed? {
+        return Ok(Some(approval_name(consumed)));
+    }
+    let mut request = request.clone();
+    ensure_request_id(&mut request.request_id);
+    approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await?;
+    match find_consumed_approval(&*context.unsealed.fresh_state().await?, principal, &request)? {
         Some(consumed) => Ok(Some(approval_name(consumed))),
-        None => Ok(Some(
-            approval::consume_approval(context.node, context.unsealed, request.clone(), context.caller).await?.name,
-        )),
+        None => Err(Refusal::new(Reason::Internal, "the export did not consume an approval")),
     }
 }
 

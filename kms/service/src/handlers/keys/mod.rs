@@ -18,10 +18,10 @@ use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
 use kernel::node::key_generation::generate_material;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use kernel::pipeline::mutation::{Mutation, Prepared};
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
@@ -31,7 +31,7 @@ use kernel::wire::page;
 use policy::Settings;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
-use types::{Action, AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
+use types::{Action, AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
 
 use crate::handlers::crypto::key_material::material;
 use crate::handlers::crypto::signing::checked_context;
@@ -43,7 +43,7 @@ use crate::{KmsFeature, wire as kms};
 /// # Errors
 /// Returns `NotFound` with the same message that an unauthorized caller gets.
 pub(crate) fn find_key<'a>(state: &'a State, ns: &NamespaceName, key: &KeyName) -> Result<&'a ::kms::Key, Refusal> {
-    state.key(ns, key).ok_or_else(|| Refusal::not_found("key", key))
+    state.key(ns, key).ok_or_else(|| Refusal::not_found(ResourceKind::Key, key))
 }
 
 /// Maximum number of destruction receipts, and of versions scheduled for destruction, returned with a key.
@@ -82,8 +82,6 @@ pub(crate) fn check_key_etag(state: &State, full_name: &str, etag: &str) -> Resu
 }
 
 impl Mutation<KmsFeature> for wire::CreateKeyRequest {
-    const ACTION: Action = Action::CreateKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -105,11 +103,11 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         generation_cost(kms::parse_algorithm(self.algorithm).ok().filter(|_| !self.validate_only))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         match kms::parse_algorithm(self.algorithm) {
             Ok(algorithm) if algorithm.is_slow_to_generate() && !self.validate_only => {
-                validate_create(&unsealed.state(), self, algorithm).map_err(ExecuteError::Refused)?;
-                let namespace = resource_name::namespace(&self.parent).map_err(ExecuteError::Refused)?;
+                validate_create(&unsealed.state(), self, algorithm)?;
+                let namespace = resource_name::namespace(&self.parent)?;
                 into_prepared(generate_material(unsealed, Some(&namespace), algorithm).await.map(Some))
             }
             // `command` rejects an unknown algorithm.
@@ -122,7 +120,10 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         let id = KeyId(crypto::entropy::array());
         let algorithm = kms::parse_algorithm(self.algorithm)?;
         let pregenerated = prepared_material(&context.prepared);
-        let row = context.state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
+        let row = context
+            .state
+            .namespace(&namespace)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
         // A destroyed namespace has no key encryption key left to wrap the material with.
         context.state.check_not_closed(&namespace)?;
         let binding = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
@@ -147,8 +148,6 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
-    const ACTION: Action = Action::UpdateKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -175,7 +174,7 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
         [update].into_iter().chain(naming_access(target, &self.vault_name)).collect()
     }
 
-    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         if self.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "min_version") && !self.force {
             flush_all_nodes(node, unsealed).await;
         }
@@ -197,8 +196,6 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
 }
 
 impl Mutation<KmsFeature> for wire::RotateKeyRequest {
-    const ACTION: Action = Action::RotateKey;
-    type Output = wire::Key;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -210,7 +207,7 @@ impl Mutation<KmsFeature> for wire::RotateKeyRequest {
         generation_cost(name.and_then(|(namespace, name)| state.key(&namespace, &name).map(|key| key.algorithm)))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let state = unsealed.state();
         let key_to_rotate =
             resource_name::key(&self.name).ok().filter(|_| !self.validate_only).filter(|(namespace, name)| {
@@ -317,7 +314,7 @@ fn validate_create(state: &State, request: &wire::CreateKeyRequest, algorithm: A
     if state.key(&namespace, &name).is_some() {
         return Err(Refusal::new(Reason::AlreadyExists, format!("key `{name}` already exists: choose another name")));
     }
-    let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
+    let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &namespace))?;
     state.check_not_closed(&namespace)?;
     let at = ChangeStamp { now: state.time(), revision: Revision::NONE };
     let (settings, minimums) = (key_settings(state, &namespace, request)?, row.settings.min_periods());
@@ -332,8 +329,8 @@ fn placeholder_material() -> WrappedMaterial {
 
 pub(crate) fn into_prepared(
     material: Result<Option<Arc<::kms::NewMaterial>>, Refusal>,
-) -> Result<Prepared, ExecuteError> {
-    let material = material.map_err(ExecuteError::Refused)?;
+) -> Result<Prepared, ProposalError> {
+    let material = material?;
     Ok(material.map(Prepared::new).unwrap_or_default())
 }
 
@@ -343,10 +340,8 @@ fn prepared_material(prepared: &Prepared) -> Option<&::kms::NewMaterial> {
 }
 
 macro_rules! set_enabled {
-    ($request:ty, $action:ident, $enabled:literal) => {
+    ($request:ty, $enabled:literal) => {
         impl Mutation<KmsFeature> for $request {
-            const ACTION: Action = Action::$action;
-            type Output = wire::Key;
             request_fields!(dry);
 
             fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -366,13 +361,10 @@ macro_rules! set_enabled {
     };
 }
 
-set_enabled!(wire::EnableKeyRequest, EnableKey, true);
-set_enabled!(wire::DisableKeyRequest, DisableKey, false);
+set_enabled!(wire::EnableKeyRequest, true);
+set_enabled!(wire::DisableKeyRequest, false);
 
 impl Query<KmsFeature> for wire::GetKeyRequest {
-    const ACTION: Action = Action::GetKey;
-    type Output = wire::Key;
-
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Target::resolve_key(state, &self.name)
     }
@@ -384,9 +376,6 @@ impl Query<KmsFeature> for wire::GetKeyRequest {
 }
 
 impl Query<KmsFeature> for wire::GetPublicKeyRequest {
-    const ACTION: Action = Action::GetPublicKey;
-    type Output = wire::PublicKey;
-
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Target::resolve_key(state, &self.name)
     }
@@ -396,7 +385,7 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
         let key = find_key(&context.state, &ns, &key_name)?;
         let number = if self.version == 0 { key.primary } else { self.version };
         let row = context.state.key_version(&key.id, number);
-        let row = row.ok_or_else(|| Refusal::not_found("key version", &number))?;
+        let row = row.ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &number))?;
         let name = kms::version_name(&ns, &key_name, number);
         let public = match checked_context(key, self.derivation_context)? {
             Some(derivation) => {
@@ -417,9 +406,6 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
 }
 
 impl Query<KmsFeature> for wire::ListKeysRequest {
-    const ACTION: Action = Action::ListKeys;
-    type Output = wire::ListKeysResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
     }
@@ -427,19 +413,16 @@ impl Query<KmsFeature> for wire::ListKeysRequest {
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListKeysResponse, Detail), Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         let after = page::parse_token(&self.page_token, |text| KeyName::parse(text).ok())?;
-        let page =
-            list_page((&self.filter, "chancery.kms.v1.Key"), page::size(self.page_size)?, after, |after, size| {
-                context.state.keys(&ns, after, size).map(|(name, key)| kms::key(&context.state, &ns, name, key))
-            })?;
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.kms.v1.Key", size, after, |after, size| {
+            context.state.keys(&ns, after, size).map(|(name, key)| kms::key(&context.state, &ns, name, key))
+        })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListKeysResponse { keys: page.items, next_page_token: page::token(page.next) }, detail))
     }
 }
 
 impl Query<KmsFeature> for wire::ListKeyVersionsRequest {
-    const ACTION: Action = Action::ListKeyVersions;
-    type Output = wire::ListKeyVersionsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.parent)
     }
@@ -451,8 +434,8 @@ impl Query<KmsFeature> for wire::ListKeyVersionsRequest {
         let (ns, key_name) = resource_name::key(&self.parent)?;
         let key = find_key(&context.state, &ns, &key_name)?;
         let below = page::parse_token(&self.page_token, |text| text.parse().ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.kms.v1.KeyVersion"), page::size(self.page_size)?);
-        let page = list_page(filter, size, below, |below, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.kms.v1.KeyVersion", size, below, |below, size| {
             let page = context.state.key_versions(&key.id, below.copied(), size);
             page.map(|(number, row)| kms::version(&context.state, &ns, &key_name, number, row))
         })?;

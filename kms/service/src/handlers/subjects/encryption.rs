@@ -19,7 +19,7 @@ use prost::Message as _;
 use proto::kms::v1 as wire;
 use state::{Command, Entry, State, SubjectCommand};
 use types::limits::BATCH_ITEMS_MAX;
-use types::{Action, Reason, Refusal, SubjectHash};
+use types::{Reason, Refusal, SubjectHash};
 
 use super::keys::SubjectKeys;
 use super::namespace_target;
@@ -40,9 +40,6 @@ struct Item<T> {
 type Output<T> = (T, BatchItem);
 
 impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
-    const ACTION: Action = Action::EncryptForSubject;
-    type Output = wire::EncryptForSubjectResponse;
-
     fn trim(&mut self) {
         trim(&mut self.items, BATCH_ITEMS_MAX);
     }
@@ -87,7 +84,7 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
             }
         }
         let mut pseudonyms = ContextPseudonyms::new(context);
-        let mut cipher = UnaryCipher::for_cluster_version(state.version());
+        let mut cipher = UnaryCipher::default();
         let mut next_salt = crypto::entropy::arrays(items.len());
         let encrypt = |Item { subject, data, associated_data }: Item<SecretBytes>| {
             let material = keys.material(&state, subject)?.ok_or_else(|| not_created.clone())?;
@@ -105,9 +102,6 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
 }
 
 impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
-    const ACTION: Action = Action::DecryptForSubject;
-    type Output = wire::DecryptForSubjectResponse;
-
     fn trim(&mut self) {
         trim(&mut self.items, BATCH_ITEMS_MAX);
     }
@@ -131,7 +125,7 @@ impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let keys = open_keys(context, self.items.len(), self.encoded_len())?;
-        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
+        let recipient = Recipient::parse(&self.recipient_public_key)?;
         let namespace = context.target.namespace()?;
         let check = |item: wire::SubjectCiphertext| -> Result<_, Refusal> {
             let associated_data = AssociatedData::new(namespace, item.context, item.additional_authenticated_data)?;

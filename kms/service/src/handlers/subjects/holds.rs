@@ -13,14 +13,12 @@ use kernel::wire::{page, time};
 use proto::kms::v1 as wire;
 use state::rows::Hold;
 use state::{Command, HoldCommand, Reply};
-use types::{Action, HoldName, NamespaceName, Refusal};
+use types::{HoldName, NamespaceName, Refusal, ResourceKind};
 
 use super::{hold_name, namespace_target, parse_subject_in, subject_name};
 use crate::KmsFeature;
 
 impl Mutation<KmsFeature> for wire::CreateHoldRequest {
-    const ACTION: Action = Action::CreateHold;
-    type Output = wire::Hold;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -35,14 +33,13 @@ impl Mutation<KmsFeature> for wire::CreateHoldRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Hold, Refusal> {
         let (namespace, name) = resource_name::hold(&self.name)?;
-        let hold = context.state.hold(&namespace, &name).ok_or_else(|| Refusal::not_found("hold", &name))?;
+        let hold =
+            context.state.hold(&namespace, &name).ok_or_else(|| Refusal::not_found(ResourceKind::Hold, &name))?;
         Ok(to_wire(&namespace, &name, hold))
     }
 }
 
 impl Mutation<KmsFeature> for wire::DeleteHoldRequest {
-    const ACTION: Action = Action::DeleteHold;
-    type Output = wire::DeleteHoldResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -60,19 +57,16 @@ impl Mutation<KmsFeature> for wire::DeleteHoldRequest {
 }
 
 impl Query<KmsFeature> for wire::ListHoldsRequest {
-    const ACTION: Action = Action::ListHolds;
-    type Output = wire::ListHoldsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         namespace_target(&self.parent)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
-        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let after = page::parse_token(&self.page_token, |text| HoldName::parse(text).ok())?;
         let size = page::size(self.page_size)?;
-        let result = list_page((&self.filter, "chancery.kms.v1.Hold"), size, after, |after, size| {
+        let result = list_page(&self.filter, "chancery.kms.v1.Hold", size, after, |after, size| {
             context.state.holds(namespace, after, size).map(|(name, hold)| to_wire(namespace, name, hold))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);

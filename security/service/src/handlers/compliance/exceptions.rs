@@ -13,15 +13,13 @@ use proto::compliance::v1 as wire;
 use state::rows::{Authored, ComplianceException};
 use state::{Command, ComplianceCommand, Reply, State};
 use types::limits::EXCEPTION_DURATION_MAX;
-use types::{Action, CheckName, ExceptionName, Millis, Refusal};
+use types::{CheckName, ExceptionName, Millis, Refusal, ResourceKind};
 
 use super::status::find_check;
 use crate::SecurityFeature;
 use crate::handlers::security::detection::{invalid, page_by_name};
 
 impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
-    const ACTION: Action = Action::CreateException;
-    type Output = wire::Exception;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -53,14 +51,12 @@ impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = exception_name(&self.name)?;
-        let row = context.state.exception(&name).ok_or_else(|| Refusal::not_found("exception", &name))?;
+        let row = context.state.exception(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Exception, &name))?;
         Ok(to_wire(context.state, &name, row))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteExceptionRequest {
-    const ACTION: Action = Action::DeleteException;
-    type Output = wire::DeleteExceptionResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -77,18 +73,15 @@ impl Mutation<SecurityFeature> for wire::DeleteExceptionRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListExceptionsRequest {
-    const ACTION: Action = Action::ListExceptions;
-    type Output = wire::ListExceptionsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let all = context.state.exceptions().map(|(name, row)| (name.to_string(), to_wire(&context.state, name, row)));
-        let filter = (self.filter.as_str(), "chancery.compliance.v1.Exception");
+        let message = "chancery.compliance.v1.Exception";
         let (exceptions, next_page_token, detail) =
-            page_by_name(&all.collect(), filter, self.page_size, &self.page_token)?;
+            page_by_name(&all.collect(), &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListExceptionsResponse { exceptions, next_page_token }, detail))
     }
 }

@@ -20,14 +20,12 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Page, Reply, State};
 use types::detection::{Window, WindowKind};
-use types::{Action, IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, WindowName};
+use types::{IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, ResourceKind, WindowName};
 
 use super::rules::existing_rule;
 use crate::SecurityFeature;
 
 impl Mutation<SecurityFeature> for wire::SetIndicatorListRequest {
-    const ACTION: Action = Action::SetIndicatorList;
-    type Output = wire::IndicatorList;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -43,14 +41,15 @@ impl Mutation<SecurityFeature> for wire::SetIndicatorListRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = list_name(&self.name)?;
-        let row = context.state.indicator_list(&name).ok_or_else(|| Refusal::not_found("indicator list", &name))?;
+        let row = context
+            .state
+            .indicator_list(&name)
+            .ok_or_else(|| Refusal::not_found(ResourceKind::IndicatorList, &name))?;
         Ok(list_to_wire(context.state, &name, row))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteIndicatorListRequest {
-    const ACTION: Action = Action::DeleteIndicatorList;
-    type Output = wire::DeleteIndicatorListResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -67,9 +66,6 @@ impl Mutation<SecurityFeature> for wire::DeleteIndicatorListRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListIndicatorListsRequest {
-    const ACTION: Action = Action::ListIndicatorLists;
-    type Output = wire::ListIndicatorListsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -77,16 +73,14 @@ impl Query<SecurityFeature> for wire::ListIndicatorListsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let state: &State = &context.state;
         let lists = state.indicator_lists().map(|(name, row)| (name.to_string(), list_to_wire(state, name, row)));
-        let filter = (self.filter.as_str(), "chancery.security.v1.IndicatorList");
+        let message = "chancery.security.v1.IndicatorList";
         let (indicator_lists, next_page_token, detail) =
-            page_by_name(&lists.collect(), filter, self.page_size, &self.page_token)?;
+            page_by_name(&lists.collect(), &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListIndicatorListsResponse { indicator_lists, next_page_token }, detail))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::CreateCanaryRequest {
-    const ACTION: Action = Action::CreateCanary;
-    type Output = wire::Canary;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -100,14 +94,13 @@ impl Mutation<SecurityFeature> for wire::CreateCanaryRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let (namespace, key) = resource_name::key(&self.key)?;
-        let row = context.state.canary(&namespace, &key).ok_or_else(|| Refusal::not_found("canary", &key))?;
+        let row =
+            context.state.canary(&namespace, &key).ok_or_else(|| Refusal::not_found(ResourceKind::Canary, &key))?;
         Ok(canary_to_wire(&namespace, &key, row))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteCanaryRequest {
-    const ACTION: Action = Action::DeleteCanary;
-    type Output = wire::DeleteCanaryResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -125,9 +118,6 @@ impl Mutation<SecurityFeature> for wire::DeleteCanaryRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListCanariesRequest {
-    const ACTION: Action = Action::ListCanaries;
-    type Output = wire::ListCanariesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(canaries_target())
     }
@@ -135,15 +125,14 @@ impl Query<SecurityFeature> for wire::ListCanariesRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let canaries = context.state.canaries().map(|((namespace, key), row)| canary_to_wire(namespace, key, row));
         let canaries = canaries.map(|canary| (canary.key.clone(), canary)).collect();
-        let filter = (self.filter.as_str(), "chancery.security.v1.Canary");
-        let (canaries, next_page_token, detail) = page_by_name(&canaries, filter, self.page_size, &self.page_token)?;
+        let message = "chancery.security.v1.Canary";
+        let (canaries, next_page_token, detail) =
+            page_by_name(&canaries, &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListCanariesResponse { canaries, next_page_token }, detail))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
-    const ACTION: Action = Action::CreateWindow;
-    type Output = wire::Window;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -157,13 +146,14 @@ impl Mutation<SecurityFeature> for wire::CreateWindowRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = window_name(&self.name)?;
-        Ok(window_to_wire(&name, context.state.window(&name).ok_or_else(|| Refusal::not_found("window", &name))?))
+        Ok(window_to_wire(
+            &name,
+            context.state.window(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Window, &name))?,
+        ))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteWindowRequest {
-    const ACTION: Action = Action::DeleteWindow;
-    type Output = wire::DeleteWindowResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -180,18 +170,15 @@ impl Mutation<SecurityFeature> for wire::DeleteWindowRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListWindowsRequest {
-    const ACTION: Action = Action::ListWindows;
-    type Output = wire::ListWindowsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let windows = context.state.windows().map(|(name, row)| (name.to_string(), window_to_wire(name, row)));
-        let filter = (self.filter.as_str(), "chancery.security.v1.Window");
+        let message = "chancery.security.v1.Window";
         let (windows, next_page_token, detail) =
-            page_by_name(&windows.collect(), filter, self.page_size, &self.page_token)?;
+            page_by_name(&windows.collect(), &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListWindowsResponse { windows, next_page_token }, detail))
     }
 }
@@ -200,12 +187,13 @@ impl Query<SecurityFeature> for wire::ListWindowsRequest {
 /// for [`list_page`].
 pub(crate) fn page_by_name<M: prost::Message + Clone>(
     items: &BTreeMap<String, M>,
-    filter: (&str, &str),
+    filter: &str,
+    message: &'static str,
     page_size: i32,
     page_token: &str,
 ) -> Result<(Vec<M>, String, Detail), Refusal> {
     let after = page::parse_token(page_token, |text| Some(text.to_owned()))?;
-    let result = list_page(filter, page::size(page_size)?, after, |after, size| {
+    let result = list_page(filter, message, page::size(page_size)?, after, |after, size| {
         let start = after.cloned().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = items.range::<String, _>((start, Bound::Unbounded));
         let taken: Vec<(&String, &M)> = rest.by_ref().take(size).collect();

@@ -15,16 +15,13 @@ use proto::security::v1 as wire;
 use state::rows::Finding;
 use state::{Command, FindingCommand, FindingId, Page, Reply, State};
 use types::detection::{Evidence, EvidenceSource, Verdict};
-use types::{Action, NamespaceName, Refusal, Scope};
+use types::{NamespaceName, Refusal, ResourceKind, Scope};
 
 use super::detection::invalid;
 use super::responses;
 use crate::SecurityFeature;
 
 impl Query<SecurityFeature> for wire::ListFindingsRequest {
-    const ACTION: Action = Action::ListFindings;
-    type Output = wire::ListFindingsResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         if self.parent.is_empty() {
             return Ok(Target::Cluster);
@@ -36,11 +33,11 @@ impl Query<SecurityFeature> for wire::ListFindingsRequest {
         let state: &State = &context.state;
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
-            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+            state.namespace(name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
         }
         let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
-        let filter = (self.filter.as_str(), "chancery.security.v1.Finding");
-        let result = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let result = list_page(&self.filter, "chancery.security.v1.Finding", size, after, |after, size| {
             let older = state.findings().rev().skip_while(|(id, _)| after.is_some_and(|after| *id >= after));
             let mut rest = older.filter(|(_, row)| namespace.is_none() || row.namespace.as_ref() == namespace);
             let taken: Vec<(&FindingId, &Finding)> = rest.by_ref().take(size).collect();
@@ -53,9 +50,6 @@ impl Query<SecurityFeature> for wire::ListFindingsRequest {
 }
 
 impl Query<SecurityFeature> for wire::GetFindingRequest {
-    const ACTION: Action = Action::GetFinding;
-    type Output = wire::Finding;
-
     /// A caller with a cluster-wide role is authorized for the cluster, so that a namespace's policies cannot hide its
     /// findings from an admin. `denial` gives the same error for both targets.
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
@@ -79,8 +73,6 @@ impl Query<SecurityFeature> for wire::GetFindingRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::ResolveFindingRequest {
-    const ACTION: Action = Action::ResolveFinding;
-    type Output = wire::Finding;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -105,7 +97,7 @@ fn finding_id(name: &str) -> Result<FindingId, Refusal> {
 
 /// Returns a finding with its evidence and chart. `reader` is the namespace that the call is limited to.
 fn describe(state: &State, id: FindingId, reader: Option<&NamespaceName>) -> Result<wire::Finding, Refusal> {
-    let row = state.finding(id).ok_or_else(|| Refusal::not_found("finding", &id))?;
+    let row = state.finding(id).ok_or_else(|| Refusal::not_found(ResourceKind::Finding, &id))?;
     let item = |item: &Evidence| wire::Evidence {
         record: item.record.clone(),
         event_time: timestamp(item.at),

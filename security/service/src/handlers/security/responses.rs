@@ -14,15 +14,12 @@ use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::rows::{Finding, Response, ResponseState};
 use state::{Command, FindingId, Page, Reply, ResponseCommand, State};
-use types::{Action, NamespaceName, Reason, Refusal};
+use types::{NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::findings::source_name;
 use crate::SecurityFeature;
 
 impl Query<SecurityFeature> for wire::ListResponsesRequest {
-    const ACTION: Action = Action::ListResponses;
-    type Output = wire::ListResponsesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         if self.parent.is_empty() {
             return Ok(Target::Cluster);
@@ -33,11 +30,11 @@ impl Query<SecurityFeature> for wire::ListResponsesRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListResponsesResponse, Detail), Refusal> {
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace.filter(|name| context.state.namespace(name).is_none()) {
-            return Err(Refusal::not_found("namespace", name));
+            return Err(Refusal::not_found(ResourceKind::Namespace, name));
         }
         let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.security.v1.Response"), page::size(self.page_size)?);
-        let result = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let result = list_page(&self.filter, "chancery.security.v1.Response", size, after, |after, size| {
             newest_first(&context.state, namespace, after.copied(), size)
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
@@ -46,8 +43,6 @@ impl Query<SecurityFeature> for wire::ListResponsesRequest {
 }
 
 impl Mutation<SecurityFeature> for wire::UndoResponseRequest {
-    const ACTION: Action = Action::UndoResponse;
-    type Output = wire::Response;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -61,7 +56,8 @@ impl Mutation<SecurityFeature> for wire::UndoResponseRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Response, Refusal> {
         let id = parse_name(&self.name)?;
         let rows = context.state.response(id).zip(context.state.finding(id));
-        rows.map(|(row, finding)| to_wire(id, row, finding, None)).ok_or_else(|| Refusal::not_found("response", &id))
+        rows.map(|(row, finding)| to_wire(id, row, finding, None))
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Response, &id))
     }
 }
 

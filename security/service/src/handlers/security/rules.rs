@@ -8,9 +8,9 @@ use detect::rules::{CheckedRule, RuleError, RuleInfo};
 use kernel::common::etag::etag;
 use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
-use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
@@ -20,7 +20,7 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Reply, State};
 use types::limits::{RULE_BYTES_MAX, RULES_MAX};
-use types::{Action, Reason, Refusal, RuleName};
+use types::{Reason, Refusal, ResourceKind, RuleName};
 
 use super::detection::{invalid, page_by_name};
 use crate::SecurityFeature;
@@ -33,18 +33,16 @@ static SHIPPED: LazyLock<Vec<RuleInfo>> = LazyLock::new(detect::rules::catalog);
 static VALIDATIONS: Mutex<Validations> = Mutex::new(BTreeMap::new());
 
 impl Mutation<SecurityFeature> for wire::SetRuleRequest {
-    const ACTION: Action = Action::SetRule;
-    type Output = wire::Rule;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         rule_name(&self.name).map(|_| Target::Named(self.name.clone()))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+    async fn prepare(&self, _node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (name, text) = (self.name.clone(), self.text.clone());
         let checked = run_blocking(move || check_rule(&rule_name(&name)?, &text)).await;
-        checked.map(|()| Prepared::default()).map_err(ExecuteError::Refused)
+        checked.map(|()| Prepared::default()).map_err(ProposalError::Refused)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -54,14 +52,12 @@ impl Mutation<SecurityFeature> for wire::SetRuleRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
         let name = rule_name(&self.name)?;
-        let row = context.state.rule(&name).ok_or_else(|| Refusal::not_found("rule", &name))?;
+        let row = context.state.rule(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Rule, &name))?;
         Ok(stored_to_wire(context.state, &name, row))
     }
 }
 
 impl Mutation<SecurityFeature> for wire::DeleteRuleRequest {
-    const ACTION: Action = Action::DeleteRule;
-    type Output = wire::DeleteRuleResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
@@ -82,9 +78,6 @@ impl Mutation<SecurityFeature> for wire::DeleteRuleRequest {
 }
 
 impl Query<SecurityFeature> for wire::ListRulesRequest {
-    const ACTION: Action = Action::ListRules;
-    type Output = wire::ListRulesResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -97,8 +90,9 @@ impl Query<SecurityFeature> for wire::ListRulesRequest {
             Ok(shipped.chain(stored).map(|rule| (rule.name.clone(), rule)).collect::<BTreeMap<_, _>>())
         });
         let rules = rules.await?;
-        let filter = (self.filter.as_str(), "chancery.security.v1.Rule");
-        let (rules, next_page_token, detail) = page_by_name(&rules, filter, self.page_size, &self.page_token)?;
+        let message = "chancery.security.v1.Rule";
+        let (rules, next_page_token, detail) =
+            page_by_name(&rules, &self.filter, message, self.page_size, &self.page_token)?;
         Ok((wire::ListRulesResponse { rules, next_page_token }, detail))
     }
 }
@@ -111,7 +105,11 @@ pub(super) fn rule_name(name: &str) -> Result<RuleName, Refusal> {
 /// Parses the name of a shipped or user-written rule that exists.
 pub(super) fn existing_rule(state: &State, name: &str) -> Result<RuleName, Refusal> {
     let name = rule_name(name)?;
-    if is_shipped(&name) || state.rule(&name).is_some() { Ok(name) } else { Err(Refusal::not_found("rule", &name)) }
+    if is_shipped(&name) || state.rule(&name).is_some() {
+        Ok(name)
+    } else {
+        Err(Refusal::not_found(ResourceKind::Rule, &name))
+    }
 }
 
 fn is_shipped(name: &RuleName) -> bool {

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use chancery_client::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
 use chancery_client::{Address, Error};
 use crypto::sign::P256Signer;
 use http::uri::PathAndQuery;
@@ -18,11 +17,10 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
-use types::{Reason, Refusal, SpkiHash};
+use transport::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
+use types::{Cause, Reason, Refusal, SpkiHash};
 
-use super::{Cluster, now};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use super::{Cluster, WAIT_TIMEOUT, now};
 
 /// Every RPC that clients can call, with its name in the form `Service.Method`.
 pub(crate) static PUBLIC_RPCS: LazyLock<Vec<(String, MethodDescriptor)>> = LazyLock::new(|| {
@@ -107,7 +105,7 @@ impl JsonClient {
         loop {
             match self.call(name, request).await {
                 Err(Refusal { reason: Reason::NodeNotReady | Reason::NoAuthority, .. })
-                    if started.elapsed() < TIMEOUT =>
+                    if started.elapsed() < WAIT_TIMEOUT =>
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -131,7 +129,8 @@ impl JsonClient {
             return Ok(body);
         }
         let reason = Reason::parse(text(&body["error"]["details"][0]["reason"])).expect("known reason");
-        Err(Refusal::new(reason, text(&body["error"]["message"])))
+        let cause = body["error"]["details"][0]["metadata"]["cause"].as_str().and_then(Cause::parse);
+        Err(Refusal::new(reason, text(&body["error"]["message"])).with_cause(cause))
     }
 
     /// Enrolls an operator without any role, and returns its client.
@@ -192,7 +191,7 @@ impl JsonClient {
 impl Responses {
     /// Returns the next response, or `None` after the last one.
     pub(crate) async fn next(&mut self) -> Result<Option<Value>, Refusal> {
-        let message = tokio::time::timeout(TIMEOUT, self.0.message()).await.expect("the node should respond");
+        let message = tokio::time::timeout(WAIT_TIMEOUT, self.0.message()).await.expect("the node should respond");
         message.map_err(|status| refusal(&status))
     }
 }
@@ -209,7 +208,25 @@ pub(crate) fn text(value: &Value) -> &str {
     value.as_str().expect("the value should be a string")
 }
 
-fn decode_bytes(value: &Value) -> Vec<u8> {
+/// Asserts that `actual` has the members of `expected`, at any depth. An expected `null` also matches an absent member.
+#[track_caller]
+pub(crate) fn assert_contains(actual: &Value, expected: &Value, description: &str) {
+    fn contains(actual: &Value, expected: &Value) -> bool {
+        match (actual, expected) {
+            (Value::Object(_), Value::Object(members)) => {
+                members.iter().all(|(name, member)| contains(&actual[name], member))
+            }
+            (Value::Array(actual), Value::Array(items)) => {
+                actual.len() == items.len() && actual.iter().zip(items).all(|(actual, item)| contains(actual, item))
+            }
+            _ => actual == expected,
+        }
+    }
+    assert!(contains(actual, expected), "{description}: expected {expected}\nin {actual}");
+}
+
+/// Decodes a base64 string.
+pub(crate) fn decode_bytes(value: &Value) -> Vec<u8> {
     STANDARD.decode(text(value)).expect("valid base64")
 }
 
@@ -218,7 +235,8 @@ fn find_rpc(name: &str) -> &'static MethodDescriptor {
 }
 
 fn refusal(status: &Status) -> Refusal {
-    Refusal::new(Error::from_status(status).reason().expect("a status has a reason"), status.message())
+    let error = Error::from_status(status);
+    Refusal::new(error.reason().expect("a status has a reason"), status.message()).with_cause(error.cause())
 }
 
 /// Encodes any request, and decodes responses of the given type to JSON.

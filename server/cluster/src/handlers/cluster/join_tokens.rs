@@ -13,14 +13,11 @@ use kernel::wire::{page, time};
 use proto::cluster::v1 as wire;
 use state::rows::Token;
 use state::{Command, JoinKind, JoinTokenCommand, Reply, SealKind, State};
-use types::{Action, Reason, Refusal, TokenId};
+use types::{Reason, Refusal, TokenId};
 
 use crate::ClusterFeature;
 
 impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
-    const ACTION: Action = Action::ListJoinTokens;
-    type Output = wire::ListJoinTokensResponse;
-
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
     }
@@ -30,8 +27,8 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::ListJoinTokensResponse, Detail), Refusal> {
         let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
-        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.JoinToken"), page::size(self.page_size)?);
-        let page = list_page(filter, size, after, |after, size| {
+        let size = page::size(self.page_size)?;
+        let page = list_page(&self.filter, "chancery.cluster.v1.JoinToken", size, after, |after, size| {
             context.state.usable_tokens(after, size).map(|(id, token)| to_wire(id, token))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
@@ -41,8 +38,6 @@ impl Query<ClusterFeature> for wire::ListJoinTokensRequest {
 }
 
 impl Mutation<ClusterFeature> for wire::RevokeJoinTokenRequest {
-    const ACTION: Action = Action::RevokeJoinToken;
-    type Output = wire::RevokeJoinTokenResponse;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

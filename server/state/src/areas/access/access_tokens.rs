@@ -9,9 +9,9 @@ use types::approvals::ApprovalKind;
 use types::limits::{
     ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
     ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX,
-    LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX,
+    LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX,
 };
-use types::{Action, Authentication, Millis, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
+use types::{Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
 
 use super::aws_sessions;
 use super::credentials::CredentialError;
@@ -73,17 +73,15 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
             let is_logout = matches!(command, AccessTokenCommand::Logout { .. });
             let holder = ctx.state.access_token(id).map(|row| row.grant.principal.clone());
             let holder = holder.filter(|holder| !is_logout || holder == ctx.actor);
-            let holder = holder.ok_or_else(|| Refusal::not_found("access token", id))?;
+            let holder = holder.ok_or_else(|| Refusal::not_found(ResourceKind::AccessToken, id))?;
             let ids = with_descendants(ctx.state, *id);
             (holder, revoke(ctx, ids))
         }
         AccessTokenCommand::RevokeAll { principal } => {
             let has_logged_in = |origin: &TokenOrigin| matches!((origin, principal), (TokenOrigin::JwtLogin { user, .. }, Principal::User(it)) if user == it);
             let count = revoke_where(ctx, |_, grant| grant.principal == *principal || has_logged_in(&grant.origin));
-            if ctx.state.version() >= 6 {
-                aws_sessions::revoke(ctx, principal);
-                ctx.bump_global_revision();
-            }
+            aws_sessions::revoke(ctx, principal);
+            ctx.bump_global_revision();
             (principal.clone(), count)
         }
     };
@@ -201,7 +199,7 @@ impl State {
     ) -> Option<&'static str> {
         match (principal, origin) {
             _ if self.is_quarantined_by_response(principal) => Some("revoked"),
-            (Principal::User(user), _) if self.issuer(user.issuer()).is_none() => Some("revoked"),
+            (Principal::User(user), _) if self.identity_provider(user.provider()).is_none() => Some("revoked"),
             (Principal::User(_), TokenOrigin::Login(id)) => {
                 let login = self.access_token(id).filter(|row| row.grant.origin == TokenOrigin::IdToken);
                 login.map_or(Some("revoked"), |row| self.access_token_rejection(row, now))
@@ -209,7 +207,9 @@ impl State {
             (Principal::User(_), TokenOrigin::IdToken | TokenOrigin::Jwt { .. }) => {
                 self.signals_of(principal, authentication).rejects(authentication)
             }
-            (Principal::Issuer(name), TokenOrigin::Scim) => self.issuer(name).is_none().then_some("revoked"),
+            (Principal::IdentityProvider(name), TokenOrigin::Scim) => {
+                self.identity_provider(name).is_none().then_some("revoked")
+            }
             (Principal::Operator(_), TokenOrigin::Key(spki)) => match self.principal_by_spki(spki, now) {
                 Ok(holder) if holder == *principal => self.suspension_end(principal, now).map(|_| "suspended"),
                 Err(CredentialError::Expired) => Some("expired"),
@@ -251,7 +251,7 @@ impl State {
         let (what, max_ttl, max_count) = match kind {
             AccessTokenKind::Login => ("login", LOGIN_TTL_MAX, LOGINS_PER_USER_MAX),
             AccessTokenKind::Created => ("access token", ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX),
-            AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX),
+            AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX),
             AccessTokenKind::SecretId => ("secret ID", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::FixedToken => ("fixed token", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
             AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
@@ -284,11 +284,11 @@ impl State {
         let (holder, max) = if of_principal >= max_count {
             (format!("`{}`", grant.principal), max_count)
         } else if of_tenant >= ACCESS_TOKENS_PER_TENANT_MAX {
-            ("the issuer or namespace".to_owned(), ACCESS_TOKENS_PER_TENANT_MAX)
+            ("the identity provider or namespace".to_owned(), ACCESS_TOKENS_PER_TENANT_MAX)
         } else if total >= ACCESS_TOKENS_MAX {
             ("the cluster".to_owned(), ACCESS_TOKENS_MAX)
         } else {
-            return checks::fair_share(self, &format!("{what}s"), of_tenant, ACCESS_TOKENS_MAX.saturating_sub(total));
+            return checks::fair_share(&format!("{what}s"), of_tenant, ACCESS_TOKENS_MAX.saturating_sub(total));
         };
         let message = format!(
             "{holder} has reached the limit of {max} {what}s: reuse one, or revoke some and wait {ACCESS_TOKEN_RETENTION}"
@@ -344,7 +344,7 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     {
         Some(candidate)
     } else if shares.total() >= RENEWABLE_TOKENS_MAX {
-        shares.eviction_candidate_by_tenant()
+        shares.eviction_candidate()
     } else {
         None
     };
@@ -398,7 +398,7 @@ fn store(ctx: &mut ApplyContext<'_>, id: TokenId, row: AccessToken) -> HandlerRe
     ctx.audit_text("holder", &row.grant.principal.to_string());
     ctx.audit_text("kind", row.grant.kind().as_str());
     ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
-    if ctx.state.version() >= 8 && row.grant.kind().is_long_lived() {
+    if row.grant.kind().is_long_lived() {
         ctx.audit_count("ttl_ms", row.grant.expires.since(row.created).0);
     }
     ctx.state.put_access_token(id, row);
@@ -425,10 +425,10 @@ fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) ->
     Ok(Reply::Done)
 }
 
-/// Returns whether both principals are users of one issuer, or workloads of one namespace.
+/// Returns whether both principals are users of one identity provider, or workloads of one namespace.
 fn is_same_tenant(state: &State, first: &Principal, second: &Principal) -> bool {
     match (first, second) {
-        (Principal::User(first), Principal::User(second)) => first.issuer() == second.issuer(),
+        (Principal::User(first), Principal::User(second)) => first.provider() == second.provider(),
         (Principal::Workload(first), Principal::Workload(second)) => {
             state.path_prefixes().owner(first) == state.path_prefixes().owner(second)
         }

@@ -10,7 +10,9 @@ use types::approvals::ApprovalKind;
 use types::limits::{
     GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
 };
-use types::{Action, Binding, GroupName, IssuerName, Member, Principal, Reason, Refusal, Role};
+use types::{
+    Action, Binding, Cause, GroupName, IdentityProviderName, Member, Principal, Reason, Refusal, ResourceKind, Role,
+};
 
 use super::roles;
 use crate::areas::checks;
@@ -75,7 +77,7 @@ impl State {
     }
 
     /// Returns the groups that a principal is a member of: by name, through the attestor that admitted it, or through a
-    /// group at its issuer. `external_groups` is the groups claim of a user's credential.
+    /// group at its identity provider. `external_groups` is the groups claim of a user's credential.
     #[must_use]
     pub fn groups_of(&self, principal: &Principal, external_groups: &BTreeSet<String>) -> BTreeSet<GroupName> {
         let (memberships, mut groups) = (&self.indexes().memberships, BTreeSet::new());
@@ -87,7 +89,7 @@ impl State {
         match principal {
             Principal::User(user) => {
                 for group in external_groups.iter().cloned().chain(self.scim_groups_of(user)) {
-                    add(Member::External { issuer: user.issuer().clone(), group });
+                    add(Member::External { provider: user.provider().clone(), group });
                 }
             }
             Principal::Agent(name) => {
@@ -109,9 +111,7 @@ pub(super) fn has_actor(ctx: &ApplyContext<'_>, name: &GroupName) -> bool {
 
 /// Records that the actor gains access through a group, which the rule `privilege-escalation` reports.
 pub(super) fn audit_own_access(ctx: &mut ApplyContext<'_>) {
-    if ctx.state.version() >= 8 {
-        ctx.audit_count("includes_caller", 1);
-    }
+    ctx.audit_count("includes_caller", 1);
 }
 
 /// Removes a member that no longer exists from all groups, so that a later holder of its name inherits nothing.
@@ -136,17 +136,17 @@ pub(super) fn rename_members(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Membe
     ctx.audit_changes(&Values::new(), &Values::new().list("groups", &groups));
 }
 
-/// Removes the group mappings of a deleted issuer, and the memberships and role bindings of its users.
-pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) {
-    let is_user = |principal: &Principal| matches!(principal, Principal::User(user) if user.issuer() == name);
-    let is_of_issuer = |member: &Member| match member {
+/// Removes the group mappings of a deleted identity provider, and the memberships and role bindings of its users.
+pub(crate) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName) {
+    let is_user = |principal: &Principal| matches!(principal, Principal::User(user) if user.provider() == name);
+    let is_of_provider = |member: &Member| match member {
         Member::Principal(principal) => is_user(principal),
-        Member::External { issuer, .. } => issuer == name,
+        Member::External { provider, .. } => provider == name,
         Member::Attestor(_) => false,
     };
-    let groups = ctx.state.groups().filter(|(_, row)| row.members.iter().any(is_of_issuer));
+    let groups = ctx.state.groups().filter(|(_, row)| row.members.iter().any(is_of_provider));
     let groups: BTreeSet<GroupName> = groups.map(|(group, _)| group.clone()).collect();
-    remove_from(ctx, &groups, is_of_issuer);
+    remove_from(ctx, &groups, is_of_provider);
     let bindings = ctx.state.binding_table().iter().map(|(binding, _)| binding);
     let bindings: Vec<Binding> = bindings.filter(|binding| is_user(&binding.principal)).cloned().collect();
     bindings.iter().for_each(|binding| roles::remove(ctx, binding));
@@ -154,8 +154,12 @@ pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) {
 }
 
 /// Journals that users joined a provisioned group, for each group that lists it.
-pub(super) fn journal_provisioned_additions(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, display_name: &str) {
-    let member = Member::External { issuer: issuer.clone(), group: display_name.to_owned() };
+pub(super) fn journal_provisioned_additions(
+    ctx: &mut ApplyContext<'_>,
+    provider: &IdentityProviderName,
+    display_name: &str,
+) {
+    let member = Member::External { provider: provider.clone(), group: display_name.to_owned() };
     for group in ctx.state.indexes().memberships.get(&member).cloned().unwrap_or_default() {
         ctx.add_to_journal(AccessEvent::GroupExtended { group });
     }
@@ -185,13 +189,14 @@ fn update(
     remove: &BTreeSet<Member>,
     description: Option<&str>,
 ) -> HandlerResult {
-    let old = ctx.state.group(name).ok_or_else(|| Refusal::not_found("group", name))?;
+    let old = ctx.state.group(name).ok_or_else(|| Refusal::not_found(ResourceKind::Group, name))?;
     if let Some(member) = add.intersection(remove).next() {
         return refuse(Reason::InvalidArgument, format!("`{member}` is both added and removed: choose one"));
     }
     // A misspelled name must not look like a successful removal.
     if let Some(member) = remove.difference(&old.members).next() {
-        return refuse(Reason::NotFound, format!("`{member}` is not listed as a member of group `{name}`"));
+        let message = format!("`{member}` is not listed as a member of group `{name}`");
+        return Err(Refusal::new(Reason::NotFound, message).with_cause(Cause::NotFound(ResourceKind::GroupMember)));
     }
     let members: BTreeSet<Member> = old.members.difference(remove).chain(add).cloned().collect();
     let description = description.unwrap_or(old.description.as_str()).to_owned();
@@ -214,7 +219,8 @@ fn write(
     }
     if members.len() > GROUP_MEMBERS_MAX {
         let message = format!(
-            "a group can list at most {GROUP_MEMBERS_MAX} members: list an issuer's group or an attestor instead"
+            "a group can list at most {GROUP_MEMBERS_MAX} members: list an identity provider's group or an attestor \
+             instead"
         );
         return refuse(Reason::LimitExceeded, message);
     }
@@ -237,7 +243,7 @@ fn write(
     if !members.is_subset(&old_members) {
         ctx.add_to_journal(AccessEvent::GroupExtended { group: name.clone() });
         let group = Principal::Group(name.clone());
-        if ctx.state.version() >= 8 && ctx.state.bindings_of(&group).any(|binding| binding.role == Role::Admin) {
+        if ctx.state.bindings_of(&group).any(|binding| binding.role == Role::Admin) {
             ctx.audit_text("role", Role::Admin.as_str());
         }
     }
@@ -251,7 +257,7 @@ fn write(
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &GroupName) -> HandlerResult {
-    let row = ctx.state.group(name).cloned().ok_or_else(|| Refusal::not_found("group", name))?;
+    let row = ctx.state.group(name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Group, name))?;
     ctx.audit_text_change("description", &row.description, "");
     audit_members(ctx, &REMOVED_FIELDS, row.members.iter());
     ctx.audit_count_change("member_count", row.members.len() as u64, 0);
@@ -273,10 +279,12 @@ fn check_member(state: &State, member: &Member) -> Result<(), Refusal> {
     }
     match member {
         Member::Principal(principal) => roles::check_grantee(state, principal),
-        Member::External { issuer, .. } if !state.issuer_table().contains(issuer) => {
-            Err(Refusal::not_found("issuer", issuer))
+        Member::External { provider, .. } if !state.identity_provider_table().contains(provider) => {
+            Err(Refusal::not_found(ResourceKind::IdentityProvider, provider))
         }
-        Member::Attestor(name) if state.attestor(name).is_none() => Err(Refusal::not_found("attestor", name)),
+        Member::Attestor(name) if state.attestor(name).is_none() => {
+            Err(Refusal::not_found(ResourceKind::Attestor, name))
+        }
         Member::External { .. } | Member::Attestor(_) => Ok(()),
     }
 }

@@ -5,10 +5,11 @@ use types::limits::{
     ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX,
     ACME_KEYS_PER_NAMESPACE_MAX,
 };
-use types::{AcmeKeyId, NamespaceName, Reason, Refusal};
+use types::{AcmeKeyId, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::pki::shares::ClusterUse;
 use crate::areas::values::Values;
 use crate::model::{AcmeKey, AcmeKeySettings, Reply};
 use crate::queries::page::{Page, page};
@@ -66,7 +67,7 @@ pub(super) fn create(
         let message = format!("namespace `{namespace}` has {ACME_KEYS_PER_NAMESPACE_MAX} ACME keys: delete some first");
         return refuse(Reason::LimitExceeded, message);
     }
-    let rows = (ctx.state.acme_key_table().len(), ACME_KEYS_MAX);
+    let rows = ClusterUse { total: ctx.state.acme_key_table().len(), max: ACME_KEYS_MAX };
     ctx.state.check_cluster_share("ACME keys", namespace, rows, |name| keys_in(ctx.state, name).count())?;
     ctx.audit_changes(&Values::new(), &values(settings));
     let row =
@@ -76,7 +77,9 @@ pub(super) fn create(
 }
 
 pub(super) fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, id: AcmeKeyId) -> HandlerResult {
-    let old = values(&ctx.state.acme_key(namespace, id).ok_or_else(|| Refusal::not_found("ACME key", &id))?.settings);
+    let old = values(
+        &ctx.state.acme_key(namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeKey, &id))?.settings,
+    );
     ctx.audit_changes(&old, &Values::new());
     ctx.state.remove_acme_key(&(namespace.clone(), id));
     ctx.add_to_journal(AccessEvent::AcmeKeyDeleted { namespace: namespace.clone(), id: id.to_hex() });

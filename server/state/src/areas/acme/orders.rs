@@ -7,9 +7,10 @@ use types::limits::{
     ACME_AUTHORIZATIONS_MAX, ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX,
     ACME_FAILURE_CHARS_MAX, ACME_ORDER_TTL,
 };
-use types::{AcmeAccountId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
+use types::{
+    AcmeAccountId, AcmeOrderId, Cause, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
+};
 
-use super::accounts::AccountRef;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::pki::{certificates, shares};
 use crate::areas::values::Values;
@@ -54,7 +55,7 @@ impl State {
         id: AcmeOrderId,
     ) -> Result<&AcmeOrder, Refusal> {
         let row = self.acme_order_table().get(&(namespace.clone(), id)).filter(|row| row.account == account);
-        row.ok_or_else(|| Refusal::not_found("order", &id))
+        row.ok_or_else(|| Refusal::not_found(ResourceKind::Order, &id))
     }
 
     /// Returns the orders of an account. This reads all orders of its namespace.
@@ -78,7 +79,7 @@ impl AcmeOrder {
     /// # Errors
     /// Returns `NotFound` if the order has fewer.
     pub fn authorization(&self, index: usize) -> Result<&AcmeAuthorization, Refusal> {
-        self.authorizations.get(index).ok_or_else(|| Refusal::not_found("authorization", &index))
+        self.authorizations.get(index).ok_or_else(|| Refusal::not_found(ResourceKind::Authorization, &index))
     }
 
     /// Checks that the order can be finalized at `now`.
@@ -95,7 +96,8 @@ impl AcmeOrder {
 
 pub(super) fn create(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     owner: AcmeAccount,
     id: AcmeOrderId,
     names: &[CertificateName],
@@ -104,13 +106,12 @@ pub(super) fn create(
     ctx.state.acme_profile(namespace, &owner.profile)?;
     ctx.state.check_certificate_names(namespace, &owner.profile, names).map_err(|refusal| match refusal.reason {
         Reason::InvalidArgument | Reason::PermissionDenied => {
-            Refusal { reason: refusal.reason, ..ProblemType::RejectedIdentifier.refusal(&refusal.message) }
+            refusal.with_cause(Cause::Acme(ProblemType::RejectedIdentifier))
         }
         _ => refusal,
     })?;
     let is_allowed = |name: &&CertificateName| {
-        (name.dns_name().is_some() || ctx.state.version() >= 4)
-            && (owner.dns_suffixes.is_empty() || owner.dns_suffixes.iter().any(|suffix| name.is_under(suffix)))
+        owner.dns_suffixes.is_empty() || owner.dns_suffixes.iter().any(|suffix| name.is_under(suffix))
     };
     if let Some(name) = names.iter().find(|name| !is_allowed(name)) {
         let message = format!("`{name}` is not under a DNS suffix of the ACME key that bound this account");
@@ -119,7 +120,7 @@ pub(super) fn create(
     if ctx.state.acme_order_table().contains(&(namespace.clone(), id)) {
         return Err(ProblemType::BadNonce.refusal("the nonce was already used: retry with a new one"));
     }
-    for evicted in orders_to_evict(ctx.state, (namespace, account), names.len(), ctx.leader_time)? {
+    for evicted in orders_to_evict(ctx.state, namespace, account, names.len(), ctx.leader_time)? {
         ctx.state.remove_acme_order(&(namespace.clone(), evicted));
     }
     ctx.detail = std::mem::take(&mut ctx.detail).merge(&Values::new().list("names", names).0);
@@ -134,28 +135,30 @@ pub(super) fn create(
 
 pub(super) fn respond(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     id: AcmeOrderId,
     index: usize,
     kind: ChallengeKind,
 ) -> HandlerResult {
     let order = ctx.state.acme_order(namespace, account, id)?.clone();
     let mut authorization = order.authorization(index)?.clone();
-    if !authorization.offered(ctx.state.version()).contains(&kind) {
-        return Err(Refusal::not_found("challenge", &kind.as_str()));
+    if !authorization.offered().contains(&kind) {
+        return Err(Refusal::not_found(ResourceKind::Challenge, &kind.as_str()));
     }
     if authorization.challenge.is_none() {
         check_active(&order, &authorization, ctx.leader_time)?;
         let state = AcmeChallengeState::Processing;
         authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
-        put_authorization(ctx, (namespace, id), order, index, authorization);
+        put_authorization(ctx, namespace, id, order, index, authorization);
     }
     Ok(Reply::Done)
 }
 
 pub(super) fn deactivate_authorization(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     id: AcmeOrderId,
     index: usize,
 ) -> HandlerResult {
@@ -165,7 +168,8 @@ pub(super) fn deactivate_authorization(
         check_active(&order, &authorization, ctx.leader_time)?;
         put_authorization(
             ctx,
-            (namespace, id),
+            namespace,
+            id,
             order,
             index,
             AcmeAuthorization { is_deactivated: true, ..authorization },
@@ -196,13 +200,14 @@ pub(super) fn record_validation(
     };
     ctx.audit_text("acme_account", &order.account.to_hex());
     authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
-    put_authorization(ctx, (namespace, id), order, index, authorization);
+    put_authorization(ctx, namespace, id, order, index, authorization);
     Ok(Reply::Done)
 }
 
 pub(super) fn finalize(
     ctx: &mut ApplyContext<'_>,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     profile: &CertificateProfileName,
     id: AcmeOrderId,
     certificate: Option<&SignedCertificate>,
@@ -240,7 +245,8 @@ pub(super) fn revoke(
 /// Returns whether an account has a valid authorization for each of `names`, of which there must be at least one.
 pub(super) fn is_authorized_for(
     state: &State,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     names: &[CertificateName],
     now: Time,
 ) -> bool {
@@ -256,7 +262,8 @@ pub(super) fn is_authorized_for(
 /// Returns the orders to remove so that `needed` more authorizations fit: the account's oldest valid and invalid ones.
 fn orders_to_evict(
     state: &State,
-    (namespace, account): AccountRef<'_>,
+    namespace: &NamespaceName,
+    account: AcmeAccountId,
     needed: usize,
     now: Time,
 ) -> Result<Vec<AcmeOrderId>, Refusal> {
@@ -272,15 +279,14 @@ fn orders_to_evict(
         }
     }
     finished.sort_unstable();
-    let mut account_max = ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX;
-    if state.version() >= 4 {
-        let share = shares::requester_share(ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX, in_namespace - in_account);
-        account_max = account_max.min(share);
-    }
+    let share = shares::requester_share(ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX, in_namespace - in_account);
+    let account_max = ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX.min(share);
     let index = &state.indexes().acme;
     let total = index.authorization_count;
     let cluster_max =
-        state.cluster_share(namespace, (total, needed), ACME_AUTHORIZATIONS_MAX, |name| index.count_of(name));
+        state.cluster_share(namespace, shares::ClusterUse { total, max: ACME_AUTHORIZATIONS_MAX }, needed, |name| {
+            index.count_of(name)
+        });
     let limits: [(&str, usize, usize); 3] = [
         ("account", in_account, account_max),
         ("namespace", in_namespace, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX),
@@ -316,7 +322,8 @@ fn check_active(order: &AcmeOrder, authorization: &AcmeAuthorization, now: Time)
 /// Replaces one authorization of an order, and audits its new status.
 fn put_authorization(
     ctx: &mut ApplyContext<'_>,
-    (namespace, id): (&NamespaceName, AcmeOrderId),
+    namespace: &NamespaceName,
+    id: AcmeOrderId,
     mut order: AcmeOrder,
     index: usize,
     authorization: AcmeAuthorization,

@@ -24,8 +24,8 @@ use crate::store::State;
 pub struct ReconciledBackup {
     /// The backup's state, with later destructions and revocations applied.
     pub state: State,
-    /// Reason to quarantine all namespaces and issuers, or `None` if a journal covers everything after the backup.
-    /// Replay may still have quarantined some.
+    /// Reason to quarantine all namespaces and identity providers, or `None` if a journal covers everything after the
+    /// backup. Replay may still have quarantined some.
     pub quarantine: Option<QuarantineReason>,
     /// Latest generation that appears in the backup or in any journal.
     pub latest_generation: Generation,
@@ -33,15 +33,6 @@ pub struct ReconciledBackup {
     pub replayed_count: u64,
     /// Whether a node was compromised after the backup. The new generation must then start as compromised.
     pub is_exposed: bool,
-}
-
-impl ReconciledBackup {
-    /// Records that a node was compromised after the backup, and raises the cluster version to one that can recover.
-    pub fn mark_exposed(&mut self) {
-        let at = ChangeStamp { now: self.state.time(), revision: Revision(self.state.index()) };
-        self.state.raise_version_for_replay(at);
-        self.is_exposed = true;
-    }
 }
 
 impl State {
@@ -76,7 +67,7 @@ impl State {
             ReconciledBackup { state, quarantine, latest_generation, replayed_count, is_exposed: false };
         if lines().any(|line| line.event == JournalEvent::RecoveryStarted && (line.generation, line.index) > backup_end)
         {
-            reconciled.mark_exposed();
+            reconciled.is_exposed = true;
         }
         Ok(reconciled)
     }
@@ -186,7 +177,7 @@ impl Reconciler {
             }
             JournalEvent::Access(event) => state.replay_access_event(event, at),
             JournalEvent::HoldPlaced { namespace, namespace_id, hold, subject } => {
-                state.replay_hold((namespace, *namespace_id), hold, *subject, at)
+                state.replay_hold(namespace, *namespace_id, hold, *subject, at)
             }
         };
         if let Some(event) = change {

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use kms::{Key, KeyVersion, Purpose, VersionActivity, VersionState};
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, USAGE_REPORT_VERSIONS_MAX, VERSIONS_DESTROYED_MAX};
-use types::{KeyId, KeyName, NodeId, Reason, Refusal, Time};
+use types::{KeyId, KeyName, NodeId, Reason, Refusal, ResourceKind, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{ActivityCursor, LastUse, Node, Reply};
@@ -81,7 +81,7 @@ impl State {
             }
             if let Some(at) = activity.last_use_time().filter(|at| !is_idle(*at) && is_undestroyed(number)) {
                 return Some(
-                    in_use_message((name, key.algorithm.purpose()), *number, activity, at)
+                    in_use_message(name, key.algorithm.purpose(), *number, activity, at)
                         + &self.lagging_node_suffix(through, lagging_node),
                 );
             }
@@ -123,7 +123,7 @@ pub(crate) fn count_uses(
     uses: &[(KeyId, u32, kms::VersionActivity)],
 ) -> HandlerResult {
     let Some(admitted) = ctx.state.node(node).map(|row| row.admitted) else {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     };
     let counted = ctx.state.next_uncounted_record(node);
     if start != counted || end <= start {
@@ -163,7 +163,8 @@ pub(crate) fn count_uses(
 /// Returns `VersionInUse`, with a description of what would break.
 pub(crate) fn check_not_in_use(
     ctx: &mut ApplyContext<'_>,
-    (name, key): (&KeyName, &Key),
+    name: &KeyName,
+    key: &Key,
     versions: RangeInclusive<u32>,
     force: bool,
 ) -> Result<(), Refusal> {
@@ -178,7 +179,7 @@ pub(crate) fn check_not_in_use(
 }
 
 /// Describes a version's recent use, and what would break without it.
-fn in_use_message((name, purpose): (&KeyName, Purpose), number: u32, activity: &VersionActivity, at: Time) -> String {
+fn in_use_message(name: &KeyName, purpose: Purpose, number: u32, activity: &VersionActivity, at: Time) -> String {
     let VersionActivity { protect_count, process_count, rewrap_count: rewrapped, refusal_count: refused, .. } =
         activity;
     let impact = match purpose {

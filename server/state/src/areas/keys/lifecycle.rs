@@ -2,16 +2,17 @@
 
 use kms::key::ChangeStamp;
 use kms::{
-    Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsagePolicy, WrappedMaterial,
+    Algorithm, ImportedMaterial, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause,
+    UsagePolicy, WrappedMaterial,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IMPORT_VERSIONS_MAX, VERSIONS_MAX};
-use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::activity::check_not_in_use;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
 use crate::areas::{budgets, checks};
-use crate::model::{ImportedMaterial, Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
+use crate::model::{Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
 use crate::store::indexes::memory::key_bytes;
 
 /// Parameters of a new key.
@@ -70,7 +71,7 @@ pub(crate) fn import_versions(
 ) -> HandlerResult {
     let key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
-    check_origin(ctx, (namespace, name), &key, first_material(versions)?)?;
+    check_origin(ctx, namespace, name, &key, first_material(versions)?)?;
     add_imported(ctx, namespace, name, key, versions)
 }
 
@@ -94,10 +95,10 @@ fn add_imported(
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (id, before, mut rows) = (key.id, key.last_version, Vec::new());
     let mut newest = ctx.state.all_versions(&id).next_back().map_or(0, |(number, _)| number);
-    for ImportedMaterial { number, active_since, material } in versions {
-        checks::material(key.algorithm, material)?;
-        rows.push((*number, key.import_version((*number, newest), *active_since, material.clone(), at(ctx))?));
-        newest = *number;
+    for version in versions {
+        checks::material(key.algorithm, &version.material)?;
+        rows.push((version.number, key.import_version(version.clone(), newest, at(ctx))?));
+        newest = version.number;
     }
     let last = key.last_version;
     if last / VERSION_JOURNAL_INTERVAL > before / VERSION_JOURNAL_INTERVAL {
@@ -137,10 +138,10 @@ fn new_key(
     checks::key_capacity(ctx.state, KEYS_MAX, KEY_RECORDS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Keys)?;
     let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).0).unwrap_or(usize::MAX);
-    checks::fair_share(ctx.state, "keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
+    checks::fair_share("keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
     checks::material(algorithm, material)?;
     if let Some(vault_name) = settings.vault.as_ref().and_then(|vault| vault.name.as_ref()) {
-        ctx.state.check_new_vault_name((namespace, name), vault_name)?;
+        ctx.state.check_new_vault_name(namespace, name, vault_name)?;
     }
     Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))
 }
@@ -162,14 +163,14 @@ pub(crate) fn update(
     if let Some(Some(vault_name)) = &change.vault_name
         && key.vault_name() != Some(vault_name)
     {
-        ctx.state.check_new_vault_name((namespace, name), vault_name)?;
+        ctx.state.check_new_vault_name(namespace, name, vault_name)?;
     }
     key.update(change.clone(), min_periods, &primary, ctx.revision)?;
     if key_bytes(&key) > old_bytes {
         ctx.state.check_memory(namespace)?;
     }
     if key.min_version > old_min_version {
-        check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
+        check_not_in_use(ctx, name, &key, old_min_version..=key.min_version.saturating_sub(1), change.force)?;
     }
     if key.usage_level(usage.as_ref()) != level {
         ctx.audit_text("level", key.usage_level(usage.as_ref()).as_str());
@@ -206,14 +207,14 @@ pub(crate) fn add_version(
     }
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(ctx, (namespace, name), &key, material)?;
+    check_origin(ctx, namespace, name, &key, material)?;
     checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
     if !cause.is_automatic() {
         checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     }
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let (number, version) = key.add_version(expected_last_version, cause, usage.as_ref(), material.clone(), at(ctx))?;
-    write_new_version(ctx, namespace, name, key, (number, version));
+    write_new_version(ctx, namespace, name, key, number, version);
     ctx.audit_text("cause", cause.as_str());
     audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
@@ -230,11 +231,11 @@ pub(crate) fn add_pre_active(
     let mut key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(ctx, (namespace, name), &key, material)?;
+    check_origin(ctx, namespace, name, &key, material)?;
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
-    write_new_version(ctx, namespace, name, key, (number, version));
+    write_new_version(ctx, namespace, name, key, number, version);
     ctx.audit_text("state", kms::VersionState::PreActive.as_str());
     audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
@@ -247,7 +248,8 @@ pub(crate) fn add_pre_active(
 /// therefore weakens them.
 fn check_origin(
     ctx: &mut ApplyContext<'_>,
-    (namespace, name): (&NamespaceName, &KeyName),
+    namespace: &NamespaceName,
+    name: &KeyName,
     key: &Key,
     material: &WrappedMaterial,
 ) -> Result<(), Refusal> {
@@ -287,7 +289,8 @@ fn write_new_version(
     namespace: &NamespaceName,
     name: &KeyName,
     key: Key,
-    (number, version): (u32, KeyVersion),
+    number: u32,
+    version: KeyVersion,
 ) {
     if number.is_multiple_of(VERSION_JOURNAL_INTERVAL) {
         ctx.add_to_journal(RevokedItem::VersionReached { key: key.id, last: number });
@@ -338,20 +341,20 @@ pub(crate) fn at(ctx: &ApplyContext<'_>) -> ChangeStamp {
 }
 
 pub(crate) fn min_periods(ctx: &ApplyContext<'_>, namespace: &NamespaceName) -> Result<MinPeriods, Refusal> {
-    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     Ok(row.settings.min_periods())
 }
 
 /// Returns a key, unless its namespace was destroyed. A namespace that is only scheduled for destruction is accepted.
 pub(crate) fn find_key(ctx: &ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName) -> Result<Key, Refusal> {
-    let key = ctx.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found("key", name))?;
+    let key = ctx.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Key, name))?;
     ctx.state.check_not_destroyed(namespace)?;
     Ok(key)
 }
 
 pub(crate) fn find_version(ctx: &ApplyContext<'_>, key: &Key, number: u32) -> Result<KeyVersion, Refusal> {
     let row = ctx.state.key_version(&key.id, number).cloned();
-    row.ok_or_else(|| Refusal::not_found("key version", &number))
+    row.ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &number))
 }
 
 fn write(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kms::VersionUsage;
-use types::{Action, KeyId, KeyName, NamespaceName, NodeId, Refusal};
+use types::{Action, KeyId, KeyName, NamespaceName, NodeId, Refusal, ResourceKind};
 
 use super::activity;
 use super::lifecycle::{find_key, find_version};
@@ -78,7 +78,7 @@ pub(crate) fn lease(
     min_block: kms::Usage,
 ) -> HandlerResult {
     if ctx.state.node(node).is_none() {
-        return Err(Refusal::not_found("node", &node));
+        return Err(Refusal::not_found(ResourceKind::Node, &node));
     }
     let key = find_key(ctx, namespace, name)?;
     ctx.state.check_usable(namespace)?;
@@ -86,7 +86,7 @@ pub(crate) fn lease(
     let nodes = ctx.state.node_table().len() as u64;
     let before = ctx.state.usage(&key.id, version).copied();
     let mut usage = before.unwrap_or_else(|| VersionUsage::new(ctx.now));
-    let block = key.grant_quota((version, &row), &mut usage, (min_block, nodes), ctx.now)?;
+    let block = key.grant_quota(version, &row, &mut usage, min_block, nodes, ctx.now)?;
     ctx.state.put_usage((key.id, version), usage);
     let level = key.usage.level(usage.granted);
     if level != key.usage.level(before.map(|before| before.granted).unwrap_or_default()) {

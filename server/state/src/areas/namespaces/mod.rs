@@ -6,7 +6,7 @@ mod path_prefixes;
 use kms::MinPeriods;
 use types::approvals::ApprovalKind;
 use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
-use types::{Action, KeyId, NamespaceName, Profile, Reason, Refusal};
+use types::{Action, KeyId, NamespaceName, Profile, Reason, Refusal, ResourceKind};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
@@ -75,7 +75,6 @@ pub(crate) fn create(
     }
     checks::capacity("namespaces", ctx.state.namespace_table().len(), NAMESPACES_MAX)?;
     check_settings(settings)?;
-    ca::Selector::check_version(&settings.selectors, ctx.state.version())?;
     checks::wrapped(kek_wrapped)?;
     // Ciphertexts are bound to the ID. It is 16 random bytes, so a collision indicates a bug.
     if ctx.state.namespaces().any(|(_, other)| other.id == id) {
@@ -90,11 +89,10 @@ pub(crate) fn create(
 
 pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings: &NamespaceSettings) -> HandlerResult {
     let Some(row) = ctx.state.namespace_table().get(name) else {
-        return Err(Refusal::not_found("namespace", name));
+        return Err(Refusal::not_found(ResourceKind::Namespace, name));
     };
     ctx.state.check_not_destroyed(name)?;
     check_settings(settings)?;
-    ca::Selector::check_version(&settings.selectors, ctx.state.version())?;
     let removed_suffixes = row.settings.dns_suffixes.iter().filter(|suffix| !settings.dns_suffixes.contains(suffix));
     let removed_suffixes: Vec<String> = removed_suffixes.cloned().collect();
     let added_selectors = settings.selectors.iter().filter(|selector| !row.settings.selectors.contains(selector));
@@ -145,7 +143,7 @@ pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal
 /// Releases a namespace from restore quarantine.
 pub(crate) fn release(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
     if !ctx.state.namespace_table().contains(name) {
-        return Err(Refusal::not_found("namespace", name));
+        return Err(Refusal::not_found(ResourceKind::Namespace, name));
     }
     let Some(Quarantine { reason, since, .. }) = ctx.state.quarantine(name).cloned() else {
         return refuse(Reason::PreconditionFailed, format!("namespace `{name}` is not in restore quarantine"));

@@ -9,9 +9,10 @@ use types::limits::{
     CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
     INVENTORY_BYTES_PER_NAMESPACE_MAX, SVID_BACKDATE, UNSTORED_LEAF_TTL_MAX,
 };
-use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Revision};
+use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
 
 use super::cleanup;
+use super::shares::ClusterUse;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::values::Values;
@@ -113,7 +114,7 @@ pub(crate) fn revoke(
             }
             new_row(ctx, namespace, presented)?
         }
-        _ => return Err(Refusal::not_found("certificate", &serial.to_hex())),
+        _ => return Err(Refusal::not_found(ResourceKind::Certificate, &serial.to_hex())),
     };
     audit_certificate(ctx, serial, &row);
     let revocation = row.revocation.unwrap_or(CertificateRevocation { at: ctx.now, reason });
@@ -136,9 +137,13 @@ impl State {
         let index = &self.indexes().certificates;
         let (count, bytes) = (index.all.len(), index.total_bytes);
         let count_share =
-            self.cluster_share(namespace, (count, 1), CERTIFICATES_MAX, |name| self.certificate_count(name));
+            self.cluster_share(namespace, ClusterUse { total: count, max: CERTIFICATES_MAX }, 1, |name| {
+                self.certificate_count(name)
+            });
         let bytes_share =
-            self.cluster_share(namespace, (bytes, size), INVENTORY_BYTES_MAX, |name| index.bytes_of(name));
+            self.cluster_share(namespace, ClusterUse { total: bytes, max: INVENTORY_BYTES_MAX }, size, |name| {
+                index.bytes_of(name)
+            });
         let (owner, count_max, bytes_max) = if self.certificate_count(namespace) >= CERTIFICATES_PER_NAMESPACE_MAX
             || index.bytes_of(namespace).saturating_add(size) > INVENTORY_BYTES_PER_NAMESPACE_MAX
         {

@@ -115,7 +115,7 @@ fn operator_key_opens_only_with_its_current_passphrase() {
         ["old", "new"].map(|name| write_private_file(dir.path().join(name), &format!("{name} passphrase\n")));
     let run = |arguments: &[&str], passphrase: &Path| {
         let mut command = command();
-        command.args(["auth", "operator", "key"]).args(arguments).arg("--identity").arg(dir.path().join("identity"));
+        command.args(["auth", "operator", "key"]).args(arguments).arg("--credentials").arg(dir.path().join("identity"));
         command.arg("--passphrase-file").arg(passphrase).output().expect("runs")
     };
     let created = run(&["create"], &old);
@@ -234,11 +234,8 @@ async fn uninitialized_node_returns_not_initialized() {
     let address: Address = node.api_address();
     let operator = crate::support::Operator::new(&dir.path().join("operator"), "operators/root");
     let config = chancery_client::Config {
-        endpoints: vec![address],
-        identity: operator.identity(),
-        cluster_key_hash: types::SpkiHash([7; 32]),
-        trust_cache: None,
         timeout: std::time::Duration::from_secs(5),
+        ..chancery_client::Config::new(vec![address], operator.identity(), types::SpkiHash([7; 32]))
     };
     wait_until("the node to report that it is not initialized", async || {
         let result = chancery_client::Client::connect(config.clone()).await;

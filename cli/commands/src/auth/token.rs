@@ -1,0 +1,103 @@
+//! `chancery auth token`: creates access tokens, and lists and revokes logins and tokens.
+
+use chancery_client::proto::access::v1::{
+    AccessToken, CreateAccessTokenRequest, ListAccessTokensRequest, RevokeAccessTokensRequest,
+};
+use clap::Subcommand;
+use cli_common::input::pagination::{FilterArgs, fetch_all};
+use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{or_dash, rfc3339, table_time, yes_no};
+use cli_common::output::{Format, Table, counted, note};
+use cli_common::{Context, Failure};
+use prost_types::Timestamp;
+use serde::Serialize;
+use serde_json::json;
+use types::{Millis, Reason};
+use zeroize::Zeroizing;
+
+/// Subcommands of `token`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Print a short-lived bearer token that acts as the caller
+    ///
+    /// Send it in the header `Authorization: Bearer TOKEN`, or set CHANCERY_TOKEN. It stops working when the caller's
+    /// credential does. It also works as VAULT_TOKEN. For join tokens, see `cluster token`.
+    Create {
+        /// Lifetime, at most 12h [default: 15m]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Option<Millis>,
+    },
+    /// List the current logins, access tokens, SCIM tokens and the secrets of login roles
+    List(FilterArgs),
+    /// Revoke a login or token, or all those of a principal
+    Revoke {
+        /// ID from `auth token list`, or accessTokens/ID; not the secret token
+        #[arg(required_unless_present = "principal", conflicts_with = "principal")]
+        id: Option<String>,
+        /// Revoke every login and token of this principal, such as users/corp/alice, and its AWS credentials
+        #[arg(long, value_name = "PRINCIPAL")]
+        principal: Option<String>,
+    },
+}
+
+/// Output form of a new token.
+#[derive(Serialize)]
+struct CreatedView<'a> {
+    name: &'a str,
+    token: &'a str,
+    expire_time: Option<String>,
+}
+
+fn token_table(tokens: &[AccessToken]) -> Table {
+    Table::of(["ID", "KIND", "PRINCIPAL", "CREATED WITH", "MFA", "EXPIRES"], tokens, |token| {
+        [
+            short_name(&token.name).to_owned(),
+            token.kind.clone(),
+            token.principal.clone(),
+            or_dash(&token.credential),
+            yes_no(token.mfa),
+            table_time(token.expire_time.as_ref()),
+        ]
+    })
+}
+
+/// Runs a `token` subcommand.
+pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
+    let (tokens, validate_only) = (context.client().await?.tokens(), context.dry_run());
+    match command {
+        TokenCommand::Create { ttl } => {
+            let request =
+                CreateAccessTokenRequest { ttl: ttl.map(to_wire_duration), validate_only, ..Default::default() };
+            let created = tokens.create(request).await?;
+            print_created(&created.name, created.token, created.expire_time.as_ref(), context)
+        }
+        TokenCommand::List(args) => {
+            let request = ListAccessTokensRequest { filter: args.filter, ..Default::default() };
+            context.print_messages(fetch_all(request, &tokens).await?, token_table)
+        }
+        TokenCommand::Revoke { id, principal } => {
+            let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));
+            let more = if principal.is_some() { ", and any AWS credentials" } else { "" };
+            let (name, principal) = (name.unwrap_or_default(), principal.unwrap_or_default());
+            let request = RevokeAccessTokensRequest { name, principal, validate_only, request_id: String::new() };
+            let revoked = tokens.revoke(request).await.map_err(Failure::from);
+            let count = revoked.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth token list"))?;
+            let count = count.revoked_count;
+            context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}{more}", counted(count, "token")))
+        }
+    }
+}
+
+/// Prints a new token. In the table format, stdout gets only the secret, so that a shell can substitute it.
+pub(super) fn print_created(
+    name: &str,
+    token: String,
+    expire_time: Option<&Timestamp>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let token = Zeroizing::new(token);
+    if context.format() == Format::Table {
+        note(&format!("created {name}, which expires {}", table_time(expire_time)));
+    }
+    context.print_as(&CreatedView { name, token: token.as_str(), expire_time: rfc3339(expire_time) }, &token)
+}

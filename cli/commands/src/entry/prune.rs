@@ -1,0 +1,68 @@
+//! `chancery entry prune`: deletes registration entries that no agent serves.
+
+use chancery_client::proto::ca::v1::{Entry, EntryState};
+use clap::Args;
+use cli_common::apply::entries::validate_and_apply;
+use cli_common::input::manifest::entries::Step;
+use cli_common::input::pagination::FilterArgs;
+use cli_common::input::values::{from_wire_time, now, parse_duration};
+use cli_common::output::note;
+use cli_common::{Context, Failure};
+use types::{Millis, Time};
+
+use super::fetch_entries;
+use super::views::entry_table;
+
+/// Arguments of `entry prune`.
+#[derive(Args, Debug)]
+pub(crate) struct PruneArgs {
+    /// Only delete entries at least this old
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_duration)]
+    older_than: Millis,
+}
+
+/// Deletes orphaned registration entries, which no agent serves.
+///
+/// Each delete includes the entry's etag, so the delete fails if the entry changed after it was listed, for example by
+/// moving to another agent. An agent that joins concurrently is treated as if it had joined after the prune.
+pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failure> {
+    let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
+    let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
+    validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
+    context.print_messages(orphans, entry_table)?;
+    let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
+    note(&format!("{label}: {}", steps.len()));
+    Ok(())
+}
+
+/// Returns the orphaned entries that were created at or before `cutoff`.
+fn orphans(mut entries: Vec<Entry>, cutoff: Time) -> Vec<Entry> {
+    let is_old = |entry: &Entry| entry.create_time.as_ref().is_some_and(|created| from_wire_time(created) <= cutoff);
+    entries.retain(|entry| entry.state() == EntryState::Orphaned && is_old(entry));
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cli_common::input::values::to_wire_time;
+
+    #[test]
+    fn prunes_only_old_orphaned_entries() {
+        let entry = |name: &str, state: EntryState, created: u64| Entry {
+            name: name.to_owned(),
+            state: state.into(),
+            create_time: Some(to_wire_time(Time(created))),
+            ..Entry::default()
+        };
+        let existing = vec![
+            entry("delivered", EntryState::Active, 1_000),
+            entry("expired", EntryState::Expired, 1_000),
+            entry("new", EntryState::Orphaned, 5_001),
+            entry("old", EntryState::Orphaned, 5_000),
+            Entry { create_time: None, ..entry("undated", EntryState::Orphaned, 0) },
+        ];
+        let pruned: Vec<_> = orphans(existing, Time(5_000)).into_iter().map(|entry| entry.name).collect();
+        assert_eq!(pruned, ["old"]);
+    }
+}

@@ -1,0 +1,62 @@
+//! `chancery pki acme-account`: lists and deactivates the accounts of ACME clients.
+
+use chancery_client::proto::ca::v1::{AcmeAccount, DeactivateAcmeAccountRequest, ListAcmeAccountsRequest};
+use clap::Subcommand;
+use cli_common::input::pagination::{FilterArgs, fetch_all};
+use cli_common::input::values::short_name;
+use cli_common::output::Table;
+use cli_common::output::fields::{full_time, or_dash};
+use cli_common::{Context, Failure};
+use types::Reason;
+
+use super::acme_key::full_name;
+
+/// Subcommands of `pki acme-account`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum AcmeAccountCommand {
+    /// List the ACME accounts in the namespace
+    List(FilterArgs),
+    /// Deactivate an ACME account permanently; its certificates stay valid
+    Deactivate {
+        /// ID of the account
+        id: String,
+    },
+}
+
+/// Runs a `pki acme-account` subcommand.
+pub(crate) async fn run(command: AcmeAccountCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        AcmeAccountCommand::List(args) => list(args, context).await,
+        AcmeAccountCommand::Deactivate { id } => deactivate(&id, context).await,
+    }
+}
+
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
+    let acme = context.client().await?.acme();
+    let request = ListAcmeAccountsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
+    context.print_messages(fetch_all(request, &acme).await?, account_table)
+}
+
+async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
+    let name = full_name(id, "acmeAccounts", context)?;
+    let request = DeactivateAcmeAccountRequest { name, validate_only: context.dry_run(), ..Default::default() };
+    let account = context.client().await?.acme().deactivate_account(request).await;
+    let hint = "chancery pki acme-account list --namespace NAMESPACE";
+    let account = account.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
+    let text =
+        format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&account.name));
+    context.print_message_as(&account, &text)
+}
+
+fn account_table(accounts: &[AcmeAccount]) -> Table {
+    Table::of(["ID", "PROFILE", "STATUS", "DNS SUFFIXES", "CONTACTS", "LAST USED"], accounts, |account| {
+        [
+            short_name(&account.name).to_owned(),
+            short_name(&account.profile).to_owned(),
+            account.status.clone(),
+            or_dash(&account.dns_suffixes.join(",")),
+            or_dash(&account.contacts.join(",")),
+            full_time(account.last_use_time.as_ref()),
+        ]
+    })
+}

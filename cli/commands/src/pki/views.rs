@@ -1,0 +1,118 @@
+//! Text output of certificate issuers, profiles and certificates.
+
+use chancery_client::proto::ca::v1::{Certificate, CertificateIssuer, PkiProfile};
+use cli_common::input::values::short_name;
+use cli_common::output::Table;
+use cli_common::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
+
+pub(super) fn issuer_table(issuers: &[CertificateIssuer]) -> Table {
+    Table::of(["NAME", "STATUS", "VERSION", "EXPIRES", "SUBJECT"], issuers, |issuer| {
+        let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
+        [
+            short_name(&issuer.name).to_owned(),
+            issuer_status(issuer),
+            active.map_or_else(|| "-".to_owned(), |active| active.version.to_string()),
+            table_time(issuer.expire_time.as_ref()),
+            active.map_or(&issuer.subject, |active| &active.subject).clone(),
+        ]
+    })
+}
+
+pub(super) fn issuer_text(issuer: &CertificateIssuer) -> String {
+    let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
+    let fields = format_fields(&[
+        ("name", issuer.name.clone()),
+        ("status", issuer_status(issuer)),
+        ("subject", active.map_or(&issuer.subject, |active| &active.subject).clone()),
+        ("root", or_dash(active.map_or("", |active| active.root_subject.as_str()))),
+        ("expires", table_time(issuer.expire_time.as_ref())),
+        ("url", or_dash(&issuer.url)),
+        ("CRL lifetime", table_duration(issuer.crl_lifetime.as_ref())),
+    ]);
+    let mut table = Table::new(["VERSION", "STATE", "KEY", "CREATED", "EXPIRES", "CRL"]);
+    for version in &issuer.versions {
+        table.row([
+            version.version.to_string(),
+            enum_name(version.state().as_str_name(), "CERTIFICATE_ISSUER_VERSION_STATE_"),
+            enum_name(version.key_type().as_str_name(), "ISSUER_KEY_TYPE_"),
+            table_time(version.create_time.as_ref()),
+            table_time(version.expire_time.as_ref()),
+            or_dash(&version.crl_url),
+        ]);
+    }
+    format!("{fields}\n\n{}", table.text())
+}
+
+pub(super) fn profile_table(profiles: &[PkiProfile]) -> Table {
+    Table::of(["NAME", "ISSUER", "TTL", "ACME", "ALLOWED NAMES"], profiles, |profile| {
+        let dns_names = if profile.dns_patterns.is_empty() { &profile.dns_suffixes } else { &profile.dns_patterns };
+        [
+            short_name(&profile.name).to_owned(),
+            short_name(&profile.issuer).to_owned(),
+            table_duration(profile.default_ttl.as_ref()),
+            yes_no(profile.acme),
+            [dns_names.as_slice(), profile.ip_ranges.as_slice()].concat().join(", "),
+        ]
+    })
+}
+
+pub(super) fn profile_text(profile: &PkiProfile) -> String {
+    let usages = profile.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
+    let key_types = profile.key_types().map(|key_type| enum_name(key_type.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
+    format_fields(&[
+        ("name", profile.name.clone()),
+        ("issuer", short_name(&profile.issuer).to_owned()),
+        ("DNS suffixes", or_dash(&profile.dns_suffixes.join(", "))),
+        ("DNS patterns", or_dash(&profile.dns_patterns.join(", "))),
+        ("wildcards", yes_no(profile.allow_wildcards)),
+        ("IP ranges", or_dash(&profile.ip_ranges.join(", "))),
+        ("subject", or_dash(&profile.subject)),
+        ("usages", usages.collect::<Vec<_>>().join(", ")),
+        ("key types", key_types.collect::<Vec<_>>().join(", ")),
+        ("minimum key bits", if profile.min_key_bits == 0 { "-".to_owned() } else { profile.min_key_bits.to_string() }),
+        ("default TTL", table_duration(profile.default_ttl.as_ref())),
+        ("maximum TTL", table_duration(profile.max_ttl.as_ref())),
+        ("ACME", yes_no(profile.acme)),
+        ("skips inventory", yes_no(profile.skip_inventory)),
+        ("Vault role", or_dash(&profile.vault_name)),
+    ])
+}
+
+pub(super) fn certificate_table(certificates: &[Certificate]) -> Table {
+    Table::of(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"], certificates, |certificate| {
+        [
+            certificate.serial.clone(),
+            certificate_state(certificate),
+            table_time(certificate.expire_time.as_ref()),
+            or_dash(short_name(&certificate.profile)),
+            or_dash(&certificate.names.join(", ")),
+        ]
+    })
+}
+
+pub(super) fn certificate_text(certificate: &Certificate) -> String {
+    let mut fields = vec![
+        ("serial", certificate.serial.clone()),
+        ("names", or_dash(&certificate.names.join(", "))),
+        ("state", certificate_state(certificate)),
+        ("profile", or_dash(short_name(&certificate.profile))),
+        ("issuer", format!("{}, version {}", short_name(&certificate.issuer), certificate.issuer_version)),
+        ("requester", or_dash(&certificate.requester)),
+        ("issued", table_time(certificate.create_time.as_ref())),
+        ("expires", table_time(certificate.expire_time.as_ref())),
+    ];
+    if certificate.revoke_time.is_some() {
+        let reason = enum_name(certificate.revocation_reason().as_str_name(), "REVOCATION_REASON_");
+        fields.push(("revoked", format!("{} ({reason})", table_time(certificate.revoke_time.as_ref()))));
+    }
+    format_fields(&fields)
+}
+
+fn issuer_status(issuer: &CertificateIssuer) -> String {
+    enum_name(issuer.status().as_str_name(), "CERTIFICATE_ISSUER_STATUS_")
+}
+
+fn certificate_state(certificate: &Certificate) -> String {
+    let state = enum_name(certificate.state().as_str_name(), "CERTIFICATE_STATE_");
+    if certificate.renewed { format!("{state}, renewed") } else { state }
+}

@@ -1,0 +1,123 @@
+//! `chancery security`: shows findings, contains identities, configures the detectors and checks compliance.
+
+mod canary;
+mod compliance;
+mod finding;
+mod identity;
+mod indicator;
+mod replay;
+mod response;
+mod risk;
+mod rule;
+mod status;
+mod validate;
+mod window;
+
+use std::path::Path;
+
+use chancery_client::proto::security::v1::{GetSecuritySettingsRequest, UpdateSecuritySettingsRequest};
+use clap::{Args, Subcommand};
+use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use cli_common::output::fields::{format_fields, or_dash, table_duration};
+use cli_common::{Context, Failure};
+use types::{Millis, RuleName};
+
+/// Subcommands of `security`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum SecurityCommand {
+    #[command(flatten)]
+    Overview(status::OverviewCommand),
+    /// List, describe and resolve what the detectors found
+    #[command(subcommand)]
+    Finding(finding::FindingCommand),
+    /// List and undo automated responses to findings, and turn their enforcement on or off
+    #[command(subcommand)]
+    Response(response::ResponseCommand),
+    /// Quarantine, release or revoke workload identities
+    #[command(subcommand)]
+    Identity(identity::IdentityCommand),
+    /// Check and report on PCI DSS, HIPAA, GDPR and NIST SP 800-53
+    #[command(subcommand)]
+    Compliance(compliance::ComplianceCommand),
+    /// Set risk levels, and show what identity providers have reported about their users
+    #[command(subcommand)]
+    Risk(risk::RiskCommand),
+    /// Manage Sigma rules, and turn shipped rules on and off
+    #[command(subcommand)]
+    Rule(rule::RuleCommand),
+    /// Manage lists of known-bad addresses and certificates
+    #[command(subcommand)]
+    Indicator(indicator::IndicatorCommand),
+    /// Manage canary keys, whose use is always a finding
+    #[command(subcommand)]
+    Canary(canary::CanaryCommand),
+    /// Manage maintenance windows and drills
+    #[command(subcommand)]
+    Window(window::WindowCommand),
+    /// Show or change the settings of detection
+    Settings(SettingsArgs),
+    /// Show the findings in past events, and which identities enforce mode would have contained
+    ///
+    /// Reads the cluster's audit logs with --since, or else a file. The detectors run in this process, and change
+    /// nothing in the cluster.
+    Replay(replay::ReplayArgs),
+}
+
+/// Arguments of `security settings`.
+#[derive(Args, Debug)]
+pub(crate) struct SettingsArgs {
+    /// How long to observe a new identity before reporting deviations from its baseline, from 1m to 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    learning_period: Option<Millis>,
+}
+
+/// Runs a `security` subcommand.
+pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        SecurityCommand::Overview(command) => status::run(command, context).await,
+        SecurityCommand::Identity(command) => identity::run(command, context).await,
+        SecurityCommand::Risk(command) => risk::run(command, context).await,
+        SecurityCommand::Response(command) => response::run(command, context).await,
+        SecurityCommand::Compliance(command) => compliance::run(command, context).await,
+        SecurityCommand::Finding(command) => finding::run(command, context).await,
+        SecurityCommand::Rule(command) => rule::run(command, context).await,
+        SecurityCommand::Indicator(command) => indicator::run(command, context).await,
+        SecurityCommand::Canary(command) => canary::run(command, context).await,
+        SecurityCommand::Window(command) => window::run(command, context).await,
+        SecurityCommand::Settings(args) => settings(args, context).await,
+        SecurityCommand::Replay(args) => replay::run(&args, context).await,
+    }
+}
+
+async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> {
+    let security = context.client().await?.security();
+    let settings = match args.learning_period {
+        None => security.settings(GetSecuritySettingsRequest {}).await?,
+        Some(period) => {
+            let request = UpdateSecuritySettingsRequest {
+                learning_period: Some(to_wire_duration(period)),
+                validate_only: context.dry_run(),
+                ..Default::default()
+            };
+            security.update_settings(request).await?
+        }
+    };
+    let text = format_fields(&[
+        ("learning period", table_duration(settings.learning_period.as_ref())),
+        ("disabled rules", or_dash(&short_names(&settings.disabled_rules))),
+    ]);
+    context.print_message_as(&settings, &text)
+}
+
+/// Parses the short or full name of a rule, and returns the full name.
+fn parse_rule_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "rules", RuleName::parse)
+}
+
+fn short_names(names: &[String]) -> String {
+    names.iter().map(|name| short_name(name)).collect::<Vec<_>>().join(",")
+}
+
+fn read_text(path: &Path) -> Result<String, Failure> {
+    std::fs::read_to_string(path).map_err(|error| Failure::from_file_error("read", path, &error))
+}

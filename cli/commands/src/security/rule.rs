@@ -1,0 +1,180 @@
+//! `chancery security rule`: manages Sigma rules, and turns rules on and off.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::proto::security::v1::{
+    DeleteRuleRequest, ListRulesRequest, Rule, SetRuleRequest, UpdateSecuritySettingsRequest,
+};
+use clap::{Args, Subcommand};
+use cli_common::input::pagination::{FilterArgs, fetch_all};
+use cli_common::input::values::short_name;
+use cli_common::output::fields::{format_fields, or_dash};
+use cli_common::output::{Table, counted, note, printable};
+use cli_common::{Context, Exit, Failure};
+use serde_json::json;
+use types::Reason;
+
+use super::{parse_rule_name, read_text, validate};
+
+const LIST_HINT: &str = "chancery security rule list";
+
+/// Subcommands of `security rule`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum RuleCommand {
+    /// List the shipped and user-written rules
+    List(FilterArgs),
+    /// Show a rule, with its Sigma YAML
+    Describe(RuleNameArgs),
+    /// Create or replace Sigma rules; nothing is changed if any file is invalid
+    Apply(ApplyArgs),
+    /// Delete a user-written rule
+    Delete(RuleNameArgs),
+    /// Turn a rule on again
+    Enable(RuleNameArgs),
+    /// Turn a shipped or user-written rule off
+    Disable(RuleNameArgs),
+    /// Check Sigma files without a cluster
+    Validate(validate::ValidateArgs),
+}
+
+/// Arguments of the commands that take only a rule's name.
+#[derive(Args, Debug)]
+pub(crate) struct RuleNameArgs {
+    /// Name of the rule
+    #[arg(value_parser = parse_rule_name)]
+    name: String,
+}
+
+/// Arguments of `security rule apply`.
+#[derive(Args, Debug)]
+pub(crate) struct ApplyArgs {
+    /// Sigma files; a rule is named after its file, without the extension
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+}
+
+/// Runs a `security rule` subcommand.
+pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        RuleCommand::List(args) => {
+            list(&args.filter, context).await.and_then(|rules| context.print_messages(rules, rule_table))
+        }
+        RuleCommand::Describe(args) => describe(&args.name, context).await,
+        RuleCommand::Apply(args) => apply(&args.files, context).await,
+        RuleCommand::Delete(args) => delete(args.name, context).await,
+        RuleCommand::Enable(args) => set_disabled(args.name, false, context).await,
+        RuleCommand::Disable(args) => set_disabled(args.name, true, context).await,
+        RuleCommand::Validate(args) => validate::run(&args, context),
+    };
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
+}
+
+async fn list(filter: &str, context: &Context) -> Result<Vec<Rule>, Failure> {
+    let detection = context.client().await?.detection();
+    let request = ListRulesRequest { filter: filter.to_owned(), ..Default::default() };
+    Ok(fetch_all(request, &detection).await?)
+}
+
+async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
+    let missing = || Failure::new(Exit::NotFound, format!("rule `{}` not found", short_name(name))).hint(LIST_HINT);
+    context.print_message(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?, rule_text)
+}
+
+async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
+    let mut requests: Vec<SetRuleRequest> = Vec::new();
+    for path in files {
+        let name = name_of(path)?;
+        if requests.iter().any(|other| other.name == name) {
+            return Err(Failure::new(Exit::Usage, format!("two files would both become `{name}`: rename one")));
+        }
+        requests.push(SetRuleRequest { name, text: read_text(path)?, ..Default::default() });
+    }
+    let detection = context.client().await?.detection();
+    let passes: &[bool] = match (context.dry_run(), files) {
+        (true, _) => &[true],
+        (false, [_]) => &[false],
+        (false, _) => &[true, false],
+    };
+    let mut rules = Vec::new();
+    for &validate_only in passes {
+        rules.clear();
+        for (path, request) in files.iter().zip(&requests) {
+            let rule = detection.set_rule(SetRuleRequest { validate_only, ..request.clone() }).await;
+            let rule = rule.map_err(|error| Failure::from(error).with_prefix(&path.display().to_string()))?;
+            rules.push(rule);
+        }
+    }
+    for (path, rule) in files.iter().zip(&rules) {
+        rule.warnings.iter().for_each(|warning| note(&printable(&format!("warning: {}: {warning}", path.display()))));
+    }
+    let line = |rule: &Rule| {
+        let is_plain = !rule.disabled && !rule.cannot_match;
+        format!("applied {}{}", rule.name, if is_plain { String::new() } else { format!(" ({})", status(rule)) })
+    };
+    context.print_message_as(&rules, &rules.iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
+fn name_of(path: &Path) -> Result<String, Failure> {
+    validate::name_of(path)
+        .map(|name| format!("rules/{name}"))
+        .map_err(|error| Failure::new(Exit::Invalid, format!("rename `{}`: {error}", path.display())))
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let request = DeleteRuleRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
+    context.client().await?.detection().delete_rule(request).await?;
+    context.print_removed(&name, &format!("deleted {name}"))
+}
+
+async fn set_disabled(name: String, disabled: bool, context: &Context) -> Result<(), Failure> {
+    let mut request = UpdateSecuritySettingsRequest { validate_only: context.dry_run(), ..Default::default() };
+    let (rules, verb) =
+        if disabled { (&mut request.disable_rules, "disabled") } else { (&mut request.enable_rules, "enabled") };
+    rules.push(name.clone());
+    context.client().await?.security().update_settings(request).await?;
+    context.print_as(&json!({"name": name, "disabled": disabled}), &format!("{verb} {name}"))
+}
+
+fn status(rule: &Rule) -> String {
+    match (rule.error.as_str(), rule.disabled) {
+        ("", false) if rule.cannot_match => "cannot match".to_owned(),
+        ("", false) if !rule.warnings.is_empty() => {
+            format!("enabled ({})", counted(rule.warnings.len() as u64, "warning"))
+        }
+        ("", false) => "enabled".to_owned(),
+        ("", true) => "disabled".to_owned(),
+        (error, _) => format!("invalid ({error})"),
+    }
+}
+
+fn origin(rule: &Rule) -> String {
+    if rule.shipped { "shipped".to_owned() } else { rule.updated_by.clone() }
+}
+
+fn rule_table(rules: &[Rule]) -> Table {
+    Table::of(["RULE", "SEVERITY", "ATT&CK", "TITLE", "FROM", "STATUS"], rules, |rule| {
+        [
+            short_name(&rule.name).to_owned(),
+            or_dash(&rule.severity),
+            or_dash(&rule.technique),
+            or_dash(&rule.title),
+            origin(rule),
+            status(rule),
+        ]
+    })
+}
+
+fn rule_text(rule: &Rule) -> String {
+    let mut fields = vec![
+        ("name", rule.name.clone()),
+        ("title", or_dash(&rule.title)),
+        ("description", or_dash(&rule.description.split_whitespace().collect::<Vec<_>>().join(" "))),
+        ("severity", or_dash(&rule.severity)),
+        ("ATT&CK", or_dash(&rule.technique)),
+        ("response", or_dash(&rule.steps.join(", "))),
+        ("from", origin(rule)),
+        ("status", status(rule)),
+    ];
+    fields.extend(rule.warnings.iter().map(|warning| ("warning", warning.clone())));
+    format!("{}\n\n{}", format_fields(&fields), rule.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
+}

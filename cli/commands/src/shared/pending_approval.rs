@@ -1,0 +1,36 @@
+//! Keeps the randomly generated part of a request while the request waits for approval.
+//!
+//! An approval covers one exact request, but a command that generates shares or wraps a key would build a different
+//! request on each run. Such a command saves what it generated, and reuses it when the user repeats the command.
+
+use std::path::PathBuf;
+
+use chancery_client::Error;
+use cli_common::Failure;
+use transport::private_file;
+use types::Reason;
+
+/// The file that holds the saved part of one request.
+pub(crate) struct PendingFile(pub(crate) PathBuf);
+
+impl PendingFile {
+    /// Returns what an earlier run saved, if anything.
+    pub(crate) fn load(&self) -> Result<Option<Vec<u8>>, Failure> {
+        match private_file::read(&self.0) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Saves `content` if a call needs approval, and removes the file once every call has succeeded.
+    pub(crate) fn update<T>(&self, content: &[u8], results: &[Result<T, Error>]) -> Result<(), Failure> {
+        let needs_approval = |error: &Error| error.reason() == Some(Reason::ApprovalRequired);
+        if results.iter().any(|result| result.as_ref().is_err_and(needs_approval)) {
+            private_file::write(&self.0, content)?;
+        } else if results.iter().all(Result::is_ok) && self.0.exists() {
+            private_file::remove(&self.0)?;
+        }
+        Ok(())
+    }
+}

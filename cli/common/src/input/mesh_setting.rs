@@ -1,0 +1,60 @@
+//! The `mesh` field of a registration entry, as flags, manifests and tables spell it.
+
+use chancery_client::proto::ca::v1::MeshMode;
+use clap::ValueEnum;
+use serde::Deserialize;
+
+/// A value of the `mesh` field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MeshSetting {
+    /// Record traffic that policy denies, but allow it
+    #[value(alias = "MESH_MODE_MONITOR")]
+    #[serde(alias = "MESH_MODE_MONITOR")]
+    Monitor,
+    /// Refuse traffic that policy denies
+    #[value(alias = "MESH_MODE_ENFORCE")]
+    #[serde(alias = "MESH_MODE_ENFORCE")]
+    Enforce,
+    /// Like enforce, but also accept paths with %2F or ; if policy allows every reading of them
+    #[value(alias = "MESH_MODE_ENFORCE_EXTENDED_PATHS")]
+    #[serde(rename = "enforce-extended-paths", alias = "MESH_MODE_ENFORCE_EXTENDED_PATHS")]
+    EnforceExtendedPaths,
+    /// Answer no questions about this service
+    #[default]
+    #[value(alias = "MESH_MODE_UNSPECIFIED")]
+    #[serde(alias = "MESH_MODE_UNSPECIFIED")]
+    Off,
+}
+
+impl MeshSetting {
+    /// Converts the API's value.
+    pub const fn from_wire(mode: MeshMode) -> Self {
+        match mode {
+            MeshMode::Monitor => Self::Monitor,
+            MeshMode::Enforce => Self::Enforce,
+            MeshMode::EnforceExtendedPaths => Self::EnforceExtendedPaths,
+            MeshMode::Unspecified => Self::Off,
+        }
+    }
+
+    /// Returns the API's value.
+    pub fn to_wire(self) -> i32 {
+        i32::from(match self {
+            Self::Monitor => MeshMode::Monitor,
+            Self::Enforce => MeshMode::Enforce,
+            Self::EnforceExtendedPaths => MeshMode::EnforceExtendedPaths,
+            Self::Off => MeshMode::Unspecified,
+        })
+    }
+
+    /// Returns the value as the flag spells it.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Monitor => "monitor",
+            Self::Enforce => "enforce",
+            Self::EnforceExtendedPaths => "enforce-extended-paths",
+            Self::Off => "off",
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! `chancery migrate`: moves keys, identities, roles and settings here from another product.
+
+#[doc(hidden)]
+pub mod fuzzing;
+mod report;
+mod spire;
+mod vault;
+
+use clap::Subcommand;
+use cli_common::{CommandFuture, Context};
+
+/// Subcommands of `migrate`.
+#[derive(Subcommand, Debug)]
+#[expect(private_interfaces, reason = "other crates only parse a command and start it")]
+pub enum MigrateCommand {
+    /// Move from the Vault or OpenBao server that VAULT_ADDR, VAULT_TOKEN, VAULT_CACERT and VAULT_NAMESPACE select
+    #[command(subcommand)]
+    Vault(vault::VaultCommand),
+    /// Move a SPIRE fleet here host by host; run it on the host of a SPIRE server
+    #[command(subcommand)]
+    Spire(spire::SpireCommand),
+}
+
+/// Returns the future that runs a `migrate` subcommand.
+pub fn start(command: MigrateCommand, context: &Context) -> CommandFuture<'_> {
+    match command {
+        MigrateCommand::Vault(command) => Box::pin(vault::run(command, context)),
+        MigrateCommand::Spire(command) => Box::pin(spire::run(command, context)),
+    }
+}

@@ -1,0 +1,407 @@
+//! `chancery cluster`: cluster status, join tokens and node management.
+
+pub(crate) mod join_tokens;
+pub(crate) mod limits;
+mod mount;
+pub(crate) mod nodes;
+#[cfg(feature = "server")]
+pub(crate) mod offline;
+pub(crate) mod recovery;
+pub(crate) mod settings;
+
+use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
+use clap::Subcommand;
+use cli_common::input::values::{from_wire_time, now, parse_node_id};
+use cli_common::output::fields::{NodeName, or_dash, rfc3339};
+use cli_common::output::{Show, Table, printable};
+use cli_common::{Context, Exit, Failure};
+use serde::Serialize;
+use types::NodeId;
+
+/// Subcommands of `cluster`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ClusterCommand {
+    /// Show the status of every node
+    ///
+    /// Exits with 8 unless the cluster has a leader and every node is healthy, that is, ready to serve requests.
+    Status,
+    /// Create, list and revoke one-time join tokens
+    #[command(subcommand)]
+    Token(join_tokens::TokenCommand),
+    /// Move clients and leadership away from a node before stopping it
+    Drain {
+        /// Node to drain, for example node-2
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+        /// Stop draining, so that the node serves requests again; a restart has the same effect
+        #[arg(long)]
+        undo: bool,
+    },
+    /// Raise the cluster version to the newest that all nodes support
+    Upgrade,
+    /// Create a one-time join token for a node that replaces another
+    ///
+    /// Start the new node with `chancery server --join FILE`. Once it is a voter, the old node is removed, whether or
+    /// not it is reachable.
+    Replace(join_tokens::ReplaceArgs),
+    /// Remove a node permanently and wait until it has left the cluster
+    ///
+    /// The node's ID, key and data directory can never be used again. A running node first stops serving and commits
+    /// the final head of its audit log.
+    Remove {
+        /// Node to remove, for example node-3
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+        /// Remove the node even if it is unreachable, or if less than a majority of voters would be up without it. The
+        /// end of an unreachable node's audit log stays unknown
+        #[arg(long)]
+        force: bool,
+        /// Treat the node's keys as compromised: taint its authority, and replace every secret of the cluster
+        ///
+        /// This revokes all logins and tokens, and every client must be pinned again. Continue with `cluster recovery
+        /// status` (docs/operate/compromised-node.md).
+        #[arg(long)]
+        compromised: bool,
+    },
+    /// Promote a learner to voter and wait until the change takes effect
+    Promote {
+        /// Node to promote, for example node-4
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+    },
+    /// Transfer leadership to another voter
+    TransferLeader {
+        /// New leader, for example node-2 [default: the most up-to-date voter]
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: Option<NodeId>,
+    },
+    /// Show or set the limits on agents, registration entries and role bindings
+    #[command(subcommand)]
+    Limits(limits::LimitsCommand),
+    /// Show or set how long a node may serve without contact with the leader
+    #[command(subcommand)]
+    Lease(settings::LeaseCommand),
+    /// Turn a stopped, surviving node into a single-node cluster after quorum is permanently lost
+    ///
+    /// Run this as the node's user. It starts a new generation from the node's own log; the node keeps its seals and
+    /// gets a new ID. Changes that the node had not received are lost. Never start the other nodes with their old data:
+    /// empty their data directories and join them as new nodes.
+    #[cfg(feature = "server")]
+    Recover(offline::RecoverArgs),
+    /// Follow and finish the recovery from a compromised node
+    #[command(subcommand)]
+    Recovery(recovery::RecoveryCommand),
+    /// Update a stopped node's peer addresses after all nodes have moved
+    ///
+    /// Run this on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not
+    /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
+    #[cfg(feature = "server")]
+    SetAddresses(offline::SetAddressesArgs),
+    /// Reset cluster time to the time on a majority of the nodes' clocks; use this after clocks ran ahead
+    ResetTime,
+    /// Confirm that a jump in cluster time of more than an hour was correct
+    ///
+    /// Cluster time jumps after the cluster was down for a while, or when most clocks run ahead. Scheduled destructions
+    /// are paused until an admin runs this command (the jump was correct) or `reset-time` (the clocks were wrong).
+    /// `cluster status` shows whether a confirmation is needed.
+    ConfirmTime,
+    /// Manage the paths of the Vault-compatible API
+    #[command(subcommand)]
+    Mount(mount::MountCommand),
+}
+
+#[derive(Serialize)]
+struct StatusView {
+    cluster_id: String,
+    trust_domain: String,
+    leader: NodeName,
+    term: u64,
+    responding_node: NodeName,
+    commit_index: u64,
+    cluster_time: Option<String>,
+    failures_tolerated: u32,
+    state_version: u32,
+    state_version_supported: u32,
+    #[serde(flatten)]
+    settings: settings::SettingsView,
+    nodes: Vec<NodeView>,
+}
+
+#[derive(Serialize)]
+struct NodeView {
+    node: NodeName,
+    role: &'static str,
+    healthy: bool,
+    unhealthy_reason: Option<String>,
+    reachable: bool,
+    sealed: bool,
+    draining: bool,
+    voter: bool,
+    voting: bool,
+    replaces: NodeName,
+    applied_index: u64,
+    lag: u64,
+    authority_state: String,
+    authority_expire_time: Option<String>,
+    api_address: String,
+    peer_address: String,
+    spki_sha256: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<JournalStatusView>,
+    #[serde(skip)]
+    authority: String,
+}
+
+#[derive(Serialize)]
+struct JournalStatusView {
+    index: u64,
+    failure_start_time: Option<String>,
+    failure_reason: Option<String>,
+}
+
+/// Runs a `cluster` subcommand.
+pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        ClusterCommand::Status => {
+            let response = context.client().await?.cluster().status(GetStatusRequest {}).await?;
+            let status = StatusView::from(response);
+            context.print(&status)?;
+            status.check_healthy()
+        }
+        ClusterCommand::Token(command) => join_tokens::run(command, context).await,
+        ClusterCommand::Replace(args) => join_tokens::replace(args, context).await,
+        ClusterCommand::Promote { node } => nodes::promote(node, context).await,
+        ClusterCommand::Remove { node, force, compromised } => nodes::remove(node, force, compromised, context).await,
+        #[cfg(feature = "server")]
+        ClusterCommand::SetAddresses(args) => offline::set_addresses(args, context),
+        #[cfg(feature = "server")]
+        ClusterCommand::Recover(args) => offline::recover(args, context).await,
+        ClusterCommand::Recovery(command) => recovery::run(command, context).await,
+        ClusterCommand::Upgrade => nodes::upgrade(context).await,
+        ClusterCommand::Lease(command) => settings::lease(command, context).await,
+        ClusterCommand::Limits(command) => limits::run(command, context).await,
+        ClusterCommand::ResetTime => settings::reset_time(context).await,
+        ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
+        ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
+        ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
+        ClusterCommand::Mount(command) => mount::run(command, context).await,
+    }
+}
+
+impl From<ClusterStatus> for StatusView {
+    fn from(wire: ClusterStatus) -> Self {
+        Self {
+            settings: settings::SettingsView::from_status(&wire),
+            cluster_id: wire.cluster_id,
+            trust_domain: wire.trust_domain,
+            leader: NodeName(wire.leader),
+            term: wire.term,
+            responding_node: NodeName(wire.responding_node),
+            commit_index: wire.commit_index,
+            cluster_time: rfc3339(wire.cluster_time.as_ref()),
+            failures_tolerated: wire.failures_tolerated,
+            state_version: wire.state_version,
+            state_version_supported: wire.state_version_supported,
+            nodes: wire.nodes.into_iter().map(NodeView::from).collect(),
+        }
+    }
+}
+
+impl From<NodeStatus> for NodeView {
+    fn from(wire: NodeStatus) -> Self {
+        let role = match wire.role() {
+            NodeRole::Leader => "leader",
+            NodeRole::Follower => "follower",
+            NodeRole::Learner => "learner",
+            NodeRole::Candidate => "candidate",
+            NodeRole::Leaving => "leaving",
+            NodeRole::Unspecified => "unknown",
+        };
+        let remaining = wire.authority_expire_time.as_ref().map(|end| from_wire_time(end).since(now()));
+        let authority = match remaining {
+            Some(remaining) if !wire.authority_state.is_empty() => {
+                format!("{}, {}h left", wire.authority_state, remaining.0 / 3_600_000)
+            }
+            _ => or_dash(&wire.authority_state),
+        };
+        Self {
+            node: NodeName(wire.node),
+            role,
+            healthy: wire.healthy,
+            unhealthy_reason: (!wire.healthy).then_some(wire.unhealthy_reason),
+            reachable: wire.reachable,
+            sealed: wire.sealed,
+            draining: wire.draining,
+            voter: wire.voter,
+            voting: wire.voting,
+            replaces: NodeName(wire.replaces),
+            applied_index: wire.applied_index,
+            lag: wire.lag,
+            authority_expire_time: rfc3339(wire.authority_expire_time.as_ref()),
+            authority_state: wire.authority_state,
+            api_address: wire.api_address,
+            peer_address: wire.peer_address,
+            spki_sha256: wire.spki_sha256,
+            journal: wire.journal.map(|journal| JournalStatusView {
+                index: journal.index,
+                failure_start_time: rfc3339(journal.failure_start_time.as_ref()),
+                failure_reason: Some(journal.failure_reason).filter(|reason| !reason.is_empty()),
+            }),
+            authority,
+        }
+    }
+}
+
+impl StatusView {
+    /// Fails unless every node is healthy and the cluster has a leader.
+    fn check_healthy(&self) -> Result<(), Failure> {
+        let unhealthy = self.nodes.iter().filter(|node| !node.healthy);
+        let unhealthy: Vec<String> = unhealthy.map(|node| node.node.to_string()).collect();
+        if !unhealthy.is_empty() {
+            let failure = Failure::new(Exit::Unavailable, format!("unhealthy nodes: {}", unhealthy.join(", ")));
+            let voters = || self.nodes.iter().filter(|node| node.voting);
+            let has_quorum = voters().filter(|node| node.reachable).count() * 2 > voters().count();
+            let hint =
+                "start the missing nodes; if a majority is permanently lost, see `chancery cluster recover --help`";
+            return Err(if has_quorum { failure } else { failure.hint(hint) });
+        }
+        if self.leader.0 == 0 {
+            return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("repeat the command"));
+        }
+        Ok(())
+    }
+}
+
+impl Show for StatusView {
+    fn text(&self) -> String {
+        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "STATE", "AUTHORITY", "HEALTH"]);
+        for node in &self.nodes {
+            let state = match (node.reachable, node.sealed) {
+                (false, _) => "unreachable",
+                (true, true) => "sealed",
+                (true, false) if node.draining => "draining",
+                (true, false) => "unsealed",
+            };
+            let format_if_reachable = |number: u64| if node.reachable { number.to_string() } else { or_dash("") };
+            table.row([
+                node.node.to_string(),
+                node.role.to_owned(),
+                format_if_reachable(node.applied_index),
+                format_if_reachable(node.lag),
+                state.to_owned(),
+                node.authority.clone(),
+                node.unhealthy_reason.as_deref().map_or_else(
+                    || "healthy".to_owned(),
+                    |explanation| format!("unhealthy: {}", printable(explanation)),
+                ),
+            ]);
+        }
+        let healthy = self.nodes.iter().filter(|node| node.healthy).count();
+        let voters = self.nodes.iter().filter(|node| node.voting);
+        let (total, up) =
+            voters.fold((0, 0), |(total, up), node| (total + 1, up + usize::from(node.reachable && !node.sealed)));
+        let needed = total / 2 + 1;
+        if up < needed {
+            return format!("{}\nno quorum: {up} of {total} voters up, {needed} needed", table.text());
+        }
+        let tolerance = match (self.leader.0, self.failures_tolerated) {
+            (0, _) => "no leader, so writes are unavailable".to_owned(),
+            (_, 0) => "cannot survive a node failure".to_owned(),
+            (_, 1) => "survives 1 failure".to_owned(),
+            (_, n) => format!("survives {n} failures"),
+        };
+        let mut text = format!("{}\n{healthy} of {} healthy: {tolerance}", table.text(), self.nodes.len());
+        for node in &self.nodes {
+            let Some(JournalStatusView { failure_start_time: Some(since), failure_reason, .. }) = &node.journal else {
+                continue;
+            };
+            let consequence = if node.node == self.leader { ", so revocations are blocked" } else { "" };
+            let explanation = failure_reason.as_deref().unwrap_or("no reason reported");
+            text.push_str(&format!(
+                "\nrevocation journal of {} behind since {since}{consequence}: {explanation}",
+                node.node
+            ));
+        }
+        for warning in self.settings.warnings() {
+            text.push('\n');
+            text.push_str(&warning);
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_client::proto::cluster::v1::JournalStatus;
+
+    use super::*;
+
+    #[test]
+    fn status_reports_lost_quorum() {
+        let node = |node, reachable| NodeStatus { node, reachable, voting: true, ..NodeStatus::default() };
+        let status = ClusterStatus {
+            leader: 1,
+            nodes: vec![node(1, true), node(2, false), node(3, false)],
+            ..ClusterStatus::default()
+        };
+        let text = StatusView::from(status).text();
+        assert!(text.ends_with("\nno quorum: 1 of 3 voters up, 2 needed"), "{text}");
+    }
+
+    #[test]
+    fn status_reports_lagging_journal() {
+        let journal = |since: Option<i64>| JournalStatus {
+            index: 7,
+            failure_start_time: since.map(|seconds| prost_types::Timestamp { seconds, nanos: 0 }),
+            failure_reason: since.map(|_| "`/l`: no space left".to_owned()).unwrap_or_default(),
+        };
+        let node = |node, since| NodeStatus {
+            node,
+            reachable: true,
+            voting: true,
+            journal: Some(journal(since)),
+            ..NodeStatus::default()
+        };
+        let status = |since| ClusterStatus { leader: 1, nodes: vec![node(1, since)], ..ClusterStatus::default() };
+        assert!(!StatusView::from(status(None)).text().contains("journal"));
+        let text = StatusView::from(status(Some(1_795_305_600))).text();
+        let line = text.lines().last().unwrap_or_default();
+        assert!(
+            line.starts_with("revocation journal of node-1 behind since 20")
+                && line.contains("revocations are blocked: `/l`: no space"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn formats_three_node_status() {
+        let node = |node, role: NodeRole, reachable| NodeStatus {
+            node,
+            role: role.into(),
+            applied_index: 412,
+            reachable,
+            healthy: reachable,
+            unhealthy_reason: "no answer".to_owned(),
+            voting: true,
+            authority_state: "active".to_owned(),
+            ..NodeStatus::default()
+        };
+        let status = ClusterStatus {
+            leader: 3,
+            failures_tolerated: 1,
+            nodes: vec![
+                node(1, NodeRole::Follower, true),
+                node(2, NodeRole::Follower, false),
+                node(3, NodeRole::Leader, true),
+            ],
+            ..ClusterStatus::default()
+        };
+        expect_test::expect![[r#"
+            NODE    ROLE      APPLIED  LAG  STATE        AUTHORITY  HEALTH
+            node-1  follower  412      0    unsealed     active     healthy
+            node-2  follower  -        -    unreachable  active     unhealthy: no answer
+            node-3  leader    412      0    unsealed     active     healthy
+            2 of 3 healthy: survives 1 failure"#]]
+        .assert_eq(&StatusView::from(status).text());
+    }
+}

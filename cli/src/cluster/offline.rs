@@ -1,0 +1,172 @@
+//! The `cluster` commands that work on the data directory of a stopped node: `set-addresses` and `recover`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use cli_common::input::{passphrase, values};
+use cli_common::output::fields::NodeName;
+use cli_common::output::{Show, Table};
+use cli_common::process::private_memory;
+use cli_common::{Context, Exit, Failure};
+use serde::Serialize;
+use server::config::{Config, SealKind, SealSettings, Settings};
+use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
+use types::{Generation, NodeId};
+
+use crate::shared::backups::{ReviewView, backup_failure, run_blocking, warn_about_journals};
+
+/// Arguments of `cluster set-addresses`.
+#[derive(Args, Debug)]
+pub(crate) struct SetAddressesArgs {
+    #[command(flatten)]
+    node: StoppedNodeArgs,
+    /// New peer address of a node, for example node-2=10.0.1.2:7444; repeat for each node
+    #[arg(long, value_name = "NODE=HOST:PORT", required = true, value_parser = parse_node_address)]
+    peer: Vec<(NodeId, String)>,
+}
+
+/// Arguments of `cluster recover`.
+#[derive(Args, Debug)]
+pub(crate) struct RecoverArgs {
+    #[command(flatten)]
+    node: StoppedNodeArgs,
+    /// File (mode 0600) with the node's seal passphrase
+    #[arg(long, value_name = "FILE")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// File (mode 0600) with one share of the node's Shamir seal; repeat for each share
+    #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
+    share_file: Vec<PathBuf>,
+    /// Revocation journal of a lost node, to be replayed; may be repeated. If the cluster key was replaced after this
+    /// node last ran, also pass the new one as `--cluster-key`
+    #[arg(long, value_name = "FILE")]
+    journal: Vec<PathBuf>,
+    /// Do not quarantine the namespaces. Use this only if this node was in contact with the other nodes until they were
+    /// lost: otherwise it may not know that a key was disabled or an operator revoked
+    #[arg(long)]
+    no_quarantine: bool,
+    /// Treat the lost nodes as compromised: taint the old authorities, so that the SVIDs they signed are replaced
+    /// instead of trusted until they expire, and start a recovery that replaces the cluster's secrets
+    #[arg(long)]
+    compromised: bool,
+    /// Accept this machine's clock even if it is behind the node's log or far ahead of it
+    #[arg(long)]
+    trust_clock: bool,
+    /// The latest generation of the cluster, if it was restored or recovered elsewhere since this node last ran
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    latest_generation: u64,
+}
+
+/// Options that locate a stopped node's data directory.
+#[derive(Args, Debug)]
+struct StoppedNodeArgs {
+    /// The node's configuration file (TOML)
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The node's data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct AddressView {
+    node: NodeName,
+    peer_address: String,
+}
+
+#[derive(Serialize)]
+struct RecoveredView {
+    generation: u64,
+    node: NodeName,
+    cluster_time: String,
+    #[serde(flatten)]
+    review: ReviewView,
+    revocations_replayed: u64,
+}
+
+/// Runs `cluster set-addresses`.
+pub(crate) fn set_addresses(args: SetAddressesArgs, context: &Context) -> Result<(), Failure> {
+    let config = args.node.load(None)?;
+    let addresses = server::set_peer_addresses(&config.data_dir, &args.peer)
+        .map_err(|refusal| Failure::new(Exit::from_reason(refusal.reason), refusal.message))?;
+    let rows = addresses.into_iter().map(|(node, peer_address)| AddressView { node: NodeName(node.0), peer_address });
+    context.print_list(rows.collect(), address_table)
+}
+
+/// Runs `cluster recover`.
+pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
+    private_memory::protect()?;
+    let shares = args.share_file.iter().map(|file| passphrase::from_file(file));
+    let options = RecoverOptions {
+        shares: shares.collect::<Result<_, _>>().map_err(|reason| Failure::new(Exit::Denied, reason))?,
+        config: args.node.load(args.seal_passphrase_file)?,
+        journals: args.journal,
+        cluster_key: context.cluster_key().filter(|_| context.is_explicit("cluster-key")),
+        up_to_date: args.no_quarantine,
+        trusts_clock: args.trust_clock,
+        compromised: args.compromised,
+        latest_generation: Generation::try_from(args.latest_generation)
+            .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
+    };
+    let RecoverOutcome { node, generation, as_of, quarantined, review, reconciliation } =
+        run_blocking(move || server::quorum_recovery::recover(options).map_err(backup_failure)).await?;
+    warn_about_journals(&reconciliation);
+    context.print(&RecoveredView {
+        generation: generation.get(),
+        node: NodeName(node.0),
+        cluster_time: as_of.to_rfc3339(),
+        review: ReviewView::new(quarantined, &review, reconciliation.quarantine.is_none()),
+        revocations_replayed: reconciliation.applied,
+    })
+}
+
+impl StoppedNodeArgs {
+    fn load(self, passphrase_file: Option<PathBuf>) -> Result<Config, Failure> {
+        let kind = passphrase_file.as_ref().map(|_| SealKind::Passphrase);
+        let seal = SealSettings { kind, passphrase_file, ..SealSettings::default() };
+        let flags = Settings { data_dir: self.data_dir, seal, ..Settings::default() };
+        Config::load(self.config.as_deref(), flags).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+    }
+}
+
+fn address_table(addresses: &[AddressView]) -> Table {
+    Table::of(["NODE", "PEER ADDRESS"], addresses, |address| [address.node.to_string(), address.peer_address.clone()])
+}
+
+impl Show for RecoveredView {
+    fn text(&self) -> String {
+        let Self { generation, node, cluster_time, review, .. } = self;
+        let text = format!(
+            "recovered the cluster as of {cluster_time}: generation {generation}, with {node} as its only node\n\
+             next: start and unseal this node as usual, then join new nodes with `chancery cluster token create --for node`\n\
+             never start the other old nodes again"
+        );
+        format!("{text}\n{}", review.lines().join("\n"))
+    }
+}
+
+fn parse_node_address(text: &str) -> Result<(NodeId, String), String> {
+    let (node, address) = text.split_once('=').ok_or("expected NODE=HOST:PORT, for example node-2=10.0.1.2:7444")?;
+    Ok((values::parse_node_id(node)?, address.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use server::backup::{PendingReview, QuarantineReason};
+
+    use super::*;
+
+    #[test]
+    fn recovery_reports_quarantine_reason() {
+        let reason = QuarantineReason::JournalCorrupt;
+        let review = PendingReview { quarantine_reason: Some(reason), ..PendingReview::default() };
+        let view = RecoveredView {
+            generation: 2,
+            node: NodeName(1_000),
+            cluster_time: String::new(),
+            review: ReviewView::new(1, &review, false),
+            revocations_replayed: 0,
+        };
+        assert!(view.text().contains(reason.as_str()), "{}", view.text());
+        assert_eq!(serde_json::json!(view)["quarantine_reason"], reason.as_str());
+    }
+}

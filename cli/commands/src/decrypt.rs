@@ -7,12 +7,12 @@ use chancery_client::proto::kms::v1::{AsymmetricDecryptRequest, DecryptRequest};
 use clap::Args;
 use cli_common::input::values::{format_size, key_display_name, namespace_of, short_name};
 use cli_common::output::progress::Progress;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::Reason;
 use zeroize::Zeroizing;
 
 use crate::shared::ciphertext::{Ciphertext, UNARY_BYTES_MAX, damaged, explain, is_bad_text, read_bytes_or_base64};
-use crate::shared::data_io::{CipherResultView, InlineData, IoArgs, open_file, stdout_or_buffer};
+use crate::shared::data_io::{Data, IoArgs, cipher_view, open_file, stdout_or_buffer};
 use crate::shared::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
 use crate::shared::keys::add_key_hints;
 use crate::shared::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
@@ -39,12 +39,13 @@ pub(crate) struct DecryptArgs {
 /// Decrypts a file or stdin. No output is written until the whole ciphertext has been authenticated.
 pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
     let recipient = args.recipient.load()?;
+    let decryptor = MessageDecryptor { recipient: &recipient, files: &args.files, context };
     if let (Some(key), Some(version)) = (&args.key, args.version) {
-        return decrypt_asymmetric(key, version, &recipient, &args.files, context).await;
+        return decryptor.decrypt_asymmetric(key, version).await;
     }
     let binding = args.binding.to_binding(context.namespace().clone())?;
     if let Some(key) = &args.key {
-        let result = decrypt_vault_text(key, binding, &recipient, &args.files, context).await;
+        let result = decryptor.decrypt_vault_text(key, binding).await;
         let hint = "check `--key`, and pass the same `--context` that was used to encrypt";
         return result.map_err(|failure| add_key_hints(failure, key).hint_for(Reason::InvalidCiphertext, hint));
     }
@@ -55,7 +56,7 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
     let unwritten = |failure: Failure| failure.append_for(Reason::InvalidCiphertext, "nothing was written");
     let header = input.header().map_err(unwritten)?;
     if matches!(recipient, Recipient::Other(_)) {
-        return decrypt_for_other(input, &header, binding, &recipient, &args.files, context).await;
+        return decryptor.decrypt_for_other(input, &header, binding).await;
     }
     let client = context.client().await?;
     let keys = match recipient {
@@ -79,8 +80,7 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
     };
     let DecryptSummary { key, version, bytes } = decrypted;
     let summary = format!("{} decrypted with {} v{version}", format_size(bytes), short_name(&key));
-    let data = args.files.inline_base64(context, &buffer).map(InlineData::Plaintext);
-    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, data, summary })
+    args.files.print_result(context, cipher_view(&key, version, bytes), Data::Plaintext(&buffer), &summary)
 }
 
 /// The error for Vault's text without `--key`.
@@ -88,122 +88,108 @@ pub(crate) const KEY_REQUIRED: &str = "a vault:vN: ciphertext does not identify 
 /// Maximum length of an RSA ciphertext, for a 4,096-bit modulus.
 const RSA_BYTES_MAX: usize = 512;
 
-/// Decrypts an RSA ciphertext that was encrypted to the public key of `version`.
-async fn decrypt_asymmetric(
-    key: &str,
-    version: u32,
-    recipient: &Recipient,
-    files: &IoArgs,
-    context: &Context,
-) -> Result<(), Failure> {
-    let name = context.key_or_alias_name(key)?;
-    let ciphertext = read_bytes_or_base64(files, RSA_BYTES_MAX).await?;
-    if vault_text::has_prefix(&ciphertext) {
-        return Err(Failure::new(Exit::Usage, "a vault:vN: ciphertext contains its version: remove `--version`"));
+/// Has a node decrypt a single message, and writes the response.
+struct MessageDecryptor<'a> {
+    recipient: &'a Recipient,
+    files: &'a IoArgs,
+    context: &'a Context,
+}
+
+impl MessageDecryptor<'_> {
+    /// Decrypts an RSA ciphertext that was encrypted to the public key of `version`.
+    async fn decrypt_asymmetric(&self, key: &str, version: u32) -> Result<(), Failure> {
+        let name = self.context.key_or_alias_name(key)?;
+        let ciphertext = read_bytes_or_base64(self.files, RSA_BYTES_MAX).await?;
+        if vault_text::has_prefix(&ciphertext) {
+            return Err(Failure::new(Exit::Usage, "a vault:vN: ciphertext contains its version: remove `--version`"));
+        }
+        let request = AsymmetricDecryptRequest {
+            name: name.clone(),
+            version,
+            ciphertext,
+            recipient_public_key: self.recipient.public_key(),
+            ..Default::default()
+        };
+        let response = self.context.client().await?.crypto().asymmetric_decrypt(request).await.map_err(|error| {
+            add_key_hints(Failure::from(error), key).hint_for(
+                Reason::InvalidCiphertext,
+                "encrypt with that version's public key, using RSA-OAEP with SHA-256, MGF1-SHA-256 and no label",
+            )
+        })?;
+        let output = self.recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
+        self.write_response(name, version, output.expose())
     }
-    let request = AsymmetricDecryptRequest {
-        name: name.clone(),
-        version,
-        ciphertext,
-        recipient_public_key: recipient.public_key(),
-        ..Default::default()
-    };
-    let response = context.client().await?.crypto().asymmetric_decrypt(request).await.map_err(|error| {
-        add_key_hints(Failure::from(error), key).hint_for(
-            Reason::InvalidCiphertext,
-            "encrypt with that version's public key, using RSA-OAEP with SHA-256, MGF1-SHA-256 and no label",
-        )
-    })?;
-    let output = recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
-    write_response(name, version, recipient, output.expose(), files, context)
-}
 
-/// Decrypts one `vault:vN:` text with `key`.
-async fn decrypt_vault_text(
-    key: &str,
-    binding: AssociatedData,
-    recipient: &Recipient,
-    files: &IoArgs,
-    context: &Context,
-) -> Result<(), Failure> {
-    let name = context.key_or_alias_name(key)?;
-    let text = Ciphertext::open(files).await?.read_up_to(vault_text::TEXT_BYTES_MAX, files.input.as_deref()).await?;
-    if !vault_text::has_prefix(&text) {
-        let message =
-            "the input is not a vault:vN: text: add `--version` for an RSA ciphertext, or else remove `--key`";
-        return Err(Failure::new(Exit::Usage, message));
+    /// Decrypts one `vault:vN:` text with `key`.
+    async fn decrypt_vault_text(&self, key: &str, binding: AssociatedData) -> Result<(), Failure> {
+        let name = self.context.key_or_alias_name(key)?;
+        let text = Ciphertext::open(self.files)
+            .await?
+            .read_up_to(vault_text::TEXT_BYTES_MAX, self.files.input.as_deref())
+            .await?;
+        if !vault_text::has_prefix(&text) {
+            let message =
+                "the input is not a vault:vN: text: add `--version` for an RSA ciphertext, or else remove `--key`";
+            return Err(Failure::new(Exit::Usage, message));
+        }
+        let ciphertext = vault_text::to_ciphertext(&text).ok_or_else(|| {
+            Failure::new(Exit::Invalid, "the input must be one ciphertext of the form vault:vN:BASE64")
+        })?;
+        let namespace = namespace_of(&name).unwrap_or_else(|| self.context.namespace().clone());
+        self.decrypt_on_node(name, ciphertext, AssociatedData { namespace, ..binding }).await
     }
-    let ciphertext = vault_text::to_ciphertext(&text)
-        .ok_or_else(|| Failure::new(Exit::Invalid, "the input must be one ciphertext of the form vault:vN:BASE64"))?;
-    let namespace = namespace_of(&name).unwrap_or_else(|| context.namespace().clone());
-    decrypt_on_node(name, ciphertext, AssociatedData { namespace, ..binding }, recipient, files, context).await
-}
 
-/// Has a node decrypt a ciphertext and encrypt the plaintext to a recipient whose private key is elsewhere.
-async fn decrypt_for_other(
-    input: Ciphertext,
-    header: &Header,
-    binding: AssociatedData,
-    recipient: &Recipient,
-    files: &IoArgs,
-    context: &Context,
-) -> Result<(), Failure> {
-    if header.kind != CiphertextKind::Unary {
-        let message = "`--recipient` works only for a single message, and the input is an envelope file or a stream";
-        return Err(Failure::new(Exit::Invalid, message)
-            .hint("the recipient can decrypt an envelope file with `chancery decrypt --recipient-key PRIVATE_KEY`"));
+    /// Has a node decrypt a ciphertext and encrypt the plaintext to a recipient whose private key is elsewhere.
+    async fn decrypt_for_other(
+        &self,
+        input: Ciphertext,
+        header: &Header,
+        binding: AssociatedData,
+    ) -> Result<(), Failure> {
+        if header.kind != CiphertextKind::Unary {
+            let message =
+                "`--recipient` works only for a single message, and the input is an envelope file or a stream";
+            return Err(Failure::new(Exit::Invalid, message).hint(
+                "the recipient can decrypt an envelope file with `chancery decrypt --recipient-key PRIVATE_KEY`",
+            ));
+        }
+        let ciphertext = input.read_up_to(UNARY_BYTES_MAX + 1, self.files.input.as_deref()).await?;
+        self.decrypt_on_node(String::new(), ciphertext, binding).await
     }
-    let ciphertext = input.read_up_to(UNARY_BYTES_MAX + 1, files.input.as_deref()).await?;
-    decrypt_on_node(String::new(), ciphertext, binding, recipient, files, context).await
-}
 
-/// Decrypts a single message. `name` is its key, or empty if the ciphertext identifies that.
-async fn decrypt_on_node(
-    name: String,
-    ciphertext: Vec<u8>,
-    binding: AssociatedData,
-    recipient: &Recipient,
-    files: &IoArgs,
-    context: &Context,
-) -> Result<(), Failure> {
-    let request = DecryptRequest {
-        parent: format!("namespaces/{}", binding.namespace),
-        name,
-        ciphertext,
-        context: EncryptionContextArgs::wire_context(&binding),
-        additional_authenticated_data: binding.aad,
-        recipient_public_key: recipient.public_key(),
-        ..Default::default()
-    };
-    let response = context.client().await?.crypto().decrypt(request).await;
-    let response = response.map_err(|error| Failure::from(error).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT))?;
-    let output = recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
-    write_response(response.key, response.version, recipient, output.expose(), files, context)
-}
+    /// Decrypts a single message. `name` is its key, or empty if the ciphertext identifies that.
+    async fn decrypt_on_node(&self, name: String, ciphertext: Vec<u8>, binding: AssociatedData) -> Result<(), Failure> {
+        let request = DecryptRequest {
+            parent: format!("namespaces/{}", binding.namespace),
+            name,
+            ciphertext,
+            context: EncryptionContextArgs::wire_context(&binding),
+            additional_authenticated_data: binding.aad,
+            recipient_public_key: self.recipient.public_key(),
+            ..Default::default()
+        };
+        let response = self.context.client().await?.crypto().decrypt(request).await;
+        let response = response.hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)?;
+        let output = self.recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
+        self.write_response(response.key, response.version, output.expose())
+    }
 
-/// Writes the plaintext of a single message, or its encryption to another recipient, and prints the result.
-fn write_response(
-    key: String,
-    version: u32,
-    recipient: &Recipient,
-    output: &[u8],
-    files: &IoArgs,
-    context: &Context,
-) -> Result<(), Failure> {
-    files.write(context, output)?;
-    let inline = files.inline_base64(context, output);
-    let (bytes, data, suffix) = match recipient {
-        Recipient::Other(_) => (
-            output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES),
-            inline.map(InlineData::CiphertextForRecipient),
-            ", and encrypted to the recipient",
-        ),
-        Recipient::None | Recipient::Own(_) => (output.len(), inline.map(InlineData::Plaintext), ""),
-    };
-    let plaintext_bytes = bytes as u64;
-    let summary =
-        format!("{} decrypted with {} v{version}{suffix}", format_size(plaintext_bytes), key_display_name(&key));
-    files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
+    /// Writes the plaintext of a single message, or its encryption to another recipient, and prints the result.
+    fn write_response(&self, key: String, version: u32, output: &[u8]) -> Result<(), Failure> {
+        self.files.write(self.context, output)?;
+        let (bytes, data, suffix) = match self.recipient {
+            Recipient::Other(_) => (
+                output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES),
+                Data::CiphertextForRecipient(output),
+                ", and encrypted to the recipient",
+            ),
+            Recipient::None | Recipient::Own(_) => (output.len(), Data::Plaintext(output), ""),
+        };
+        let plaintext_bytes = bytes as u64;
+        let summary =
+            format!("{} decrypted with {} v{version}{suffix}", format_size(plaintext_bytes), key_display_name(&key));
+        self.files.print_result(self.context, cipher_view(&key, version, plaintext_bytes), data, &summary)
+    }
 }
 
 /// Returns the ciphertext as a file that can be read twice. Text, stdin and pipes are copied to an unnamed temporary

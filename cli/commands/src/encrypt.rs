@@ -13,7 +13,7 @@ use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use zeroize::Zeroizing;
 
 use crate::shared::ciphertext::write_text;
-use crate::shared::data_io::{CipherResultView, InlineData, IoArgs, read_failure, stdout_or_buffer};
+use crate::shared::data_io::{Data, IoArgs, cipher_view, read_failure, stdout_or_buffer};
 use crate::shared::encryption_context::EncryptionContextArgs;
 use crate::shared::keys::{add_key_hints, explain_vault_format};
 use crate::shared::{armor, vault_text};
@@ -64,8 +64,7 @@ pub(crate) async fn run(mut args: EncryptArgs, context: &Context) -> Result<(), 
         explain_vault_format(add_key_hints(args.files.to_failure(error), &args.key), message)
     })?;
     let summary = format!("{} encrypted with v{version}", format_size(bytes));
-    let data = args.files.inline_base64(context, &buffer).map(InlineData::Ciphertext);
-    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, data, summary })
+    args.files.print_result(context, cipher_view(&key, version, bytes), Data::Ciphertext(&buffer), &summary)
 }
 
 /// Encrypts a single message. Unlike envelope encryption, this also works with a Vault key.
@@ -84,16 +83,22 @@ async fn encrypt_on_node(
         ..Default::default()
     };
     let response = context.client().await?.crypto().encrypt(request).await;
-    let EncryptResponse { mut ciphertext, version, .. } =
+    let EncryptResponse { ciphertext, version, .. } =
         response.map_err(|error| add_key_hints(Failure::from(error), &args.key))?;
-    let data = args.files.inline_base64(context, &ciphertext).map(InlineData::Ciphertext);
-    if vault_text::has_prefix(&ciphertext) {
-        ciphertext.push(b'\n');
+    let output = if vault_text::has_prefix(&ciphertext) {
+        [ciphertext.as_slice(), b"\n"].concat()
     } else if args.armor {
-        ciphertext = armor::encode(&ciphertext).into_bytes();
-    }
-    args.files.write(context, &ciphertext)?;
+        armor::encode(&ciphertext).into_bytes()
+    } else {
+        ciphertext.clone()
+    };
+    args.files.write(context, &output)?;
     let plaintext_bytes = plaintext.len() as u64;
     let summary = format!("{} encrypted with v{version}", format_size(plaintext_bytes));
-    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
+    args.files.print_result(
+        context,
+        cipher_view(&key, version, plaintext_bytes),
+        Data::Ciphertext(&ciphertext),
+        &summary,
+    )
 }

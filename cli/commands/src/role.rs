@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::fields::table_time;
-use cli_common::output::{Table, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{Labels, Millis, Principal, Reason, ResourceKind, Role, Scope};
 
 use crate::shared::budget::BudgetArg;
@@ -82,17 +82,15 @@ impl RoleArgs {
     }
 }
 
-fn binding_table(bindings: &[Binding]) -> Table {
-    Table::of(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES", "BUDGET"], bindings, |binding| {
-        [
-            binding.principal.clone(),
-            binding.role.clone(),
-            binding.scope.clone(),
-            table_time(binding.expire_time.as_ref()),
-            binding.budget.map_or_else(|| "-".to_owned(), |budget| BudgetArg::from_wire(Some(budget)).to_string()),
-        ]
-    })
-}
+const BINDING_COLUMNS: Columns<Binding> = &[
+    ("PRINCIPAL", |binding| binding.principal.clone()),
+    ("ROLE", |binding| binding.role.clone()),
+    ("SCOPE", |binding| binding.scope.clone()),
+    ("EXPIRES", |binding| table_time(binding.expire_time.as_ref())),
+    ("BUDGET", |binding| {
+        binding.budget.map_or_else(|| "-".to_owned(), |budget| BudgetArg::from_wire(Some(budget)).to_string())
+    }),
+];
 
 /// Runs a `role` subcommand.
 pub(crate) async fn run(command: RoleCommand, context: &Context) -> Result<(), Failure> {
@@ -144,7 +142,7 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
          --cluster-wide; no role was revoked in {}",
         binding.scope
     );
-    result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
+    result.hint_for(Reason::NotFound, hint)?;
     print_binding(context, "revoked", "from", binding)
 }
 
@@ -156,7 +154,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         None => Failure::from(error).or_hint_for(Reason::PermissionDenied, "chancery role list --namespace NAME"),
         Some(_) => Failure::from(error),
     })?;
-    context.print_messages(bindings, binding_table)
+    context.print_messages(bindings, BINDING_COLUMNS)
 }
 
 fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {

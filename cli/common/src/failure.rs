@@ -63,16 +63,18 @@ impl Failure {
         Self::new(exit, format!("cannot write the output: {error}"))
     }
 
-    /// Builds an update mask from the paths of the changed fields.
+    /// Builds an update mask from the path of each field and whether it changes.
     ///
     /// # Errors
-    /// Returns a usage error if `paths` is empty, which means that no option was given.
-    pub fn require_update_mask(paths: Vec<String>, command: &str) -> Result<FieldMask, Self> {
-        if paths.is_empty() {
-            let text = "nothing to update: pass at least one option";
-            return Err(Self::new(Exit::Usage, text).hint(format!("chancery {command} --help")));
-        }
-        Ok(FieldMask { paths })
+    /// Returns a usage error if no field changes, which means that no option was given.
+    pub fn require_update_mask(fields: &[(&str, bool)], command: &str) -> Result<FieldMask, Self> {
+        let paths: Vec<_> = fields.iter().filter(|(_, changes)| *changes).map(|(path, _)| (*path).to_owned()).collect();
+        if paths.is_empty() { Err(Self::nothing_to_update(command)) } else { Ok(FieldMask { paths }) }
+    }
+
+    /// Creates the usage error of an `update` command that was given no option.
+    pub fn nothing_to_update(command: &str) -> Self {
+        Self::new(Exit::Usage, "nothing to update: pass at least one option").hint(format!("chancery {command} --help"))
     }
 
     /// Sets the hint, replacing any existing one.
@@ -152,6 +154,18 @@ impl Failure {
     #[must_use]
     pub fn exit(&self) -> Exit {
         self.exit
+    }
+}
+
+/// Adds a hint to the error of a call.
+pub trait ResultExt<T> {
+    /// Converts the error to a failure, and sets the hint if it is a refusal with the given reason.
+    fn hint_for(self, reason: Reason, hint: impl Into<String>) -> Result<T, Failure>;
+}
+
+impl<T, E: Into<Failure>> ResultExt<T> for Result<T, E> {
+    fn hint_for(self, reason: Reason, hint: impl Into<String>) -> Result<T, Failure> {
+        self.map_err(|error| Into::<Failure>::into(error).hint_for(reason, hint))
     }
 }
 

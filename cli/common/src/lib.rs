@@ -14,8 +14,9 @@
 //! | `admin_socket`, `enrollment`, `lists` | Calls that commands in several crates make |
 //! | `apply` | Applies manifests and SPIRE's entries |
 //!
-//! To print an API message, list it in `output::api_json` and write a function for its text or table. Write a view
-//! struct only if the output adds to a message or hides a part of it.
+//! To print an API message, list it in `output::api_json` and write a function for its text, or its table's columns.
+//! Print other results with `Context::print_as` and `json!`. Write a view struct only for a result that adds fields to
+//! a message, or that is built in several steps.
 
 pub mod admin_socket;
 pub mod apply;
@@ -32,7 +33,7 @@ use std::pin::Pin;
 
 pub use crate::context::Context;
 pub use crate::exit::Exit;
-pub use crate::failure::Failure;
+pub use crate::failure::{Failure, ResultExt};
 
 /// A running command. An `async fn` is compiled in the crate that polls it, so a crate boxes its commands to compile
 /// them itself, in parallel with the others.

@@ -6,7 +6,7 @@ use chancery_client::proto::ca::v1::{Entry, ListEntriesRequest, ListRelationship
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, ListNamespacesRequest, Namespace};
 use types::{NamespaceName, Reason};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, ResultExt as _};
 use crate::input::pagination::{FilterArgs, fetch_all};
 
 /// Fetches the `selected` namespace, or else all.
@@ -14,9 +14,9 @@ pub async fn fetch_namespaces(client: &Client, selected: Option<&NamespaceName>)
     let api = client.namespaces();
     Ok(match selected {
         Some(name) => vec![api.get(GetNamespaceRequest { name: format!("namespaces/{name}") }).await?],
-        None => fetch_all(ListNamespacesRequest::default(), &api).await.map_err(|error| {
-            Failure::from(error).hint_for(Reason::PermissionDenied, "import one namespace with `--namespace NAME`")
-        })?,
+        None => fetch_all(ListNamespacesRequest::default(), &api)
+            .await
+            .hint_for(Reason::PermissionDenied, "import one namespace with `--namespace NAME`")?,
     })
 }
 

@@ -11,8 +11,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status};
-use cli_common::output::{Table, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use transport::pki_file::PkiFile;
 use types::{AttestorName, NamespaceName, Reason};
 
@@ -66,26 +66,24 @@ pub(crate) struct SetArgs {
     allowed_namespaces: Vec<NamespaceName>,
 }
 
-fn attestor_table(attestors: &[Attestor]) -> Table {
-    Table::of(["NAME", "TRUST SOURCE", "AGENT", "NAMESPACES", "CONDITIONS", "STATUS"], attestors, |attestor| {
-        let namespaces: Vec<_> = attestor.allowed_namespaces.iter().map(|name| short_name(name)).collect();
-        let trust_source = match &attestor.trust_source {
-            Some(TrustSource::Issuer(source)) => source.issuer.clone(),
-            Some(TrustSource::Kubernetes(_)) => "Kubernetes TokenReview".to_owned(),
-            Some(TrustSource::Aws(_)) => "AWS instance identity".to_owned(),
-            Some(TrustSource::Roots(roots)) => format!("{} root CAs", roots.certificates.len()),
-            None => "-".to_owned(),
-        };
-        [
-            short_name(&attestor.name).to_owned(),
-            trust_source,
-            attestor.agent_id.clone(),
-            namespaces.join(" "),
-            attestor.conditions.join(" "),
-            fetch_status(&enum_name(attestor.status().as_str_name(), "ATTESTOR_STATUS_"), &attestor.fetch_error),
-        ]
-    })
-}
+const ATTESTOR_COLUMNS: Columns<Attestor> = &[
+    ("NAME", |attestor| short_name(&attestor.name).to_owned()),
+    ("TRUST SOURCE", |attestor| match &attestor.trust_source {
+        Some(TrustSource::Issuer(source)) => source.issuer.clone(),
+        Some(TrustSource::Kubernetes(_)) => "Kubernetes TokenReview".to_owned(),
+        Some(TrustSource::Aws(_)) => "AWS instance identity".to_owned(),
+        Some(TrustSource::Roots(roots)) => format!("{} root CAs", roots.certificates.len()),
+        None => "-".to_owned(),
+    }),
+    ("AGENT", |attestor| attestor.agent_id.clone()),
+    ("NAMESPACES", |attestor| {
+        attestor.allowed_namespaces.iter().map(|name| short_name(name)).collect::<Vec<_>>().join(" ")
+    }),
+    ("CONDITIONS", |attestor| attestor.conditions.join(" ")),
+    ("STATUS", |attestor| {
+        fetch_status(&enum_name(attestor.status().as_str_name(), "ATTESTOR_STATUS_"), &attestor.fetch_error)
+    }),
+];
 
 pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(), Failure> {
     let agents = context.client().await?.agents();
@@ -93,14 +91,13 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
         AttestorCommand::Set(args) => set(args, context).await,
         AttestorCommand::List(args) => {
             let request = ListAttestorsRequest { filter: args.filter, ..Default::default() };
-            context.print_messages(fetch_all(request, &agents).await?, attestor_table)
+            context.print_messages(fetch_all(request, &agents).await?, ATTESTOR_COLUMNS)
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");
             let request =
                 DeleteAttestorRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
-            let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
-            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent attestor list"))?;
+            agents.delete_attestor(request).await.hint_for(Reason::NotFound, "chancery agent attestor list")?;
             context.print_removed(&name, &format!("deleted {name}"))
         }
     }

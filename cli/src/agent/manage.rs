@@ -4,9 +4,9 @@ use chancery_client::proto::ca::v1::{Agent, DeleteAgentRequest, ListAgentsReques
 use clap::Subcommand;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{from_wire_time, now, short_name};
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{or_dash, table_date};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, ResultExt as _};
 use types::limits::POSTURE_AGE_MAX;
 use types::{Millis, Reason};
 
@@ -36,14 +36,13 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
     match command {
         ManageCommand::List(args) => {
             let request = ListAgentsRequest { filter: args.filter, ..Default::default() };
-            context.print_messages(fetch_all(request, &agents).await?, agent_table)
+            context.print_messages(fetch_all(request, &agents).await?, AGENT_COLUMNS)
         }
         ManageCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;
             let request =
                 DeleteAgentRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
-            let deleted = agents.delete(request).await.map_err(Failure::from);
-            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent list"))?;
+            agents.delete(request).await.hint_for(Reason::NotFound, "chancery agent list")?;
             context.print_removed(&name, &format!("evicted {name}"))
         }
         ManageCommand::Ban { agent } => {
@@ -53,24 +52,23 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
                 ..Default::default()
             };
             let revoked = agents.revoke(request).await;
-            let revoked =
-                revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery agent list"))?;
+            let revoked = revoked.hint_for(Reason::NotFound, "chancery agent list")?;
             context.print_message_as(&revoked, &format!("banned {}", revoked.name))
         }
     }
 }
 
-fn agent_table(agents: &[Agent]) -> Table {
-    Table::of(["NAME", "STATE", "EXPIRES", "KEY SHA-256", "POSTURE (SELF-REPORTED)"], agents, |agent| {
-        let state = match (agent.banned, agent.revoked) {
-            (true, _) => "banned",
-            (false, true) => "evicted",
-            (false, false) => "enrolled",
-        };
-        let (name, expires) = (short_name(&agent.name).to_owned(), table_date(agent.expire_time.as_ref()));
-        [name, state.to_owned(), expires, agent.spki_sha256.clone(), posture_summary(agent)]
-    })
-}
+const AGENT_COLUMNS: Columns<Agent> = &[
+    ("NAME", |agent| short_name(&agent.name).to_owned()),
+    ("STATE", |agent| match (agent.banned, agent.revoked) {
+        (true, _) => "banned".to_owned(),
+        (false, true) => "evicted".to_owned(),
+        (false, false) => "enrolled".to_owned(),
+    }),
+    ("EXPIRES", |agent| table_date(agent.expire_time.as_ref())),
+    ("KEY SHA-256", |agent| agent.spki_sha256.clone()),
+    ("POSTURE (SELF-REPORTED)", posture_summary),
+];
 
 fn posture_summary(agent: &Agent) -> String {
     let (Some(posture), Some(time)) = (&agent.posture, &agent.posture_time) else { return "-".to_owned() };

@@ -8,12 +8,11 @@ use clap::{Args, Subcommand};
 use cli_common::context::all_nodes::{Nodes, ReachedNode};
 use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use cli_common::input::values::now;
-use cli_common::output::Show;
 use cli_common::output::progress::Progress;
 use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use crypto::recipients::Identity;
-use serde::Serialize;
+use serde_json::json;
 use server::backup;
 use tokio::io::AsyncReadExt as _;
 use transport::private_file;
@@ -21,7 +20,7 @@ use types::Time;
 
 use super::restore::RestoreArgs;
 use super::signer::SignerArgs;
-use super::views::{BackupView, ListView, VerifiedView};
+use super::views::{ListView, print_created, print_verified};
 use crate::shared::backups::{backup_failure, run_blocking, write_key};
 
 /// Subcommands of `backup` that act on backups and their key.
@@ -83,18 +82,6 @@ pub(crate) struct DecryptionArgs {
     backup_key: Option<PathBuf>,
 }
 
-#[derive(Serialize)]
-struct KeygenView {
-    recipient: String,
-    key_file: PathBuf,
-}
-
-impl Show for KeygenView {
-    fn text(&self) -> String {
-        format!("{}\nbackup key → {} (0600): store it outside the cluster", self.recipient, self.key_file.display())
-    }
-}
-
 /// Runs one of these subcommands.
 pub(crate) async fn run(command: FileCommand, context: &Context) -> Result<(), Failure> {
     match command {
@@ -108,7 +95,9 @@ pub(crate) async fn run(command: FileCommand, context: &Context) -> Result<(), F
 }
 
 fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
-    context.print(&KeygenView { recipient: write_key(out)?, key_file: out.to_owned() })
+    let (recipient, file) = (write_key(out)?, out.display().to_string());
+    let text = format!("{recipient}\nbackup key → {file} (0600): store it outside the cluster");
+    context.print_as(&json!({ "recipient": recipient, "key_file": file }), &text)
 }
 
 /// Downloads a backup to a temporary file next to `out`, checks it, and then renames it to `out`.
@@ -137,7 +126,7 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     .await?;
     file.persist(out).map_err(|error| failed(error.error))?;
     std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
-    context.print(&BackupView::new(out, &inspected))
+    print_created(out, &inspected, context)
 }
 
 async fn list(context: &Context) -> Result<(), Failure> {
@@ -184,18 +173,17 @@ async fn verify(
     let bytes = std::fs::metadata(&path).map(|metadata| metadata.len());
     let progress = Progress::new(bytes.ok());
     let identities = decryption.identities().await?;
-    let view = run_blocking(move || {
-        let mut on_progress = |bytes| progress.set(bytes);
-        let Some(identities) = identities else {
-            let inspected = backup::inspect(&path, &mut on_progress).map_err(backup_failure)?;
-            inspected.check_pinned(&pinned).map_err(backup_failure)?;
-            return Ok(VerifiedView::from_inspected(&inspected, !pinned.is_empty()));
-        };
-        let verified = backup::verify(&path, &identities, &pinned, &mut on_progress).map_err(backup_failure)?;
-        Ok(VerifiedView::from_verified(&verified, !pinned.is_empty()))
-    })
-    .await?;
-    context.print(&view)
+    let is_pinned = !pinned.is_empty();
+    let mut on_progress = move |bytes| progress.set(bytes);
+    let Some(identities) = identities else {
+        let inspect = move || backup::inspect(&path, &mut on_progress).map_err(backup_failure);
+        let inspected = run_blocking(inspect).await?;
+        inspected.check_pinned(&pinned).map_err(backup_failure)?;
+        return print_verified(&inspected, None, is_pinned, context);
+    };
+    let verify = move || backup::verify(&path, &identities, &pinned, &mut on_progress).map_err(backup_failure);
+    let verified = run_blocking(verify).await?;
+    print_verified(&verified.inspected, Some(&verified), is_pinned, context)
 }
 
 impl DecryptionArgs {

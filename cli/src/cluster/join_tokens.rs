@@ -7,11 +7,11 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
+use cli_common::input::values::{parse_duration, parse_node_id, to_wire_duration};
 use cli_common::output::fields::{NodeName, or_dash, rfc3339, table_time};
-use cli_common::output::{Show, Table};
-use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use cli_common::output::{Columns, with_fields};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
+use serde_json::json;
 use transport::private_file;
 use types::{AgentName, Millis, NamespaceName, NodeId, Reason};
 use zeroize::Zeroizing;
@@ -75,30 +75,6 @@ pub(crate) enum TokenKind {
     Agent,
 }
 
-#[derive(Serialize)]
-struct TokenView {
-    name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<String>,
-    expire_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    written_to: Option<PathBuf>,
-    #[serde(skip)]
-    expires: String,
-}
-
-impl Show for TokenView {
-    fn text(&self) -> String {
-        match (&self.token, &self.written_to) {
-            (_, Some(path)) => {
-                format!("join token → {} (0600), valid for one use until {}", path.display(), self.expires)
-            }
-            (Some(token), None) => token.clone(),
-            (None, None) => "the join token can be created".to_owned(),
-        }
-    }
-}
-
 /// Runs a `cluster token` subcommand.
 pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
     match command {
@@ -106,14 +82,14 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
         TokenCommand::List(FilterArgs { filter }) => {
             let cluster = context.client().await?.cluster();
             let request = ListJoinTokensRequest { filter, ..Default::default() };
-            context.print_messages(fetch_all(request, &cluster).await?, token_table)
+            context.print_messages(fetch_all(request, &cluster).await?, TOKEN_COLUMNS)
         }
         TokenCommand::Revoke { id } => {
             let name = format!("tokens/{}", id.strip_prefix("tokens/").unwrap_or(&id));
             let request =
                 RevokeJoinTokenRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
             let revoked = context.client().await?.cluster().revoke_join_token(request).await;
-            revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster token list"))?;
+            revoked.hint_for(Reason::NotFound, "chancery cluster token list")?;
             context.print_removed(&name, &format!("revoked {name}"))
         }
     }
@@ -155,29 +131,25 @@ async fn create_token(request: CreateJoinTokenRequest, out: Option<PathBuf>, con
     let request = CreateJoinTokenRequest { validate_only: context.dry_run(), ..request };
     let response = context.client().await?.cluster().create_join_token(request).await?;
     let token = Zeroizing::new(response.token);
-    let out = out.filter(|_| !context.dry_run());
-    if let Some(path) = &out {
-        private_file::write(path, format!("{}\n", token.as_str()).as_bytes())?;
+    let expire_time = response.expire_time.as_ref();
+    let view = json!({ "name": response.name, "expire_time": rfc3339(expire_time) });
+    if context.dry_run() {
+        return context.print_as(&view, "the join token can be created");
     }
-    context.print(&TokenView {
-        name: response.name,
-        token: (out.is_none() && !context.dry_run()).then(|| token.as_str().to_owned()),
-        expire_time: rfc3339(response.expire_time.as_ref()),
-        written_to: out,
-        expires: response.expire_time.as_ref().map(|time| format_minute(from_wire_time(time))).unwrap_or_default(),
-    })
+    let Some(path) = out else {
+        return context.print_as(&with_fields(view, json!({ "token": token.as_str() })), &token);
+    };
+    private_file::write(&path, format!("{}\n", token.as_str()).as_bytes())?;
+    let file = path.display().to_string();
+    let text = format!("join token → {file} (0600), valid for one use until {}", table_time(expire_time));
+    context.print_as(&with_fields(view, json!({ "written_to": file })), &text)
 }
 
-fn token_table(tokens: &[JoinToken]) -> Table {
-    Table::of(["ID", "KIND", "AGENT", "REPLACES", "CREATOR", "EXPIRES"], tokens, |token| {
-        let id = token.name.strip_prefix("tokens/").unwrap_or(&token.name).to_owned();
-        [
-            id,
-            token.kind.clone(),
-            or_dash(&token.agent),
-            NodeName(token.replaces).to_string(),
-            token.creator.clone(),
-            table_time(token.expire_time.as_ref()),
-        ]
-    })
-}
+const TOKEN_COLUMNS: Columns<JoinToken> = &[
+    ("ID", |token| token.name.strip_prefix("tokens/").unwrap_or(&token.name).to_owned()),
+    ("KIND", |token| token.kind.clone()),
+    ("AGENT", |token| or_dash(&token.agent)),
+    ("REPLACES", |token| NodeName(token.replaces).to_string()),
+    ("CREATOR", |token| token.creator.clone()),
+    ("EXPIRES", |token| table_time(token.expire_time.as_ref())),
+];

@@ -4,7 +4,7 @@ use chancery_client::proto::cluster::v1::{ClusterLimits, GetStatusRequest, Limit
 use clap::{Args, Subcommand};
 use cli_common::input::usage_limits::parse_mib;
 use cli_common::output::Table;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Failure};
 
 /// Subcommands of `cluster limits`.
 #[derive(Subcommand, Debug)]
@@ -42,9 +42,7 @@ pub(crate) struct SetArgs {
 pub(crate) async fn run(command: LimitsCommand, context: &Context) -> Result<(), Failure> {
     let cluster = context.client().await?.cluster();
     let limits = match command {
-        LimitsCommand::Show => cluster.status(GetStatusRequest {}).await?.limits.ok_or_else(|| {
-            Failure::new(Exit::Unavailable, "the node's build does not report its limits").hint("upgrade the node")
-        })?,
+        LimitsCommand::Show => cluster.status(GetStatusRequest {}).await?.limits.unwrap_or_default(),
         LimitsCommand::Set(SetArgs { max_agents, max_entries, max_bindings, max_namespace_bindings, max_memory }) => {
             let request = SetLimitsRequest {
                 max_agents,

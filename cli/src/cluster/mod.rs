@@ -12,10 +12,9 @@ pub(crate) mod settings;
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 use clap::Subcommand;
 use cli_common::input::values::{from_wire_time, now, parse_node_id};
-use cli_common::output::fields::{NodeName, or_dash, rfc3339};
-use cli_common::output::{Show, Table, printable};
+use cli_common::output::fields::{NodeName, enum_name, format_nodes, or_dash, rfc3339};
+use cli_common::output::{Columns, Table, counted};
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
 use types::NodeId;
 
 /// Subcommands of `cluster`.
@@ -110,63 +109,13 @@ pub(crate) enum ClusterCommand {
     Mount(mount::MountCommand),
 }
 
-#[derive(Serialize)]
-struct StatusView {
-    cluster_id: String,
-    trust_domain: String,
-    leader: NodeName,
-    term: u64,
-    responding_node: NodeName,
-    commit_index: u64,
-    cluster_time: Option<String>,
-    failures_tolerated: u32,
-    state_version: u32,
-    state_version_supported: u32,
-    #[serde(flatten)]
-    settings: settings::SettingsView,
-    nodes: Vec<NodeView>,
-}
-
-#[derive(Serialize)]
-struct NodeView {
-    node: NodeName,
-    role: &'static str,
-    healthy: bool,
-    unhealthy_reason: Option<String>,
-    reachable: bool,
-    sealed: bool,
-    draining: bool,
-    voter: bool,
-    voting: bool,
-    replaces: NodeName,
-    applied_index: u64,
-    lag: u64,
-    authority_state: String,
-    authority_expire_time: Option<String>,
-    api_address: String,
-    peer_address: String,
-    spki_sha256: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    journal: Option<JournalStatusView>,
-    #[serde(skip)]
-    authority: String,
-}
-
-#[derive(Serialize)]
-struct JournalStatusView {
-    index: u64,
-    failure_start_time: Option<String>,
-    failure_reason: Option<String>,
-}
-
 /// Runs a `cluster` subcommand.
 pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status => {
-            let response = context.client().await?.cluster().status(GetStatusRequest {}).await?;
-            let status = StatusView::from(response);
-            context.print(&status)?;
-            status.check_healthy()
+            let status = context.client().await?.cluster().status(GetStatusRequest {}).await?;
+            context.print_message(&status, status_text)?;
+            check_healthy(&status)
         }
         ClusterCommand::Token(command) => join_tokens::run(command, context).await,
         ClusterCommand::Replace(args) => join_tokens::replace(args, context).await,
@@ -188,146 +137,75 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
     }
 }
 
-impl From<ClusterStatus> for StatusView {
-    fn from(wire: ClusterStatus) -> Self {
-        Self {
-            settings: settings::SettingsView::from_status(&wire),
-            cluster_id: wire.cluster_id,
-            trust_domain: wire.trust_domain,
-            leader: NodeName(wire.leader),
-            term: wire.term,
-            responding_node: NodeName(wire.responding_node),
-            commit_index: wire.commit_index,
-            cluster_time: rfc3339(wire.cluster_time.as_ref()),
-            failures_tolerated: wire.failures_tolerated,
-            state_version: wire.state_version,
-            state_version_supported: wire.state_version_supported,
-            nodes: wire.nodes.into_iter().map(NodeView::from).collect(),
-        }
+/// Fails unless every node is healthy and the cluster has a leader.
+fn check_healthy(status: &ClusterStatus) -> Result<(), Failure> {
+    let unhealthy: Vec<u64> = status.nodes.iter().filter(|node| !node.healthy).map(|node| node.node).collect();
+    if !unhealthy.is_empty() {
+        let failure = Failure::new(Exit::Unavailable, format!("unhealthy nodes: {}", format_nodes(&unhealthy)));
+        let voters = || status.nodes.iter().filter(|node| node.voting);
+        let has_quorum = voters().filter(|node| node.reachable).count() * 2 > voters().count();
+        let hint = "start the missing nodes; if a majority is permanently lost, see `chancery cluster recover --help`";
+        return Err(if has_quorum { failure } else { failure.hint(hint) });
     }
+    if status.leader == 0 {
+        return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("repeat the command"));
+    }
+    Ok(())
 }
 
-impl From<NodeStatus> for NodeView {
-    fn from(wire: NodeStatus) -> Self {
-        let role = match wire.role() {
-            NodeRole::Leader => "leader",
-            NodeRole::Follower => "follower",
-            NodeRole::Learner => "learner",
-            NodeRole::Candidate => "candidate",
-            NodeRole::Leaving => "leaving",
-            NodeRole::Unspecified => "unknown",
-        };
-        let remaining = wire.authority_expire_time.as_ref().map(|end| from_wire_time(end).since(now()));
-        let authority = match remaining {
-            Some(remaining) if !wire.authority_state.is_empty() => {
-                format!("{}, {}h left", wire.authority_state, remaining.0 / 3_600_000)
-            }
-            _ => or_dash(&wire.authority_state),
-        };
-        Self {
-            node: NodeName(wire.node),
-            role,
-            healthy: wire.healthy,
-            unhealthy_reason: (!wire.healthy).then_some(wire.unhealthy_reason),
-            reachable: wire.reachable,
-            sealed: wire.sealed,
-            draining: wire.draining,
-            voter: wire.voter,
-            voting: wire.voting,
-            replaces: NodeName(wire.replaces),
-            applied_index: wire.applied_index,
-            lag: wire.lag,
-            authority_expire_time: rfc3339(wire.authority_expire_time.as_ref()),
-            authority_state: wire.authority_state,
-            api_address: wire.api_address,
-            peer_address: wire.peer_address,
-            spki_sha256: wire.spki_sha256,
-            journal: wire.journal.map(|journal| JournalStatusView {
-                index: journal.index,
-                failure_start_time: rfc3339(journal.failure_start_time.as_ref()),
-                failure_reason: Some(journal.failure_reason).filter(|reason| !reason.is_empty()),
-            }),
-            authority,
+const NODE_COLUMNS: Columns<NodeStatus> = &[
+    ("NODE", |node| NodeName(node.node).to_string()),
+    ("ROLE", |node| match node.role() {
+        NodeRole::Unspecified => "unknown".to_owned(),
+        role => enum_name(role.as_str_name(), "NODE_ROLE_"),
+    }),
+    ("APPLIED", |node| if node.reachable { node.applied_index.to_string() } else { "-".to_owned() }),
+    ("LAG", |node| if node.reachable { node.lag.to_string() } else { "-".to_owned() }),
+    ("STATE", |node| match (node.reachable, node.sealed) {
+        (false, _) => "unreachable".to_owned(),
+        (true, true) => "sealed".to_owned(),
+        (true, false) if node.draining => "draining".to_owned(),
+        (true, false) => "unsealed".to_owned(),
+    }),
+    ("AUTHORITY", |node| match &node.authority_expire_time {
+        Some(end) if !node.authority_state.is_empty() => {
+            format!("{}, {}h left", node.authority_state, from_wire_time(end).since(now()).0 / 3_600_000)
         }
+        _ => or_dash(&node.authority_state),
+    }),
+    (
+        "HEALTH",
+        |node| if node.healthy { "healthy".to_owned() } else { format!("unhealthy: {}", node.unhealthy_reason) },
+    ),
+];
+
+fn status_text(status: &ClusterStatus) -> String {
+    let table = Table::of(NODE_COLUMNS, &status.nodes).text();
+    let voters = || status.nodes.iter().filter(|node| node.voting);
+    let (total, up) = (voters().count(), voters().filter(|node| node.reachable && !node.sealed).count());
+    let needed = total / 2 + 1;
+    if up < needed {
+        return format!("{table}\nno quorum: {up} of {total} voters up, {needed} needed");
     }
+    let tolerance = match (status.leader, status.failures_tolerated) {
+        (0, _) => "no leader, so writes are unavailable".to_owned(),
+        (_, 0) => "cannot survive a node failure".to_owned(),
+        (_, count) => format!("survives {}", counted(count.into(), "failure")),
+    };
+    let healthy = status.nodes.iter().filter(|node| node.healthy).count();
+    let mut lines = vec![table, format!("{healthy} of {} healthy: {tolerance}", status.nodes.len())];
+    lines.extend(status.nodes.iter().filter_map(|node| journal_warning(node, status.leader)));
+    lines.extend(settings::warnings(status));
+    lines.join("\n")
 }
 
-impl StatusView {
-    /// Fails unless every node is healthy and the cluster has a leader.
-    fn check_healthy(&self) -> Result<(), Failure> {
-        let unhealthy = self.nodes.iter().filter(|node| !node.healthy);
-        let unhealthy: Vec<String> = unhealthy.map(|node| node.node.to_string()).collect();
-        if !unhealthy.is_empty() {
-            let failure = Failure::new(Exit::Unavailable, format!("unhealthy nodes: {}", unhealthy.join(", ")));
-            let voters = || self.nodes.iter().filter(|node| node.voting);
-            let has_quorum = voters().filter(|node| node.reachable).count() * 2 > voters().count();
-            let hint =
-                "start the missing nodes; if a majority is permanently lost, see `chancery cluster recover --help`";
-            return Err(if has_quorum { failure } else { failure.hint(hint) });
-        }
-        if self.leader.0 == 0 {
-            return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("repeat the command"));
-        }
-        Ok(())
-    }
-}
-
-impl Show for StatusView {
-    fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "STATE", "AUTHORITY", "HEALTH"]);
-        for node in &self.nodes {
-            let state = match (node.reachable, node.sealed) {
-                (false, _) => "unreachable",
-                (true, true) => "sealed",
-                (true, false) if node.draining => "draining",
-                (true, false) => "unsealed",
-            };
-            let format_if_reachable = |number: u64| if node.reachable { number.to_string() } else { or_dash("") };
-            table.row([
-                node.node.to_string(),
-                node.role.to_owned(),
-                format_if_reachable(node.applied_index),
-                format_if_reachable(node.lag),
-                state.to_owned(),
-                node.authority.clone(),
-                node.unhealthy_reason.as_deref().map_or_else(
-                    || "healthy".to_owned(),
-                    |explanation| format!("unhealthy: {}", printable(explanation)),
-                ),
-            ]);
-        }
-        let healthy = self.nodes.iter().filter(|node| node.healthy).count();
-        let voters = self.nodes.iter().filter(|node| node.voting);
-        let (total, up) =
-            voters.fold((0, 0), |(total, up), node| (total + 1, up + usize::from(node.reachable && !node.sealed)));
-        let needed = total / 2 + 1;
-        if up < needed {
-            return format!("{}\nno quorum: {up} of {total} voters up, {needed} needed", table.text());
-        }
-        let tolerance = match (self.leader.0, self.failures_tolerated) {
-            (0, _) => "no leader, so writes are unavailable".to_owned(),
-            (_, 0) => "cannot survive a node failure".to_owned(),
-            (_, 1) => "survives 1 failure".to_owned(),
-            (_, n) => format!("survives {n} failures"),
-        };
-        let mut text = format!("{}\n{healthy} of {} healthy: {tolerance}", table.text(), self.nodes.len());
-        for node in &self.nodes {
-            let Some(JournalStatusView { failure_start_time: Some(since), failure_reason, .. }) = &node.journal else {
-                continue;
-            };
-            let consequence = if node.node == self.leader { ", so revocations are blocked" } else { "" };
-            let explanation = failure_reason.as_deref().unwrap_or("no reason reported");
-            text.push_str(&format!(
-                "\nrevocation journal of {} behind since {since}{consequence}: {explanation}",
-                node.node
-            ));
-        }
-        for warning in self.settings.warnings() {
-            text.push('\n');
-            text.push_str(&warning);
-        }
-        text
-    }
+/// Returns a warning if the node cannot write its revocation journal.
+fn journal_warning(node: &NodeStatus, leader: u64) -> Option<String> {
+    let journal = node.journal.as_ref()?;
+    let since = rfc3339(journal.failure_start_time.as_ref())?;
+    let consequence = if node.node == leader { ", so revocations are blocked" } else { "" };
+    let reason = if journal.failure_reason.is_empty() { "no reason reported" } else { &journal.failure_reason };
+    Some(format!("revocation journal of {} behind since {since}{consequence}: {reason}", NodeName(node.node)))
 }
 
 #[cfg(test)]
@@ -344,7 +222,7 @@ mod tests {
             nodes: vec![node(1, true), node(2, false), node(3, false)],
             ..ClusterStatus::default()
         };
-        let text = StatusView::from(status).text();
+        let text = status_text(&status);
         assert!(text.ends_with("\nno quorum: 1 of 3 voters up, 2 needed"), "{text}");
     }
 
@@ -363,8 +241,8 @@ mod tests {
             ..NodeStatus::default()
         };
         let status = |since| ClusterStatus { leader: 1, nodes: vec![node(1, since)], ..ClusterStatus::default() };
-        assert!(!StatusView::from(status(None)).text().contains("journal"));
-        let text = StatusView::from(status(Some(1_795_305_600))).text();
+        assert!(!status_text(&status(None)).contains("journal"));
+        let text = status_text(&status(Some(1_795_305_600)));
         let line = text.lines().last().unwrap_or_default();
         assert!(
             line.starts_with("revocation journal of node-1 behind since 20")
@@ -402,6 +280,6 @@ mod tests {
             node-2  follower  -        -    unreachable  active     unhealthy: no answer
             node-3  leader    412      0    unsealed     active     healthy
             2 of 3 healthy: survives 1 failure"#]]
-        .assert_eq(&StatusView::from(status).text());
+        .assert_eq(&status_text(&status));
     }
 }

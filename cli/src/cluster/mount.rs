@@ -5,7 +5,7 @@ use chancery_client::proto::compat::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::values::{parse_duration, parse_issuer, parse_on_off, short_name, to_wire_duration};
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{enum_name, or_dash, table_duration};
 use cli_common::{Context, Failure};
 use types::{Millis, Reason};
@@ -88,23 +88,21 @@ impl SettingsArgs {
     }
 }
 
-fn mount_table(mounts: &[Mount]) -> Table {
-    Table::of(["PATH", "TYPE", "NAMESPACE", "SETTINGS", "DESCRIPTION"], mounts, |mount| {
+const MOUNT_COLUMNS: Columns<Mount> = &[
+    ("PATH", |mount| mount.path.clone()),
+    ("TYPE", type_name),
+    ("NAMESPACE", |mount| short_name(&mount.namespace).to_owned()),
+    ("SETTINGS", |mount| {
         let settings = [
             (!mount.certificate_issuer.is_empty()).then(|| format!("issuer {}", short_name(&mount.certificate_issuer))),
             mount.create_on_encrypt.then(|| "create on encrypt".to_owned()),
             mount.default_ttl.map(|ttl| format!("default TTL {}", table_duration(Some(&ttl)))),
             mount.max_ttl.map(|ttl| format!("max TTL {}", table_duration(Some(&ttl)))),
         ];
-        [
-            mount.path.clone(),
-            type_name(mount),
-            short_name(&mount.namespace).to_owned(),
-            or_dash(&settings.into_iter().flatten().collect::<Vec<_>>().join(", ")),
-            or_dash(&mount.description),
-        ]
-    })
-}
+        or_dash(&settings.into_iter().flatten().collect::<Vec<_>>().join(", "))
+    }),
+    ("DESCRIPTION", |mount| or_dash(&mount.description)),
+];
 
 /// Runs a `mount` subcommand.
 pub(crate) async fn run(command: MountCommand, context: &Context) -> Result<(), Failure> {
@@ -133,7 +131,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(context: &Context) -> Result<(), Failure> {
-    context.print_messages(context.client().await?.mounts().list(ListMountsRequest {}).await?.mounts, mount_table)
+    context.print_messages(context.client().await?.mounts().list(ListMountsRequest {}).await?.mounts, MOUNT_COLUMNS)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
@@ -144,11 +142,10 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         ("default_ttl", settings.default_ttl.is_some()),
         ("max_ttl", settings.max_ttl.is_some()),
     ];
-    let paths = changes.into_iter().filter(|(_, is_given)| *is_given).map(|(path, _)| path.to_owned()).collect();
     let create_on_encrypt = create_on_encrypt.unwrap_or_default();
     let request = UpdateMountRequest {
         mount: Some(Mount { create_on_encrypt, ..settings.into_mount(target.path()) }),
-        update_mask: Some(Failure::require_update_mask(paths, "cluster mount update")?),
+        update_mask: Some(Failure::require_update_mask(&changes, "cluster mount update")?),
         validate_only: context.dry_run(),
         ..Default::default()
     };

@@ -8,9 +8,8 @@ use chancery_client::proto::cluster::v1::{
     TransferLeaderRequest, UpgradeRequest,
 };
 use cli_common::output::fields::NodeName;
-use cli_common::output::{Show, note};
+use cli_common::output::note;
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 use types::{NodeId, Reason};
@@ -53,38 +52,24 @@ pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result
     context.print_as(&json!({ "node": node, "draining": !undo, "leader": leader }), &text)
 }
 
-#[derive(Serialize)]
-struct RemovedView {
-    node: NodeName,
-    state: &'static str,
-    /// True if some node has not confirmed the removal. The removed node may then keep serving requests until its lease
-    /// from the leader expires.
-    propagation_pending: bool,
-    #[serde(skip)]
-    compromised: bool,
-}
-
-impl Show for RemovedView {
-    fn text(&self) -> String {
-        let advice = match self.compromised {
-            true => "isolate its machine, and keep its data directory as evidence",
-            false => "stop it and delete its data directory, which cannot be reused",
-        };
-        let removed = format!("{} was removed: {advice}", self.node);
-        if self.propagation_pending {
-            return format!("{removed}\nwarning: if it is partitioned, it may serve requests until its lease expires");
-        }
-        removed
+/// Describes a removal. While its propagation is pending, the node may keep serving until its lease expires.
+fn removal_text(node: NodeId, compromised: bool, propagation_pending: bool) -> String {
+    let advice = match compromised {
+        true => "isolate its machine, and keep its data directory as evidence",
+        false => "stop it and delete its data directory, which cannot be reused",
+    };
+    let removed = format!("{node} was removed: {advice}");
+    if propagation_pending {
+        return format!("{removed}\nwarning: if it is partitioned, it may serve requests until its lease expires");
     }
+    removed
 }
 
 /// Runs `cluster promote`.
 pub(crate) async fn promote(node: NodeId, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    client
-        .cluster()
-        .promote_node(PromoteNodeRequest { node: node.0, validate_only: context.dry_run(), ..Default::default() })
-        .await?;
+    let request = PromoteNodeRequest { node: node.0, validate_only: context.dry_run(), ..Default::default() };
+    client.cluster().promote_node(request).await?;
     let is_voter = |status: &ClusterStatus| {
         let entry = status.nodes.iter().find(|other| other.node == node.0);
         entry.is_some_and(|entry| matches!(entry.role(), NodeRole::Leader | NodeRole::Follower))
@@ -114,7 +99,8 @@ pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context
     if compromised && !context.dry_run() {
         note(super::recovery::STARTED_NOTE);
     }
-    context.print(&RemovedView { node: NodeName(node.0), state: "removed", propagation_pending, compromised })
+    let view = json!({ "node": NodeName(node.0), "state": "removed", "propagation_pending": propagation_pending });
+    context.print_as(&view, &removal_text(node, compromised, propagation_pending))
 }
 
 /// Runs `cluster upgrade`.
@@ -151,9 +137,7 @@ mod tests {
 
     #[test]
     fn unconfirmed_removal_warns_about_lease() {
-        let text = |propagation_pending| {
-            RemovedView { node: NodeName(2), state: "removed", propagation_pending, compromised: false }.text()
-        };
+        let text = |propagation_pending| removal_text(NodeId(2), false, propagation_pending);
         assert!(text(true).contains("until its lease expires"));
         assert!(!text(false).contains("lease"));
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use cli_common::input::{passphrase, values};
 use cli_common::output::fields::NodeName;
-use cli_common::output::{Show, Table};
+use cli_common::output::{Columns, Show};
 use cli_common::process::private_memory;
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
@@ -89,7 +89,7 @@ pub(crate) fn set_addresses(args: SetAddressesArgs, context: &Context) -> Result
     let addresses = server::set_peer_addresses(&config.data_dir, &args.peer)
         .map_err(|refusal| Failure::new(Exit::from_reason(refusal.reason), refusal.message))?;
     let rows = addresses.into_iter().map(|(node, peer_address)| AddressView { node: NodeName(node.0), peer_address });
-    context.print_list(rows.collect(), address_table)
+    context.print_list(rows.collect(), ADDRESS_COLUMNS)
 }
 
 /// Runs `cluster recover`.
@@ -128,9 +128,8 @@ impl StoppedNodeArgs {
     }
 }
 
-fn address_table(addresses: &[AddressView]) -> Table {
-    Table::of(["NODE", "PEER ADDRESS"], addresses, |address| [address.node.to_string(), address.peer_address.clone()])
-}
+const ADDRESS_COLUMNS: Columns<AddressView> =
+    &[("NODE", |address| address.node.to_string()), ("PEER ADDRESS", |address| address.peer_address.clone())];
 
 impl Show for RecoveredView {
     fn text(&self) -> String {

@@ -4,16 +4,17 @@ use std::path::PathBuf;
 
 use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{
-    CompromiseRecovery, FinishRecoveryRequest, GetPinsRequest, GetRecoveryRequest, Pins, StartRecoveryRequest,
+    CompromiseRecovery, ExposedResource, FinishRecoveryRequest, GetPinsRequest, GetRecoveryRequest, Pins, RecoveryStep,
+    StartRecoveryRequest,
 };
 use clap::Subcommand;
 use cli_common::admin_socket::admin_channel;
-use cli_common::output::fields::{NodeName, format_fields, rfc3339};
-use cli_common::output::{Show, Table, counted, note, printable};
+use cli_common::output::fields::{format_fields, format_nodes, rfc3339, to_pem};
+use cli_common::output::{Show, Table, api_json, counted, note, printable};
 use cli_common::{Context, Failure};
-use pem::{EncodeConfig, LineEnding, Pem};
 use proto::rpc::RpcChannel as _;
 use serde::Serialize;
+use serde_json::json;
 
 /// What to tell an admin who has started a recovery.
 pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has revoked all logins, access \
@@ -78,43 +79,19 @@ pub(crate) enum RecoveryCommand {
     Start,
 }
 
+/// A recovery, and the advice that goes with it.
 #[derive(Serialize)]
 struct RecoveryView {
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    recovery: CompromiseRecovery,
     /// `none`, `in_progress` or `finished`.
     state: &'static str,
-    nodes: Vec<NodeName>,
-    start_time: Option<String>,
-    finish_time: Option<String>,
-    steps: Vec<StepView>,
+
     /// What to do, in order, before clients are pinned again.
     lock_out: Vec<&'static str>,
-    exposed_key_count: u64,
-    exposed_subject_count: u64,
-    exposed_resources: Vec<ResourceView>,
+
     redistribute: Vec<&'static str>,
     warning: Option<&'static str>,
-}
-
-#[derive(Serialize)]
-struct StepView {
-    id: String,
-    done: bool,
-    detail: String,
-}
-
-#[derive(Serialize)]
-struct ResourceView {
-    name: String,
-    action: String,
-}
-
-#[derive(Serialize)]
-struct PinsView {
-    cluster_id: String,
-    cluster_key_hash: String,
-    audit_verifier_key: String,
-    /// PEM.
-    api_root: String,
 }
 
 /// Runs a `cluster recovery` subcommand.
@@ -128,18 +105,18 @@ pub(crate) async fn run(command: RecoveryCommand, context: &Context) -> Result<(
         RecoveryCommand::ShowPins { data_dir, socket } => {
             let socket = socket.or_else(|| data_dir.map(|dir| dir.join("admin.sock"))).unwrap_or_default();
             let response = admin_channel(&socket).await?.unary(GetPinsRequest {}).await;
-            context.print(&PinsView::from(response.map_err(|status| Error::from_status(&status))?.into_inner()))
+            print_pins(response.map_err(|status| Error::from_status(&status))?.into_inner(), context)
         }
         RecoveryCommand::Finish { force } => {
             let request = FinishRecoveryRequest { force, request_id, validate_only };
             let response = context.client().await?.recovery().finish(request).await?;
             let text = "finished the recovery: the previous cluster key and API root are no longer used";
-            context.print_as(&serde_json::json!({ "finish_time": rfc3339(response.finish_time.as_ref()) }), text)
+            context.print_as(&json!({ "finish_time": rfc3339(response.finish_time.as_ref()) }), text)
         }
         RecoveryCommand::Start => {
             let request = StartRecoveryRequest { request_id, validate_only };
             let response = context.client().await?.recovery().start(request).await?;
-            let started = serde_json::json!({ "start_time": rfc3339(response.start_time.as_ref()) });
+            let started = json!({ "start_time": rfc3339(response.start_time.as_ref()) });
             context.print_as(&started, "started a recovery")?;
             if !validate_only {
                 note(STARTED_NOTE);
@@ -158,32 +135,26 @@ impl From<CompromiseRecovery> for RecoveryView {
                 (true, false) => "in_progress",
                 (true, true) => "finished",
             },
-            nodes: wire.nodes.into_iter().map(NodeName).collect(),
-            start_time: rfc3339(wire.start_time.as_ref()),
-            finish_time: rfc3339(wire.finish_time.as_ref()),
-            steps: (wire.steps.into_iter())
-                .map(|step| StepView { id: step.id, done: step.done, detail: step.detail })
-                .collect(),
             lock_out: if is_started && wire.finish_time.is_none() { TO_LOCK_OUT.to_vec() } else { Vec::new() },
-            exposed_key_count: wire.exposed_key_count,
-            exposed_subject_count: wire.exposed_subject_count,
-            exposed_resources: (wire.exposed_resources.into_iter())
-                .map(|resource| ResourceView { name: resource.name, action: resource.action })
-                .collect(),
             redistribute: if is_started { TO_REDISTRIBUTE.to_vec() } else { Vec::new() },
             warning: is_started.then_some(DATA_WARNING),
+            recovery: wire,
         }
     }
 }
 
 impl Show for RecoveryView {
     fn text(&self) -> String {
-        let Some(started) = &self.start_time else { return "the cluster has never had a recovery".to_owned() };
-        let nodes: Vec<String> = self.nodes.iter().map(ToString::to_string).collect();
-        let cause = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
-        let end = self.finish_time.as_ref().map_or("in progress".to_owned(), |time| format!("finished {time}"));
+        let recovery = &self.recovery;
+        let Some(started) = rfc3339(recovery.start_time.as_ref()) else {
+            return "the cluster has never had a recovery".to_owned();
+        };
+        let cause =
+            if recovery.nodes.is_empty() { String::new() } else { format!(" of {}", format_nodes(&recovery.nodes)) };
+        let end =
+            rfc3339(recovery.finish_time.as_ref()).map_or("in progress".to_owned(), |time| format!("finished {time}"));
         let mut table = Table::new(["STEP", "STATE", "DETAIL"]);
-        for StepView { id, done, detail } in &self.steps {
+        for RecoveryStep { id, done, detail } in &recovery.steps {
             table.row([id.clone(), if *done { "done" } else { "pending" }.to_owned(), detail.clone()]);
         }
         let mut lines = vec![format!("recovery from the compromise{cause}: started {started}, {end}"), table.text()];
@@ -191,17 +162,20 @@ impl Show for RecoveryView {
             lines.push("\nFirst lock the attacker out, or it can get the new keys too:".to_owned());
             lines.extend(self.lock_out.iter().zip(1_u32..).map(|(item, number)| format!("{number}. {item}")));
         }
-        if self.exposed_key_count > 0 || self.exposed_subject_count > 0 || !self.exposed_resources.is_empty() {
+        if recovery.exposed_key_count > 0
+            || recovery.exposed_subject_count > 0
+            || !recovery.exposed_resources.is_empty()
+        {
             lines.push("\nStill exposed:".to_owned());
         }
-        if self.exposed_key_count > 0 {
-            lines.push(format!("- the primary version of {}", counted(self.exposed_key_count, "key")));
+        if recovery.exposed_key_count > 0 {
+            lines.push(format!("- the primary version of {}", counted(recovery.exposed_key_count, "key")));
         }
-        for ResourceView { name, action } in &self.exposed_resources {
+        for ExposedResource { name, action } in &recovery.exposed_resources {
             lines.push(printable(&format!("- {name}: {action}")));
         }
-        if self.exposed_subject_count > 0 {
-            let subjects = counted(self.exposed_subject_count, "data subject");
+        if recovery.exposed_subject_count > 0 {
+            let subjects = counted(recovery.exposed_subject_count, "data subject");
             lines.push(format!("- up to {subjects}: their keys cannot rotate, so move their data to new subject IDs"));
         }
         lines
@@ -212,33 +186,22 @@ impl Show for RecoveryView {
     }
 }
 
-impl From<Pins> for PinsView {
-    fn from(wire: Pins) -> Self {
-        let unix_lines = EncodeConfig::new().set_line_ending(LineEnding::LF);
-        Self {
-            cluster_id: wire.cluster_id,
-            cluster_key_hash: wire.cluster_key_hash,
-            audit_verifier_key: wire.audit_verifier_key,
-            api_root: pem::encode_config(&Pem::new("CERTIFICATE", wire.api_root_certificate), unix_lines),
-        }
-    }
-}
-
-impl Show for PinsView {
-    fn text(&self) -> String {
-        let fields = format_fields(&[
-            ("cluster", self.cluster_id.clone()),
-            ("cluster key", self.cluster_key_hash.clone()),
-            ("audit verifier key", self.audit_verifier_key.clone()),
-        ]);
-        format!("{fields}\nAPI root:\n{}", self.api_root.trim_end())
-    }
+fn print_pins(pins: Pins, context: &Context) -> Result<(), Failure> {
+    let Pins { cluster_id, cluster_key_hash, api_root_certificate, audit_verifier_key } = pins;
+    let api_root = to_pem("CERTIFICATE", [&api_root_certificate]);
+    let view = json!({
+        "cluster_id": cluster_id,
+        "cluster_key_hash": cluster_key_hash,
+        "audit_verifier_key": audit_verifier_key,
+        "api_root": api_root,
+    });
+    let fields =
+        [("cluster", cluster_id), ("cluster key", cluster_key_hash), ("audit verifier key", audit_verifier_key)];
+    context.print_as(&view, &format!("{}\nAPI root:\n{api_root}", format_fields(&fields)))
 }
 
 #[cfg(test)]
 mod tests {
-    use chancery_client::proto::cluster::v1::{ExposedResource, RecoveryStep};
-
     use super::*;
 
     #[test]

@@ -8,10 +8,11 @@ use chancery_client::proto::cluster::v1::{
 use clap::Subcommand;
 use cli_common::input::values::{from_wire_duration, parse_duration, to_wire_duration};
 use cli_common::output::fields::{json_duration, recovery_summary, rfc3339, table_duration, table_time};
-use cli_common::output::{Show, api_json, printable};
-use cli_common::{Context, Failure};
-use serde::Serialize;
+use cli_common::output::printable;
+use cli_common::{Context, Failure, ResultExt as _};
+use prost_types::Duration;
 use serde_json::json;
+use types::limits::NODE_LEASE_DEFAULT;
 use types::{Millis, Reason};
 
 /// Subcommands of `cluster lease`.
@@ -31,87 +32,32 @@ pub(crate) enum LeaseCommand {
     },
 }
 
-/// Cluster settings as printed by `cluster status` and `cluster lease`.
-#[derive(Serialize, Debug)]
-pub(crate) struct SettingsView {
-    lease_duration: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    previous_lease_duration: Option<String>,
-    #[serde(skip)]
-    summary: String,
-    #[serde(skip)]
-    is_default_lease: bool,
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "api_json::serialize")]
-    pending_clock_jump: Option<PendingClockJump>,
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "api_json::serialize")]
-    unconfirmed_clock_jump: Option<ClockJump>,
-    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "api_json::serialize")]
-    recovered_operators: Vec<Operator>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    certificate_issuer_warnings: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    recovery_start_time: Option<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    peer_unseal_enabled: bool,
+/// Returns one line for each non-default setting or condition that needs attention.
+pub(super) fn warnings(status: &ClusterStatus) -> Vec<String> {
+    let (lease, previous) = (status.lease_duration.as_ref(), status.previous_lease_duration.as_ref());
+    let mut lines = Vec::new();
+    if lease.is_some_and(|lease| previous.is_some() || from_wire_duration(lease) != NODE_LEASE_DEFAULT) {
+        lines.push(lease_text(lease, previous));
+    }
+    lines.extend(status.pending_clock_jump.iter().map(pending_jump_warning));
+    lines.extend(status.unconfirmed_clock_jump.iter().map(unconfirmed_jump_warning));
+    if status.peer_unseal_enabled {
+        lines.push("peer unseal: on (a restarted voter is unsealed automatically)".to_owned());
+    }
+    lines.extend(rfc3339(status.recovery_start_time.as_ref()).map(|time| {
+        format!("warning: the recovery that started {time} is not finished: see `chancery cluster recovery status`")
+    }));
+    lines.extend(status.recovered_operators.iter().filter_map(recovered_admin_warning));
+    let others = status.certificate_issuer_warnings.iter().chain(&status.warnings);
+    lines.extend(others.map(|text| format!("warning: {}", printable(text))));
+    lines
 }
 
-impl SettingsView {
-    pub(crate) fn from_status(wire: &ClusterStatus) -> Self {
-        let (lease, previous_lease) = (wire.lease_duration.as_ref(), wire.previous_lease_duration.as_ref());
-        let summary = match previous_lease {
-            None => format!("node lease: {}", table_duration(lease)),
-            Some(_) => {
-                format!(
-                    "node lease: {} (an unreachable node may still hold a lease of {})",
-                    table_duration(lease),
-                    table_duration(previous_lease)
-                )
-            }
-        };
-        Self {
-            lease_duration: json_duration(lease),
-            previous_lease_duration: json_duration(previous_lease),
-            summary,
-            is_default_lease: previous_lease.is_none()
-                && lease.map(from_wire_duration) == Some(types::limits::NODE_LEASE_DEFAULT),
-            pending_clock_jump: wire.pending_clock_jump,
-            unconfirmed_clock_jump: wire.unconfirmed_clock_jump,
-            peer_unseal_enabled: wire.peer_unseal_enabled,
-            recovered_operators: wire.recovered_operators.clone(),
-            certificate_issuer_warnings: wire.certificate_issuer_warnings.clone(),
-            warnings: wire.warnings.clone(),
-            recovery_start_time: rfc3339(wire.recovery_start_time.as_ref()),
-        }
-    }
-
-    /// Returns one line for each non-default setting or condition that needs attention.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let lease = Some(self.summary.clone()).filter(|_| !self.is_default_lease && self.lease_duration.is_some());
-        let clock_jump = self.pending_clock_jump.iter().map(pending_jump_warning);
-        let step = self.unconfirmed_clock_jump.iter().map(unconfirmed_jump_warning);
-        let peers = self
-            .peer_unseal_enabled
-            .then(|| "peer unseal: on (a restarted voter is unsealed automatically)".to_owned());
-        lease
-            .into_iter()
-            .chain(clock_jump)
-            .chain(step)
-            .chain(peers)
-            .chain(self.recovery_start_time.iter().map(|time| {
-                format!(
-                    "warning: the recovery that started {time} is not finished: see `chancery cluster recovery status`"
-                )
-            }))
-            .chain(self.recovered_operators.iter().filter_map(recovered_admin_warning))
-            .chain(
-                self.certificate_issuer_warnings
-                    .iter()
-                    .chain(&self.warnings)
-                    .map(|text| format!("warning: {}", printable(text))),
-            )
-            .collect()
+fn lease_text(lease: Option<&Duration>, previous: Option<&Duration>) -> String {
+    let text = format!("node lease: {}", table_duration(lease));
+    match previous {
+        None => text,
+        Some(_) => format!("{text} (an unreachable node may still hold a lease of {})", table_duration(previous)),
     }
 }
 
@@ -124,12 +70,6 @@ fn recovered_admin_warning(operator: &Operator) -> Option<String> {
          admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`",
         recovery_summary(recovery)
     ))
-}
-
-impl Show for SettingsView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
 }
 
 fn pending_jump_warning(jump: &PendingClockJump) -> String {
@@ -155,8 +95,11 @@ fn unconfirmed_jump_warning(jump: &ClockJump) -> String {
 /// Runs a `cluster lease` subcommand.
 pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<(), Failure> {
     let cluster = context.client().await?.cluster();
-    let view = match command {
-        LeaseCommand::Show => SettingsView::from_status(&cluster.status(GetStatusRequest {}).await?),
+    let (lease, previous) = match command {
+        LeaseCommand::Show => {
+            let status = cluster.status(GetStatusRequest {}).await?;
+            (status.lease_duration, status.previous_lease_duration)
+        }
         LeaseCommand::Set { length } => {
             let request = SetLeaseRequest {
                 lease_duration: Some(to_wire_duration(length)),
@@ -164,26 +107,19 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
                 ..Default::default()
             };
             let response = cluster.set_lease(request).await?;
-            SettingsView::from_status(&ClusterStatus {
-                lease_duration: response.lease_duration,
-                previous_lease_duration: response.previous_lease_duration,
-                ..ClusterStatus::default()
-            })
+            (response.lease_duration, response.previous_lease_duration)
         }
     };
-    context.print(&view)
+    let (lease, previous) = (lease.as_ref(), previous.as_ref());
+    let view = json!({ "lease_duration": json_duration(lease), "previous_lease_duration": json_duration(previous) });
+    context.print_as(&view, &lease_text(lease, previous))
 }
 
 /// Runs `cluster reset-time`.
 pub(crate) async fn reset_time(context: &Context) -> Result<(), Failure> {
-    let response = context
-        .client()
-        .await?
-        .cluster()
-        .reset_time(ResetTimeRequest { validate_only: context.dry_run(), ..Default::default() })
-        .await;
-    let response = response
-        .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
+    let request = ResetTimeRequest { validate_only: context.dry_run(), ..Default::default() };
+    let response = context.client().await?.cluster().reset_time(request).await;
+    let response = response.hint_for(Reason::PreconditionFailed, "chancery cluster status")?;
     let time = rfc3339(response.cluster_time.as_ref());
     let text = format!("cluster time was reset: {}", time.as_deref().unwrap_or("set"));
     context.print_as(&json!({ "cluster_time": time }), &text)
@@ -196,9 +132,8 @@ pub(crate) async fn confirm_time(context: &Context) -> Result<(), Failure> {
         return print_confirmed(None, context);
     };
     let request = ConfirmTimeRequest { to_time: step.to_time, validate_only: context.dry_run(), ..Default::default() };
-    let response = cluster.confirm_time(request).await;
-    let response = response
-        .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
+    let response =
+        cluster.confirm_time(request).await.hint_for(Reason::PreconditionFailed, "chancery cluster status")?;
     print_confirmed(rfc3339(response.cluster_time.as_ref()), context)
 }
 
@@ -217,7 +152,7 @@ mod tests {
     fn warns_only_about_unusual_conditions() {
         let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
         let normal = ClusterStatus { lease_duration: seconds(30), ..ClusterStatus::default() };
-        assert_eq!(SettingsView::from_status(&normal).warnings(), Vec::<String>::new());
+        assert_eq!(warnings(&normal), Vec::<String>::new());
         let time = |seconds| Some(prost_types::Timestamp { seconds, nanos: 0 });
         let clock_jump = PendingClockJump {
             from_time: time(0),
@@ -250,6 +185,6 @@ mod tests {
             cluster time advanced from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: scheduled destructions are paused until `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong
             operators/eve became admin through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`
             operators/mal became admin through operators/eve, an admin recovered through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`"#]]
-        .assert_eq(&SettingsView::from_status(&degraded).warnings().join("\n"));
+        .assert_eq(&warnings(&degraded).join("\n"));
     }
 }

@@ -106,10 +106,7 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         }
         stop_on_signal.cancel();
     });
-    let token = match join {
-        Some(token) => Some(encode_join_token(&token)?),
-        None => None,
-    };
+    let token = join.as_ref().map(encode_join_token).transpose()?;
     let node = server::run(config, token, stop.clone());
     tokio::pin!(node);
     let result = tokio::select! {

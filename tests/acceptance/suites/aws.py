@@ -38,7 +38,7 @@ class AutoUnseal(unittest.TestCase):
             with paused(kms.process):
                 self.restart_sealed(cluster, joined, "cannot reach AWS KMS")
             joined.wait_until_ready()
-            self.assertNotIn("auto_unseal_error", status(cluster, joined))
+            self.assertEqual(status(cluster, joined)["auto_unseal_error"], "")
 
             step("the key is lost: shares unseal each node, and the cluster moves to a new key")
             kms.lose_keys()
@@ -52,7 +52,7 @@ class AutoUnseal(unittest.TestCase):
                 node.wait_until_ready()
             cluster.cli("seal", "add", "--type", "awskms")
             for node in cluster.nodes:
-                (lost,) = (slot["slot"] for slot in slots(cluster, node) if slot.get("kms_key_id") == old_key)
+                (lost,) = (slot["slot"] for slot in slots(cluster, node) if slot["kms_key_id"] == old_key)
                 cluster.cli("seal", "delete", lost, node=node)
             self.assert_seals(cluster, new_key)
 
@@ -67,8 +67,8 @@ class AutoUnseal(unittest.TestCase):
 
     def assert_seals(self, cluster, key):
         for node in cluster.nodes:
-            found = sorted((slot["seal_type"], slot.get("kms_key_id")) for slot in slots(cluster, node))
-            self.assertEqual(found, [("awskms", key), ("shamir", None)], str(node))
+            found = sorted((slot["seal_type"], slot["kms_key_id"]) for slot in slots(cluster, node))
+            self.assertEqual(found, [("awskms", key), ("shamir", "")], str(node))
 
     def restart_sealed(self, cluster, node, reason):
         node.process.stop()

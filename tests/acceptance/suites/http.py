@@ -45,7 +45,7 @@ class JsonApi(unittest.TestCase):
         cls.cluster.form()
         cls.cluster.add_history()
         roles = wait_for("a healthy cluster", cls.cluster.members)
-        follower = next(node for node in cls.cluster.nodes if roles[node.id]["role"] == "follower")
+        follower = next(node for node in cls.cluster.nodes if roles[node.id]["role"] == "NODE_ROLE_FOLLOWER")
         cls.curl = Curl(cls.cluster, follower)
 
     def test_curl_creates_encrypts_and_decrypts_through_a_follower(self):

@@ -10,11 +10,11 @@ use audit::tiles::{self, TileBuilder};
 use audit::{Chunk, Frontier, Gap, GapCause, LogName};
 use chancery_client::Client;
 use cli_common::context::all_nodes::Nodes;
-use cli_common::output::{Show, printable};
+use cli_common::output::printable;
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use serde_json::json;
 
-use super::report::serialize_gaps;
+use super::report::gaps_json;
 use super::{CATCH_UP_POLL_INTERVAL, offline};
 use crate::shared::signed_notes::{Heads, read_leaves, skip_gaps, warn_unreachable};
 use crate::shared::staged_directory::{publish, resolve_target};
@@ -29,24 +29,6 @@ pub(super) struct LogWriter {
     start: u64,
     builder: TileBuilder,
     bundle: Vec<Vec<u8>>,
-}
-
-#[derive(Serialize)]
-struct ExportView {
-    dir: String,
-    logs: usize,
-    records: u64,
-    public_key: String,
-    #[serde(serialize_with = "serialize_gaps")]
-    gaps: Vec<Gap>,
-}
-
-impl Show for ExportView {
-    fn text(&self) -> String {
-        let summary = format!("exported {} records of {} logs to {}", self.records, self.logs, self.dir);
-        let gaps = self.gaps.iter().map(|gap| format!("gap: {gap}"));
-        std::iter::once(summary).chain(gaps).collect::<Vec<_>>().join("\n")
-    }
 }
 
 /// Runs `audit export`. The files are written to a temporary directory, verified, and then renamed to `out`.
@@ -79,13 +61,12 @@ pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Resul
     }
     publish(staging.path(), &target).map_err(|error| Failure::from_file_error("create", out, &error))?;
     warn_unreachable(&heads);
-    context.print(&ExportView {
-        dir: out.display().to_string(),
-        logs: report.logs.len(),
-        records: report.records,
-        public_key: heads.key.to_string(),
-        gaps: report.gaps,
-    })
+    let (dir, logs, records) = (out.display().to_string(), report.logs.len(), report.records);
+    let (key, gaps) = (heads.key.to_string(), gaps_json(&report.gaps));
+    let view = json!({ "dir": dir, "logs": logs, "records": records, "public_key": key, "gaps": gaps });
+    let mut lines = vec![format!("exported {records} records of {logs} logs to {dir}")];
+    lines.extend(report.gaps.iter().map(|gap| format!("gap: {gap}")));
+    context.print_as(&view, &lines.join("\n"))
 }
 
 impl LogWriter {

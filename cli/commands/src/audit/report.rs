@@ -7,6 +7,7 @@ use cli_common::context::all_nodes::MISSING_HINT;
 use cli_common::output::{Show, Table, counted, printable};
 use cli_common::{Context, Exit, Failure};
 use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
 
 /// The result for one copy of one log.
 #[derive(Serialize, Default, Debug)]
@@ -49,19 +50,17 @@ pub(super) struct Report {
     pub(super) logs: Vec<LogReport>,
 }
 
-#[derive(Serialize)]
-struct GapView {
-    log: String,
-    start: u64,
-    end: u64,
-    cause: &'static str,
+/// Converts gaps to objects with `log`, `start`, `end` and `cause`.
+pub(super) fn gaps_json(gaps: &[Gap]) -> Value {
+    let to_json = |gap: &Gap| {
+        let Gap { log, start, end, cause } = gap;
+        json!({ "log": log.to_string(), "start": start, "end": end, "cause": cause.as_str() })
+    };
+    gaps.iter().map(to_json).collect()
 }
 
-/// Serializes gaps as objects with `log`, `start`, `end` and `cause`.
-pub(super) fn serialize_gaps<S: Serializer>(gaps: &[Gap], serializer: S) -> Result<S::Ok, S::Error> {
-    let view =
-        |gap: &Gap| GapView { log: gap.log.to_string(), start: gap.start, end: gap.end, cause: gap.cause.as_str() };
-    serializer.collect_seq(gaps.iter().map(view))
+fn serialize_gaps<S: Serializer>(gaps: &[Gap], serializer: S) -> Result<S::Ok, S::Error> {
+    gaps_json(gaps).serialize(serializer)
 }
 
 impl Report {

@@ -9,6 +9,7 @@ use cli_common::input::values::{now, parse_past_time, to_wire_time};
 use cli_common::output::{Format, note};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
+use serde_json::{Value, json};
 use types::{NamespaceName, NodeId};
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
@@ -67,16 +68,8 @@ struct SearchView {
     records: Vec<RecordView>,
     /// Whether more records match than `--limit` allows.
     truncated: bool,
-    gaps: Vec<GapView>,
+    gaps: Vec<Value>,
     unreachable_nodes: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct GapView {
-    log: String,
-    start: u64,
-    end: u64,
-    cause: String,
 }
 
 pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) -> Result<(), Failure> {
@@ -118,8 +111,7 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
     view.unreachable_nodes = unreachable.into_iter().map(|node| NodeId(node).to_string()).collect();
     for gap in gaps {
         note_gap(&gap);
-        let (start, end) = (gap.start_index, gap.end_index);
-        view.gaps.push(GapView { log: gap.log, start, end, cause: gap.cause });
+        view.gaps.push(json!({ "log": gap.log, "start": gap.start_index, "end": gap.end_index, "cause": gap.cause }));
     }
     context.print_as(&view, "")
 }

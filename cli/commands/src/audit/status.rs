@@ -6,30 +6,15 @@ use chancery_client::proto::audit::v1 as wire;
 use cli_common::context::all_nodes::{Nodes, ReachedNode};
 use cli_common::failure::node_error_message;
 use cli_common::input::values::format_size;
-use cli_common::output::{Show, Table, printable};
+use cli_common::output::{Columns, Table, printable, with_fields};
 use cli_common::{Context, Failure};
 use futures::future::join_all;
 use serde::Serialize;
+use serde_json::json;
 use types::NodeId;
 
-use super::report::serialize_gaps;
+use super::report::gaps_json;
 use crate::shared::signed_notes::{Heads, skip_gaps, warn_unreachable};
-
-#[derive(Serialize)]
-struct StatusView {
-    /// The node that responded. The disk use, the warning and `missing` gaps are its own.
-    node: String,
-    logs: Vec<LogView>,
-    used_bytes: u64,
-    budget_bytes: u64,
-    warning: Option<String>,
-    #[serde(serialize_with = "serialize_gaps")]
-    gaps: Vec<Gap>,
-    /// Every node that could be read, including `node`.
-    nodes: Vec<NodeView>,
-    /// The other nodes, each with the reason.
-    unreachable: Vec<String>,
-}
 
 #[derive(Serialize)]
 struct NodeView {
@@ -65,31 +50,12 @@ struct LogView {
     archived: u64,
 }
 
-impl Show for StatusView {
-    fn text(&self) -> String {
-        let mut table = Table::new(["LOG", "RECORDS", "FIRST RETAINED", "ARCHIVED"]);
-        for log in &self.logs {
-            table.row([
-                log.log.clone(),
-                log.records.to_string(),
-                log.first_retained.to_string(),
-                log.archived.to_string(),
-            ]);
-        }
-        let mut lines = vec![table.text()];
-        for NodeView { node, used_bytes, budget_bytes, warning } in &self.nodes {
-            lines.push(format!(
-                "{node} uses {} of its {} budget",
-                format_size(*used_bytes),
-                format_size(*budget_bytes)
-            ));
-            lines.extend(warning.iter().map(|warning| format!("warning: {node}: {}", printable(warning))));
-        }
-        lines.extend(self.unreachable.iter().map(|node| format!("unreachable: {}", printable(node))));
-        lines.extend(self.gaps.iter().map(|gap| format!("gap: {gap}")));
-        lines.join("\n")
-    }
-}
+const LOG_COLUMNS: Columns<LogView> = &[
+    ("LOG", |log| log.log.clone()),
+    ("RECORDS", |log| log.records.to_string()),
+    ("FIRST RETAINED", |log| log.first_retained.to_string()),
+    ("ARCHIVED", |log| log.archived.to_string()),
+];
 
 /// Runs `audit status`.
 pub(super) async fn run(client: &Client, context: &Context) -> Result<(), Failure> {
@@ -115,16 +81,17 @@ pub(super) async fn run(client: &Client, context: &Context) -> Result<(), Failur
         }
     }
     nodes.sort_by_key(|view| (view.node.len(), view.node.clone()));
-    context.print(&StatusView {
-        nodes,
-        unreachable,
-        node: NodeId(response.node).to_string(),
-        logs,
-        used_bytes: response.used_bytes,
-        budget_bytes: response.budget_bytes,
-        gaps: response.gaps.iter().filter_map(parse_gap).collect(),
-        warning: Some(response.warning).filter(|warning| !warning.is_empty()),
-    })
+    let gaps: Vec<Gap> = response.gaps.iter().filter_map(parse_gap).collect();
+    let mut lines = vec![Table::of(LOG_COLUMNS, &logs).text()];
+    for NodeView { node, used_bytes, budget_bytes, warning } in &nodes {
+        lines.push(format!("{node} uses {} of its {} budget", format_size(*used_bytes), format_size(*budget_bytes)));
+        lines.extend(warning.iter().map(|warning| format!("warning: {node}: {}", printable(warning))));
+    }
+    lines.extend(unreachable.iter().map(|node| format!("unreachable: {}", printable(node))));
+    lines.extend(gaps.iter().map(|gap| format!("gap: {gap}")));
+    // The disk use and the warning at the top level, and the `missing` gaps, are those of the node that responded.
+    let view = json!({ "logs": logs, "gaps": gaps_json(&gaps), "nodes": nodes, "unreachable": unreachable });
+    context.print_as(&with_fields(json!(NodeView::of(&response)), view), &lines.join("\n"))
 }
 
 pub(super) fn parse_gap(gap: &wire::Gap) -> Option<Gap> {

@@ -7,15 +7,14 @@ use std::io::IsTerminal as _;
 
 use chancery_client::proto::cluster::v1::{
     Approval, ApprovalRules, ApproveRequest, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest,
-    ListApprovalsRequest, SetApprovalRulesRequest, Signature,
+    ListApprovalsRequest, SetApprovalRulesRequest,
 };
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
-use cli_common::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
-use cli_common::output::{Show, Table, note};
-use cli_common::{Context, Exit, Failure};
-use prost_types::Timestamp;
+use cli_common::output::fields::{NodeName, format_fields, or_dash, table_time};
+use cli_common::output::{Columns, Show, api_json, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use proto::descriptors::request_to_json;
 use serde::Serialize;
 use serde_json::Value;
@@ -86,28 +85,15 @@ fn parse_requirement(text: &str) -> Result<(ApprovalKind, u32), String> {
     })
 }
 
-/// Output form of an `Approval`, with its request decoded to JSON.
+/// An approval. In the output, the other two fields replace the message's own.
 #[derive(Serialize, Debug)]
 struct ApprovalView {
-    name: String,
-    action: String,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    approval: Approval,
+    /// The request, decoded to JSON.
     request: Value,
-    requester: String,
-    create_time: Option<String>,
-    expire_time: Option<String>,
-    required_approvals: u32,
-    signatures: Vec<SignatureView>,
-    /// SHA-256 hash of the change, as it appears in the audit log.
+    /// SHA-256 hash of the change, as it appears in the audit log. It is computed here, not by the node.
     change_sha256: String,
-    #[serde(skip)]
-    expires: Option<Timestamp>,
-}
-
-/// Output form of a `Signature`, without the signature bytes.
-#[derive(Serialize, Debug)]
-struct SignatureView {
-    operator: String,
-    sign_time: Option<String>,
 }
 
 impl ApprovalView {
@@ -128,38 +114,34 @@ impl ApprovalView {
     }
 
     fn progress(&self) -> String {
-        format!("{} of {}", self.signatures.len(), self.required_approvals)
+        format!("{} of {}", self.approval.signatures.len(), self.approval.required_approvals)
     }
 }
 
-fn approval_table(approvals: &[ApprovalView]) -> Table {
-    Table::of(["APPROVAL", "ACTION", "TARGET", "REQUESTER", "APPROVALS", "EXPIRES"], approvals, |approval| {
-        let (name, requester) = (short_name(&approval.name).to_owned(), short_name(&approval.requester).to_owned());
-        [
-            name,
-            approval.action.clone(),
-            approval.target(),
-            requester,
-            approval.progress(),
-            table_time(approval.expires.as_ref()),
-        ]
-    })
-}
+const APPROVAL_COLUMNS: Columns<ApprovalView> = &[
+    ("APPROVAL", |view| short_name(&view.approval.name).to_owned()),
+    ("ACTION", |view| view.approval.action.clone()),
+    ("TARGET", ApprovalView::target),
+    ("REQUESTER", |view| short_name(&view.approval.requester).to_owned()),
+    ("APPROVALS", ApprovalView::progress),
+    ("EXPIRES", |view| table_time(view.approval.expire_time.as_ref())),
+];
 
 impl Show for ApprovalView {
     fn text(&self) -> String {
-        let approvers: Vec<_> = self.signatures.iter().map(|signature| signature.operator.as_str()).collect();
+        let approval = &self.approval;
+        let approvers: Vec<_> = approval.signatures.iter().map(|signature| signature.operator.as_str()).collect();
         // Policies are shown below the other fields, line by line.
         let mut request = self.request.clone();
         let changes = request.get_mut("changes").and_then(Value::as_object_mut);
         let policies = changes.and_then(|changes| changes.remove("set"));
         let fields = format_fields(&[
-            ("name", self.name.clone()),
-            ("action", self.action.clone()),
+            ("name", approval.name.clone()),
+            ("action", approval.action.clone()),
             ("request", request.to_string()),
-            ("requester", self.requester.clone()),
+            ("requester", approval.requester.clone()),
             ("approvals", format!("{} {}", self.progress(), approvers.join(" ")).trim_end().to_owned()),
-            ("expires", table_time(self.expires.as_ref())),
+            ("expires", table_time(approval.expire_time.as_ref())),
             ("change sha-256", self.change_sha256.clone()),
         ]);
         let policies = policies.iter().filter_map(Value::as_object).flatten();
@@ -206,14 +188,14 @@ pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(
         }
         ApprovalCommand::SetRules(args) => set_rules(args, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth approval list"))
+    result.hint_for(Reason::NotFound, "chancery auth approval list")
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let approvals = context.client().await?.approvals();
     let request = ListApprovalsRequest { filter: args.filter, ..Default::default() };
     let views: Result<Vec<_>, _> = fetch_all(request, &approvals).await?.into_iter().map(to_view).collect();
-    context.print_list(views?, approval_table)
+    context.print_list(views?, APPROVAL_COLUMNS)
 }
 
 async fn get(args: &ApprovalIdArgs, context: &Context) -> Result<Approval, Failure> {
@@ -244,10 +226,9 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
     }
     let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, revision, &change));
     let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..Default::default() };
-    let updated = client.approvals().approve(request).await?;
-    let view =
-        ApprovalView { signatures: signatures(&updated), required_approvals: updated.required_approvals, ..details };
-    let (action, target, requester) = (&view.action, view.target(), &view.requester);
+    let Approval { signatures, required_approvals, .. } = client.approvals().approve(request).await?;
+    let view = ApprovalView { approval: Approval { signatures, required_approvals, ..details.approval }, ..details };
+    let (action, target, requester) = (&view.approval.action, view.target(), &view.approval.requester);
     let text = format!("approved {action} on {target}, requested by {requester}: {} approvals", view.progress());
     context.print_as(&view, &text)
 }
@@ -269,10 +250,10 @@ fn confirm(details: &ApprovalView) -> Result<(), Failure> {
 
 async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure> {
     let details = to_view(get(args, context).await?)?;
-    let (name, validate_only) = (details.name.clone(), context.dry_run());
-    let request = DeleteApprovalRequest { name, validate_only, ..Default::default() };
+    let Approval { name, action, .. } = &details.approval;
+    let request = DeleteApprovalRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     context.client().await?.approvals().delete(request).await?;
-    context.print_as(&details, &format!("deleted {}: {} on {}", details.name, details.action, details.target()))
+    context.print_as(&details, &format!("deleted {name}: {action} on {}", details.target()))
 }
 
 async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure> {
@@ -302,23 +283,8 @@ fn to_view(approval: Approval) -> Result<ApprovalView, Failure> {
     Ok(ApprovalView {
         change_sha256: hex::encode(change(&approval)?),
         request: request_to_json(&approval.action, &approval.request).ok_or_else(|| undecodable_request(&approval))?,
-        signatures: signatures(&approval),
-        name: approval.name,
-        action: approval.action,
-        requester: approval.requester,
-        create_time: rfc3339(approval.create_time.as_ref()),
-        expire_time: rfc3339(approval.expire_time.as_ref()),
-        required_approvals: approval.required_approvals,
-        expires: approval.expire_time,
+        approval,
     })
-}
-
-fn signatures(approval: &Approval) -> Vec<SignatureView> {
-    let to_signature_view = |signature: &Signature| SignatureView {
-        operator: signature.operator.clone(),
-        sign_time: rfc3339(signature.sign_time.as_ref()),
-    };
-    approval.signatures.iter().map(to_signature_view).collect()
 }
 
 fn undecodable_request(approval: &Approval) -> Failure {

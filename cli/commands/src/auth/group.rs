@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, short_name};
 use cli_common::output::fields::{format_fields, or_dash, table_time};
-use cli_common::output::{Table, counted, note};
+use cli_common::output::{Columns, counted, note};
 use cli_common::{Context, Failure};
 use types::{GroupName, Member, Reason, ResourceKind};
 
@@ -70,16 +70,12 @@ pub(crate) struct GroupNameArgs {
     name: String,
 }
 
-fn group_table(groups: &[Group]) -> Table {
-    Table::of(["GROUP", "MEMBERS", "UPDATED", "DESCRIPTION"], groups, |group| {
-        [
-            short_name(&group.name).to_owned(),
-            group.members.len().to_string(),
-            table_time(group.update_time.as_ref()),
-            or_dash(&group.description),
-        ]
-    })
-}
+const GROUP_COLUMNS: Columns<Group> = &[
+    ("GROUP", |group| short_name(&group.name).to_owned()),
+    ("MEMBERS", |group| group.members.len().to_string()),
+    ("UPDATED", |group| table_time(group.update_time.as_ref())),
+    ("DESCRIPTION", |group| or_dash(&group.description)),
+];
 
 fn group_text(group: &Group) -> String {
     let mut fields = vec![
@@ -147,7 +143,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let groups = context.client().await?.groups();
     let request = ListGroupsRequest { filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &groups).await?, group_table)
+    context.print_messages(fetch_all(request, &groups).await?, GROUP_COLUMNS)
 }
 
 async fn describe(name: String, context: &Context) -> Result<(), Failure> {

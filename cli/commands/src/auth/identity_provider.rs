@@ -13,8 +13,8 @@ use cli_common::input::jwks_file;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status, format_fields, or_dash, table_duration};
-use cli_common::output::{Show, Table, api_json, note, printable};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, Show, api_json, note, printable};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use serde::Serialize;
 use transport::pki_file::PkiFile;
 use types::{IdentityProviderName, Millis, Reason};
@@ -154,11 +154,12 @@ fn status(provider: &IdentityProvider) -> String {
     fetch_status(&enum_name(provider.status().as_str_name(), "IDENTITY_PROVIDER_STATUS_"), &provider.fetch_error)
 }
 
-fn provider_table(providers: &[IdentityProvider]) -> Table {
-    Table::of(["NAME", "URL", "USED FOR", "STATUS"], providers, |provider| {
-        [short_name(&provider.name).to_owned(), provider.url.clone(), uses(provider), status(provider)]
-    })
-}
+const PROVIDER_COLUMNS: Columns<IdentityProvider> = &[
+    ("NAME", |provider| short_name(&provider.name).to_owned()),
+    ("URL", |provider| provider.url.clone()),
+    ("USED FOR", uses),
+    ("STATUS", status),
+];
 
 impl Show for DescribeView {
     fn text(&self) -> String {
@@ -248,7 +249,6 @@ impl SettingsArgs {
 pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let (providers, validate_only) = (client.identity_providers(), context.dry_run());
-    let with_hint = |error: Error| Failure::from(error).hint_for(Reason::NotFound, LIST_HINT);
     match command {
         IdentityProviderCommand::Create { target: NameArgs { name }, url, settings } => {
             if list(&client, "").await?.iter().any(|provider| provider.name == name) {
@@ -261,8 +261,7 @@ pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> 
         }
         IdentityProviderCommand::Update { target, url, settings } => {
             if url.is_none() && settings == SettingsArgs::default() {
-                let failure = Failure::new(Exit::Usage, "nothing to update: pass at least one option");
-                return Err(failure.hint("chancery auth identity-provider update --help"));
+                return Err(Failure::nothing_to_update("auth identity-provider update"));
             }
             // The etag makes the change fail if the identity provider has changed since this read.
             let mut current = get(&client, &target.name).await?;
@@ -274,20 +273,20 @@ pub(crate) async fn run(command: IdentityProviderCommand, context: &Context) -> 
         IdentityProviderCommand::List(args) => {
             let providers = list(&client, &args.filter).await?;
             providers.iter().for_each(print_warnings);
-            context.print_messages(providers, provider_table)
+            context.print_messages(providers, PROVIDER_COLUMNS)
         }
         IdentityProviderCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
         IdentityProviderCommand::Delete(NameArgs { name }) => {
             let provider = get(&client, &name).await?;
             let request = DeleteIdentityProviderRequest { name, validate_only, ..Default::default() };
-            providers.delete(request).await.map_err(with_hint)?;
+            providers.delete(request).await.hint_for(Reason::NotFound, LIST_HINT)?;
             context.print_message_as(&provider, &format!("deleted {}", provider.name))
         }
         IdentityProviderCommand::CreateScimToken { target, ttl } => {
             let (provider, ttl) = (target.name, ttl.map(to_wire_duration));
             let request =
                 CreateScimTokenRequest { identity_provider: provider, ttl, validate_only, request_id: String::new() };
-            let created = providers.create_scim_token(request).await.map_err(with_hint)?;
+            let created = providers.create_scim_token(request).await.hint_for(Reason::NotFound, LIST_HINT)?;
             print_created(&created.name, created.token, created.expire_time.as_ref(), context)
         }
     }

@@ -9,9 +9,9 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::passphrase;
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{format_fields, or_dash, rfc3339, table_duration, table_time};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{IdentityProviderName, LoginRoleName, Millis, Reason, Refusal, ResourceKind};
 
 use super::token::print_created;
@@ -136,12 +136,14 @@ impl SettingsArgs {
     }
 }
 
-fn login_role_table(roles: &[LoginRole]) -> Table {
-    Table::of(["NAME", "AUTH PATH", "ROLE ID OR VAULT NAME", "SPIFFE ID"], roles, |role| {
-        let id = if role.identity_provider.is_empty() { &role.role_id } else { &role.vault_name };
-        [short_name(&role.name).to_owned(), or_dash(&role.auth_path), or_dash(id), role.spiffe_id.clone()]
-    })
-}
+const LOGIN_ROLE_COLUMNS: Columns<LoginRole> = &[
+    ("NAME", |role| short_name(&role.name).to_owned()),
+    ("AUTH PATH", |role| or_dash(&role.auth_path)),
+    ("ROLE ID OR VAULT NAME", |role| {
+        or_dash(if role.identity_provider.is_empty() { &role.role_id } else { &role.vault_name })
+    }),
+    ("SPIFFE ID", |role| role.spiffe_id.clone()),
+];
 
 fn login_role_text(role: &LoginRole) -> String {
     let flag = |is_on: bool| if is_on { "yes".to_owned() } else { String::new() };
@@ -200,7 +202,7 @@ pub(crate) async fn run(command: LoginRoleCommand, context: &Context) -> Result<
             }
             set(new, "updated").await
         }
-        LoginRoleCommand::List(args) => context.print_messages(list(args.filter).await?, login_role_table),
+        LoginRoleCommand::List(args) => context.print_messages(list(args.filter).await?, LOGIN_ROLE_COLUMNS),
         LoginRoleCommand::Describe(NameArgs { name }) => context.print_message(&get(&name).await?, login_role_text),
         LoginRoleCommand::Delete(NameArgs { name }) => {
             let role = get(&name).await?;
@@ -235,8 +237,8 @@ async fn create_secret(
             || Failure::new(Exit::Usage, format!("the first line of `{}` must be a secret ID", path.display()));
         text.ok_or_else(unusable)?.clone_into(&mut request.secret_id);
     }
-    let created = context.client().await?.login_roles().create_secret(request).await.map_err(Failure::from);
-    let created = created.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth login-role list"))?;
+    let created = context.client().await?.login_roles().create_secret(request).await;
+    let created = created.hint_for(Reason::NotFound, "chancery auth login-role list")?;
     let expire_time = created.expire_time.as_ref();
     if import.is_none() {
         return print_created(&created.name, created.secret, expire_time, context);

@@ -7,10 +7,9 @@ use clap::Subcommand;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{or_dash, rfc3339, table_time, yes_no};
-use cli_common::output::{Format, Table, counted, note};
-use cli_common::{Context, Failure};
+use cli_common::output::{Columns, Format, counted, note};
+use cli_common::{Context, Failure, ResultExt as _};
 use prost_types::Timestamp;
-use serde::Serialize;
 use serde_json::json;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
@@ -40,26 +39,14 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Output form of a new token.
-#[derive(Serialize)]
-struct CreatedView<'a> {
-    name: &'a str,
-    token: &'a str,
-    expire_time: Option<String>,
-}
-
-fn token_table(tokens: &[AccessToken]) -> Table {
-    Table::of(["ID", "KIND", "PRINCIPAL", "CREATED WITH", "MFA", "EXPIRES"], tokens, |token| {
-        [
-            short_name(&token.name).to_owned(),
-            token.kind.clone(),
-            token.principal.clone(),
-            or_dash(&token.credential),
-            yes_no(token.mfa),
-            table_time(token.expire_time.as_ref()),
-        ]
-    })
-}
+const TOKEN_COLUMNS: Columns<AccessToken> = &[
+    ("ID", |token| short_name(&token.name).to_owned()),
+    ("KIND", |token| token.kind.clone()),
+    ("PRINCIPAL", |token| token.principal.clone()),
+    ("CREATED WITH", |token| or_dash(&token.credential)),
+    ("MFA", |token| yes_no(token.mfa)),
+    ("EXPIRES", |token| table_time(token.expire_time.as_ref())),
+];
 
 /// Runs a `token` subcommand.
 pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
@@ -73,15 +60,14 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
         }
         TokenCommand::List(args) => {
             let request = ListAccessTokensRequest { filter: args.filter, ..Default::default() };
-            context.print_messages(fetch_all(request, &tokens).await?, token_table)
+            context.print_messages(fetch_all(request, &tokens).await?, TOKEN_COLUMNS)
         }
         TokenCommand::Revoke { id, principal } => {
             let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));
             let more = if principal.is_some() { ", and any AWS credentials" } else { "" };
             let (name, principal) = (name.unwrap_or_default(), principal.unwrap_or_default());
             let request = RevokeAccessTokensRequest { name, principal, validate_only, request_id: String::new() };
-            let revoked = tokens.revoke(request).await.map_err(Failure::from);
-            let count = revoked.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery auth token list"))?;
+            let count = tokens.revoke(request).await.hint_for(Reason::NotFound, "chancery auth token list")?;
             let count = count.revoked_count;
             context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}{more}", counted(count, "token")))
         }
@@ -99,5 +85,5 @@ pub(super) fn print_created(
     if context.format() == Format::Table {
         note(&format!("created {name}, which expires {}", table_time(expire_time)));
     }
-    context.print_as(&CreatedView { name, token: token.as_str(), expire_time: rfc3339(expire_time) }, &token)
+    context.print_as(&json!({ "name": name, "token": token.as_str(), "expire_time": rfc3339(expire_time) }), &token)
 }

@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::FilterArgs;
 use cli_common::lists::fetch_relationships;
 use cli_common::output::fields::{enum_name, fetch_status, or_dash, table_time};
-use cli_common::output::{Table, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use serde_json::{Value, json};
 use types::{Reason, SpiffeId, TrustDomain};
 
@@ -55,28 +55,25 @@ pub(crate) struct SetArgs {
     bundle: Option<PathBuf>,
 }
 
-fn relationship_table(relationships: &[Relationship]) -> Table {
-    Table::of(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE UPDATED", "STATUS"], relationships, |relationship| {
-        let profile = match relationship.endpoint_profile() {
-            EndpointProfile::Unspecified => "manual",
-            EndpointProfile::HttpsWeb => "https_web",
-            EndpointProfile::HttpsSpiffe => "https_spiffe",
-        };
-        let status = enum_name(relationship.status().as_str_name(), "RELATIONSHIP_STATUS_");
-        [
-            relationship.trust_domain.clone(),
-            profile.to_owned(),
-            or_dash(&relationship.endpoint_url),
-            relationship.update_time.map_or_else(|| "never".to_owned(), |time| table_time(Some(&time))),
-            fetch_status(&status, &relationship.fetch_error),
-        ]
-    })
-}
+const RELATIONSHIP_COLUMNS: Columns<Relationship> = &[
+    ("TRUST DOMAIN", |relationship| relationship.trust_domain.clone()),
+    ("PROFILE", |relationship| match relationship.endpoint_profile() {
+        EndpointProfile::Unspecified => "manual".to_owned(),
+        EndpointProfile::HttpsWeb => "https_web".to_owned(),
+        EndpointProfile::HttpsSpiffe => "https_spiffe".to_owned(),
+    }),
+    ("ENDPOINT", |relationship| or_dash(&relationship.endpoint_url)),
+    ("BUNDLE UPDATED", |relationship| {
+        relationship.update_time.map_or_else(|| "never".to_owned(), |time| table_time(Some(&time)))
+    }),
+    ("STATUS", |relationship| {
+        fetch_status(&enum_name(relationship.status().as_str_name(), "RELATIONSHIP_STATUS_"), &relationship.fetch_error)
+    }),
+];
 
 /// Runs a `federation` subcommand.
 pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result<(), Failure> {
     let federations = context.client().await?.federations();
-    let add_hint = |failure: Failure| failure.hint_for(Reason::NotFound, "chancery ca federation list");
     match command {
         FederationCommand::Set(args) => {
             let request = SetRelationshipRequest {
@@ -95,7 +92,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                     format!("chancery audit search --resource trust-domains/{trust_domain} --outcome fail -o json");
                 format!("the bundle of `{trust_domain}` has not been fetched yet; for the reason, run `{search}`")
             });
-            context.print_messages(relationships, relationship_table)?;
+            context.print_messages(relationships, RELATIONSHIP_COLUMNS)?;
             warning.iter().for_each(|warning| note(warning));
             Ok(())
         }
@@ -116,7 +113,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                 validate_only: context.dry_run(),
                 ..Default::default()
             };
-            federations.delete(request).await.map_err(Failure::from).map_err(add_hint)?;
+            federations.delete(request).await.hint_for(Reason::NotFound, "chancery ca federation list")?;
             let view = json!({ "trust_domain": trust_domain.to_string() });
             context.print_as(&view, &format!("deleted federation with {trust_domain}"))
         }

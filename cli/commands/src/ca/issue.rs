@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use chancery_client::proto::ca::v1::{CertificateProfile, GetBundleRequest, IssueCertificateRequest};
 use clap::{Args, ValueEnum};
 use cli_common::input::values::{from_wire_time, now, parse_duration, to_wire_duration};
-use cli_common::output::Show;
 use cli_common::output::fields::{certificates_to_pem, rfc3339};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Failure};
 use crypto::SecretBytes;
-use serde::Serialize;
+use serde_json::json;
 use transport::pki_file::{self, PkiFile};
 use transport::private_file;
 use types::{Cause, Millis};
@@ -47,27 +46,6 @@ pub(crate) struct IssueArgs {
     out: PathBuf,
 }
 
-#[derive(Serialize)]
-struct IssuedView {
-    names: Vec<String>,
-    serial: String,
-    expire_time: Option<String>,
-    written_to: PathBuf,
-    #[serde(skip)]
-    remaining: String,
-}
-
-impl Show for IssuedView {
-    fn text(&self) -> String {
-        format!(
-            "issued for {}, expires in {} → {}/cert.pem",
-            self.names.join(", "),
-            self.remaining,
-            self.written_to.display()
-        )
-    }
-}
-
 /// Requests the certificate and writes it to the output directory.
 pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failure> {
     let csr = args.csr.as_deref().map(read_csr).transpose()?.unwrap_or_default();
@@ -91,8 +69,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
         Failure::from(error).hint_for_cause(Cause::DnsSuffixNotGranted, hint)
     })?;
     let bundle = client.bundles().get(GetBundleRequest {}).await?;
-    std::fs::create_dir_all(&args.out)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot create `{}`: {error}", args.out.display())))?;
+    std::fs::create_dir_all(&args.out).map_err(|error| Failure::from_file_error("create", &args.out, &error))?;
     if !issued.private_key.is_empty() {
         let key = SecretBytes::from_vec(issued.private_key);
         let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", key.expose())));
@@ -105,13 +82,11 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
         cli_common::output::note(&format!("warning: `{}` is not a usable key for the new certificate", key.display()));
     }
     let remaining = issued.expire_time.as_ref().map(|end| from_wire_time(end).since(now()).to_string());
-    context.print(&IssuedView {
-        names,
-        serial: issued.serial,
-        expire_time: rfc3339(issued.expire_time.as_ref()),
-        written_to: args.out,
-        remaining: remaining.unwrap_or_default(),
-    })
+    let (dir, expire_time) = (args.out.display().to_string(), rfc3339(issued.expire_time.as_ref()));
+    let text =
+        format!("issued for {}, expires in {} → {dir}/cert.pem", names.join(", "), remaining.unwrap_or_default());
+    let view = json!({ "names": names, "serial": issued.serial, "expire_time": expire_time, "written_to": dir });
+    context.print_as(&view, &text)
 }
 
 fn read_csr(path: &Path) -> Result<Vec<u8>, Failure> {

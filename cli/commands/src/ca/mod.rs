@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use cli_common::input::values::{parse_duration, parse_node_id};
 use cli_common::output::fields::{enum_name, or_dash, table_time};
 use cli_common::output::progress::Spinner;
-use cli_common::output::{Format, Table, print_line};
+use cli_common::output::{Columns, Format, print_line};
 use cli_common::{Context, Exit, Failure};
 use types::Millis;
 
@@ -72,7 +72,7 @@ fn print_authorities(mut authorities: Vec<Authority>, context: &Context) -> Resu
         authority.node = node_name(authority);
         authority.blocked_reason = blocked_reason(authority);
     }
-    context.print_messages(authorities, authority_table)
+    context.print_messages(authorities, AUTHORITY_COLUMNS)
 }
 
 /// Returns the authority's node as `node-2`. The API names it `nodes/2`.
@@ -80,18 +80,14 @@ fn node_name(authority: &Authority) -> String {
     parse_node_id(&authority.node).map_or_else(|_| authority.node.clone(), |node| node.to_string())
 }
 
-fn authority_table(authorities: &[Authority]) -> Table {
-    Table::of(["NODE", "STATE", "SINCE", "EXPIRES", "ID", "WAITING FOR"], authorities, |authority| {
-        [
-            authority.node.clone(),
-            enum_name(authority.state().as_str_name(), "AUTHORITY_STATE_"),
-            table_time(authority.state_change_time.as_ref()),
-            table_time(authority.expire_time.as_ref()),
-            authority.id.get(..ID_DISPLAY_LEN).unwrap_or(&authority.id).to_owned(),
-            or_dash(&authority.blocked_reason),
-        ]
-    })
-}
+const AUTHORITY_COLUMNS: Columns<Authority> = &[
+    ("NODE", |authority| authority.node.clone()),
+    ("STATE", |authority| enum_name(authority.state().as_str_name(), "AUTHORITY_STATE_")),
+    ("SINCE", |authority| table_time(authority.state_change_time.as_ref())),
+    ("EXPIRES", |authority| table_time(authority.expire_time.as_ref())),
+    ("ID", |authority| authority.id.get(..ID_DISPLAY_LEN).unwrap_or(&authority.id).to_owned()),
+    ("WAITING FOR", |authority| or_dash(&authority.blocked_reason)),
+];
 
 /// Describes what an authority is waiting for.
 fn blocked_reason(authority: &Authority) -> String {

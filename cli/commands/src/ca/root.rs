@@ -2,14 +2,14 @@
 
 use chancery_client::api::Authorities;
 use chancery_client::proto::ca::v1::{
-    ActivateApiRootRequest, ApiRoot, ApiTls, GetApiTlsRequest, PrepareApiRootRequest, SetApiNamesRequest,
+    ActivateApiRootRequest, ApiRoot, GetApiTlsRequest, PrepareApiRootRequest, SetApiNamesRequest,
 };
 use clap::Subcommand;
-use cli_common::output::fields::rfc3339;
-use cli_common::output::{Format, Show, Table, note, print_line};
+use cli_common::output::fields::{rfc3339, to_pem};
+use cli_common::output::{Columns, Table, note};
 use cli_common::{Context, Failure};
-use pem::{EncodeConfig, LineEnding, Pem};
 use serde::Serialize;
+use serde_json::json;
 
 /// The subcommands of `ca root`.
 #[derive(Subcommand, Debug)]
@@ -35,12 +35,6 @@ pub(crate) enum RootCommand {
 }
 
 #[derive(Serialize)]
-struct ApiTlsView {
-    roots: Vec<RootView>,
-    names: Vec<String>,
-}
-
-#[derive(Serialize)]
 struct RootView {
     id: String,
     state: &'static str,
@@ -52,7 +46,7 @@ struct RootView {
 /// Runs a subcommand, or prints the CA file if there is none.
 pub(crate) async fn run(command: Option<RootCommand>, api: &Authorities, context: &Context) -> Result<(), Failure> {
     let (validate_only, request_id) = (context.dry_run(), String::new());
-    let view = ApiTlsView::from(match &command {
+    let tls = match &command {
         None | Some(RootCommand::Describe) => api.get_api_tls(GetApiTlsRequest {}).await?,
         Some(RootCommand::Prepare) => api.prepare_api_root(PrepareApiRootRequest { request_id, validate_only }).await?,
         Some(RootCommand::Activate { id }) => {
@@ -61,12 +55,16 @@ pub(crate) async fn run(command: Option<RootCommand>, api: &Authorities, context
         Some(RootCommand::SetNames { names, .. }) => {
             api.set_api_names(SetApiNamesRequest { names: names.clone(), request_id, validate_only }).await?
         }
-    });
-    if command.is_none() && context.format() == Format::Table {
-        return print_line(view.roots.iter().map(|root| root.certificate.as_str()).collect::<String>().trim_end());
-    }
-    context.print(&view)?;
-    if let (Some(RootCommand::Prepare), Some(prepared), false) = (command, view.roots.get(1), validate_only) {
+    };
+    let roots = [("ACTIVE", tls.active_root), ("PREPARED", tls.prepared_root)];
+    let roots: Vec<_> = roots.into_iter().filter_map(|(state, root)| Some(RootView::new(state, root?))).collect();
+    let names = if tls.names.is_empty() { "none".to_owned() } else { tls.names.join(", ") };
+    let text: String = match command {
+        None => roots.iter().map(|root| root.certificate.as_str()).collect(),
+        Some(_) => format!("{}\n\nextra names: {names}", Table::of(ROOT_COLUMNS, &roots).text()),
+    };
+    context.print_as(&json!({ "roots": roots, "names": tls.names }), &text)?;
+    if let (Some(RootCommand::Prepare), Some(prepared), false) = (command, roots.get(1), validate_only) {
         note(&format!(
             "next: distribute the output of `chancery ca root` to all clients, then run `chancery ca root activate {}`",
             prepared.id
@@ -75,29 +73,15 @@ pub(crate) async fn run(command: Option<RootCommand>, api: &Authorities, context
     Ok(())
 }
 
-impl From<ApiTls> for ApiTlsView {
-    fn from(tls: ApiTls) -> Self {
-        let unix_lines = EncodeConfig::new().set_line_ending(LineEnding::LF);
-        let view = |root: Option<ApiRoot>, state| {
-            root.map(|root| RootView {
-                state,
-                expire_time: rfc3339(root.expire_time.as_ref()),
-                certificate: pem::encode_config(&Pem::new("CERTIFICATE", root.certificate), unix_lines),
-                id: root.id,
-            })
-        };
-        let roots = view(tls.active_root, "ACTIVE").into_iter().chain(view(tls.prepared_root, "PREPARED"));
-        Self { roots: roots.collect(), names: tls.names }
+impl RootView {
+    fn new(state: &'static str, root: ApiRoot) -> Self {
+        let certificate = to_pem("CERTIFICATE", [&root.certificate]);
+        Self { id: root.id, state, expire_time: rfc3339(root.expire_time.as_ref()), certificate }
     }
 }
 
-impl Show for ApiTlsView {
-    fn text(&self) -> String {
-        let mut table = Table::new(["STATE", "EXPIRES", "ID"]);
-        for root in &self.roots {
-            table.row([root.state.to_ascii_lowercase(), root.expire_time.clone().unwrap_or_default(), root.id.clone()]);
-        }
-        let names = if self.names.is_empty() { "none".to_owned() } else { self.names.join(", ") };
-        format!("{}\n\nextra names: {names}", table.text())
-    }
-}
+const ROOT_COLUMNS: Columns<RootView> = &[
+    ("STATE", |root| root.state.to_ascii_lowercase()),
+    ("EXPIRES", |root| root.expire_time.clone().unwrap_or_default()),
+    ("ID", |root| root.id.clone()),
+];

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use cli_common::context::named::{self, NamedContext, NamedContexts};
 use cli_common::output::fields::or_dash;
-use cli_common::output::{Table, note};
+use cli_common::output::{Columns, note};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 use transport::credentials::CredentialsDir;
@@ -79,17 +79,13 @@ impl ContextView {
     }
 }
 
-fn context_table(contexts: &[ContextView]) -> Table {
-    Table::of(["CURRENT", "NAME", "NAMESPACE", "PRINCIPAL", "ADDRESSES"], contexts, |context| {
-        [
-            if context.current { "*" } else { "" }.to_owned(),
-            context.name.clone(),
-            context.namespace.clone(),
-            or_dash(&context.principal),
-            or_dash(&context.addresses.join(",")),
-        ]
-    })
-}
+const CONTEXT_COLUMNS: Columns<ContextView> = &[
+    ("CURRENT", |context| if context.current { "*" } else { "" }.to_owned()),
+    ("NAME", |context| context.name.clone()),
+    ("NAMESPACE", |context| context.namespace.clone()),
+    ("PRINCIPAL", |context| or_dash(&context.principal)),
+    ("ADDRESSES", |context| or_dash(&context.addresses.join(","))),
+];
 
 /// Runs a `context` subcommand.
 pub(crate) async fn run(command: ContextCommand, context: &Context) -> Result<(), Failure> {
@@ -105,7 +101,7 @@ fn run_named(command: NamedCommand, context: &Context) -> Result<(), Failure> {
         NamedCommand::List => {
             let views = contexts.contexts.keys().map(|name| ContextView::new(name, &contexts));
             warn_if_overridden(&contexts);
-            return context.print_list(views.collect::<Result<_, _>>()?, context_table);
+            return context.print_list(views.collect::<Result<_, _>>()?, CONTEXT_COLUMNS);
         }
         NamedCommand::Create { name } => {
             if contexts.contexts.contains_key(&name) {

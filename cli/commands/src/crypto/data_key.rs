@@ -8,10 +8,10 @@ use chancery_client::proto::kms::v1::GenerateDataKeyRequest;
 use chancery_client::recipient::load_public_key;
 use clap::Args;
 use cli_common::input::values::namespace_of;
-use cli_common::output::Show;
+use cli_common::output::with_fields;
 use cli_common::{Context, Failure};
 use crypto::SecretBytes;
-use serde::Serialize;
+use serde_json::json;
 use transport::private_file;
 use types::limits::DATA_KEY_BYTES_MAX;
 
@@ -41,25 +41,6 @@ pub(crate) struct DataKeyArgs {
     /// Write the recipient's copy to this file instead of printing it in base64 on the last line
     #[arg(long, value_name = "FILE", requires = "recipient", conflicts_with = "plaintext_out")]
     recipient_out: Option<PathBuf>,
-}
-
-#[derive(Serialize)]
-struct DataKeyView {
-    key: String,
-    version: u32,
-    /// The wrapped data key in base64.
-    ciphertext: String,
-    /// The data key encrypted to the recipient, in base64.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ciphertext_for_recipient: Option<String>,
-    #[serde(skip)]
-    summary: String,
-}
-
-impl Show for DataKeyView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
 }
 
 /// Generates a data key, and writes or prints it.
@@ -97,11 +78,14 @@ pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Fail
         }
         None => ciphertext.clone(),
     };
-    let ciphertext_for_recipient = recipient.map(|_| STANDARD.encode(&response.ciphertext_for_recipient));
-    match (&args.recipient_out, &ciphertext_for_recipient) {
-        (Some(path), _) => private_file::write(path, &response.ciphertext_for_recipient)?,
-        (None, Some(encoded)) => summary = format!("{summary}\n{encoded}"),
-        (None, None) => {}
+    let mut view = json!({ "key": key, "version": response.version, "ciphertext": ciphertext });
+    if recipient.is_some() {
+        let encoded = STANDARD.encode(&response.ciphertext_for_recipient);
+        match &args.recipient_out {
+            Some(path) => private_file::write(path, &response.ciphertext_for_recipient)?,
+            None => summary = format!("{summary}\n{encoded}"),
+        }
+        view = with_fields(view, json!({ "ciphertext_for_recipient": encoded }));
     }
-    context.print(&DataKeyView { key, version: response.version, ciphertext, ciphertext_for_recipient, summary })
+    context.print_as(&view, &summary)
 }

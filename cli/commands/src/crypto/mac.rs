@@ -2,19 +2,16 @@
 
 use std::path::PathBuf;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::kms::v1::{GenerateMacRequest, VerifyMacRequest};
 use clap::{Args, Subcommand};
 use cli_common::input::values::{key_display_name, short_name};
-use cli_common::output::{Show, note};
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 use transport::private_file;
 use types::limits;
 
-use super::sign::{HashArgs, Tag, write_output};
+use super::sign::{HashArgs, Tag, print_tag};
 use crate::shared::data_io::{open_file, read_failure};
 use crate::shared::keys::add_key_hints;
 
@@ -74,23 +71,6 @@ struct MacInputArgs {
     base64: Option<String>,
 }
 
-#[derive(Serialize)]
-struct MacView {
-    key: String,
-    version: u32,
-    /// The MAC in base64, or `None` if it was verified or written to a file.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mac: Option<String>,
-    #[serde(skip)]
-    summary: String,
-}
-
-impl Show for MacView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
-}
-
 /// Runs a `mac` subcommand.
 pub(crate) async fn run(command: MacCommand, context: &Context) -> Result<(), Failure> {
     let (result, key) = match command {
@@ -109,21 +89,10 @@ async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure>
     let (version, hash_function) = (args.version.unwrap_or(0), args.hash.to_wire().into());
     let request = GenerateMacRequest { name, version, message, hash_function, ..Default::default() };
     let response = context.client().await?.crypto().generate_mac(request).await?;
-    let encoded = STANDARD.encode(&response.mac);
     // Report the resolved key name, not an alias: the version number belongs to that key.
-    let key = response.key;
-    let (mac, summary) = match &args.output {
-        Some(path) => {
-            write_output(path, &response.mac)?;
-            (None, format!("MAC generated with {} v{}", short_name(&key), response.version))
-        }
-        None => {
-            // The verifier needs the key and version, so print them to stderr.
-            note(&format!("MAC generated with {} v{}", short_name(&key), response.version));
-            (Some(encoded.clone()), encoded)
-        }
-    };
-    context.print(&MacView { key, version: response.version, mac, summary })
+    let view = json!({ "key": response.key, "version": response.version });
+    let summary = format!("MAC generated with {} v{}", short_name(&response.key), response.version);
+    print_tag("mac", &response.mac, args.output.as_deref(), view, &summary, context)
 }
 
 async fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
@@ -134,7 +103,7 @@ async fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
     let request = VerifyMacRequest { name: key.clone(), version, message, mac, hash_function, ..Default::default() };
     context.client().await?.crypto().verify_mac(request).await?;
     let summary = format!("good MAC by {} v{version}", key_display_name(&key));
-    context.print(&MacView { key, version, mac: None, summary })
+    context.print_as(&json!({ "key": key, "version": version }), &summary)
 }
 
 /// Reads the message, and rejects it locally if it is too large for a single request.

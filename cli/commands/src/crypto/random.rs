@@ -4,10 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::kms::v1::GenerateRandomRequest;
 use clap::{Args, ValueEnum};
-use cli_common::output::{self, Format, Show};
+use cli_common::output::{self, Format};
 use cli_common::{Context, Failure};
 use crypto::SecretBytes;
-use serde::Serialize;
+use serde_json::json;
 
 /// Arguments of `random`.
 #[derive(Args, Debug)]
@@ -30,19 +30,6 @@ enum RandomEncoding {
     Raw,
 }
 
-#[derive(Serialize)]
-struct RandomView {
-    bytes: usize,
-    encoding: &'static str,
-    data: String,
-}
-
-impl Show for RandomView {
-    fn text(&self) -> String {
-        self.data.clone()
-    }
-}
-
 /// Requests random bytes from a node and prints them.
 pub(crate) async fn run(args: &RandomArgs, context: &Context) -> Result<(), Failure> {
     let request = GenerateRandomRequest { parent: context.parent(), length_bytes: args.bytes };
@@ -53,5 +40,5 @@ pub(crate) async fn run(args: &RandomArgs, context: &Context) -> Result<(), Fail
         (Some(RandomEncoding::Hex), _) | (None, Format::Table) => ("hex", hex::encode(random.expose())),
         _ => ("base64", STANDARD.encode(random.expose())),
     };
-    context.print(&RandomView { bytes: random.len(), encoding, data })
+    context.print_as(&json!({ "bytes": random.len(), "encoding": encoding, "data": data }), &data)
 }

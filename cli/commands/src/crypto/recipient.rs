@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use chancery_client::recipient::load_key;
 use clap::Args;
 use cli_common::input::values::format_size;
-use cli_common::output::Show;
 use cli_common::{Context, Failure};
-use serde::Serialize;
+use serde_json::json;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use crate::shared::ciphertext::read_bytes_or_base64;
-use crate::shared::data_io::{InlineData, IoArgs};
+use crate::shared::data_io::{Data, IoArgs};
 use crate::shared::recipient::{RECIPIENT_OVERHEAD_BYTES, undecryptable};
 
 const RESPONSE_BYTES_MAX: usize = UNARY_PLAINTEXT_BYTES_MAX + RECIPIENT_OVERHEAD_BYTES;
@@ -26,21 +25,6 @@ pub(crate) struct DecryptResponseArgs {
     files: IoArgs,
 }
 
-/// Output of `crypto decrypt-response`.
-#[derive(Serialize)]
-struct ResponseView {
-    plaintext_bytes: u64,
-    /// The plaintext in base64, unless it was written to a file.
-    #[serde(flatten)]
-    data: Option<InlineData>,
-}
-
-impl Show for ResponseView {
-    fn text(&self) -> String {
-        format!("{} decrypted", format_size(self.plaintext_bytes))
-    }
-}
-
 /// Decrypts a `ciphertext_for_recipient` without calling the cluster.
 pub(crate) async fn run(args: DecryptResponseArgs, context: &Context) -> Result<(), Failure> {
     let (key, files) = (load_key(&args.recipient_key)?, args.files);
@@ -48,6 +32,7 @@ pub(crate) async fn run(args: DecryptResponseArgs, context: &Context) -> Result<
         undecryptable(refusal).hint("check that the input is a `ciphertext_for_recipient` for this key")
     })?;
     files.write(context, plaintext.expose())?;
-    let data = files.inline_base64(context, plaintext.expose()).map(InlineData::Plaintext);
-    files.print_result(context, ResponseView { plaintext_bytes: plaintext.len() as u64, data })
+    let summary = format!("{} decrypted", format_size(plaintext.len() as u64));
+    let view = json!({ "plaintext_bytes": plaintext.len() });
+    files.print_result(context, view, Data::Plaintext(plaintext.expose()), &summary)
 }

@@ -11,10 +11,10 @@ use chancery_client::proto::kms::v1::{
 use chancery_client::signing::{self, SigningError};
 use clap::Args;
 use cli_common::input::algorithms::algorithm_name;
-use cli_common::input::values::{decode_base64, key_display_name, short_name};
-use cli_common::output::{Show, note};
+use cli_common::input::values::{Choices, choice_parser, decode_base64, key_display_name, short_name};
+use cli_common::output::{note, with_fields};
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::io::AsyncRead;
 use transport::private_file;
 
@@ -56,43 +56,24 @@ const fn wire_format(encoding: Option<SignatureEncoding>) -> SignatureFormat {
 #[derive(Args, Debug)]
 pub(crate) struct HashArgs {
     /// For a Vault key, the hash function [default: that of the key's algorithm, or sha-256 for vault:vN: text]
-    #[arg(long, value_enum, value_name = "HASH")]
-    hash: Option<Hash>,
+    #[arg(long, value_name = "HASH", value_parser = choice_parser(HASHES))]
+    hash: Option<HashFunction>,
 }
 
-#[derive(clap::ValueEnum, Clone, Copy, Debug)]
-enum Hash {
-    #[value(name = "sha-1", alias = "sha1")]
-    Sha1,
-    #[value(name = "sha-224", alias = "sha2-224")]
-    Sha224,
-    #[value(name = "sha-256", alias = "sha2-256")]
-    Sha256,
-    #[value(name = "sha-384", alias = "sha2-384")]
-    Sha384,
-    #[value(name = "sha-512", alias = "sha2-512")]
-    Sha512,
-    #[value(name = "sha3-256")]
-    Sha3_256,
-    #[value(name = "sha3-384")]
-    Sha3_384,
-    #[value(name = "sha3-512")]
-    Sha3_512,
-}
+const HASHES: Choices<HashFunction> = &[
+    (&["sha-1", "sha1"], HashFunction::Sha1),
+    (&["sha-224", "sha2-224"], HashFunction::Sha224),
+    (&["sha-256", "sha2-256"], HashFunction::Sha256),
+    (&["sha-384", "sha2-384"], HashFunction::Sha384),
+    (&["sha-512", "sha2-512"], HashFunction::Sha512),
+    (&["sha3-256"], HashFunction::Sha3256),
+    (&["sha3-384"], HashFunction::Sha3384),
+    (&["sha3-512"], HashFunction::Sha3512),
+];
 
 impl HashArgs {
-    pub(crate) const fn to_wire(&self) -> HashFunction {
-        match self.hash {
-            None => HashFunction::Unspecified,
-            Some(Hash::Sha1) => HashFunction::Sha1,
-            Some(Hash::Sha224) => HashFunction::Sha224,
-            Some(Hash::Sha256) => HashFunction::Sha256,
-            Some(Hash::Sha384) => HashFunction::Sha384,
-            Some(Hash::Sha512) => HashFunction::Sha512,
-            Some(Hash::Sha3_256) => HashFunction::Sha3256,
-            Some(Hash::Sha3_384) => HashFunction::Sha3384,
-            Some(Hash::Sha3_512) => HashFunction::Sha3512,
-        }
+    pub(crate) fn to_wire(&self) -> HashFunction {
+        self.hash.unwrap_or_default()
     }
 }
 
@@ -102,29 +83,19 @@ struct OptionArgs {
     #[command(flatten)]
     hash: HashArgs,
     /// For a Vault RSA key, the padding [default: pss]
-    #[arg(long, value_enum, value_name = "PADDING")]
-    rsa_padding: Option<Padding>,
+    #[arg(long, value_name = "PADDING", value_parser = choice_parser(PADDINGS))]
+    rsa_padding: Option<RsaPadding>,
     #[command(flatten)]
     derivation: DerivationContextArgs,
 }
 
-#[derive(clap::ValueEnum, Clone, Copy, Debug)]
-enum Padding {
-    Pss,
-    #[value(alias = "pkcs1v15")]
-    Pkcs1,
-}
+const PADDINGS: Choices<RsaPadding> = &[(&["pss"], RsaPadding::Pss), (&["pkcs1", "pkcs1v15"], RsaPadding::Pkcs1)];
 
 impl OptionArgs {
     fn to_wire(&self) -> Result<SignatureOptions, Failure> {
-        let padding = match self.rsa_padding {
-            None => RsaPadding::Unspecified,
-            Some(Padding::Pss) => RsaPadding::Pss,
-            Some(Padding::Pkcs1) => RsaPadding::Pkcs1,
-        };
         Ok(SignatureOptions {
             hash_function: self.hash.to_wire().into(),
-            rsa_padding: padding.into(),
+            rsa_padding: self.rsa_padding.unwrap_or_default().into(),
             derivation_context: self.derivation.decode()?,
             ..SignatureOptions::default()
         })
@@ -182,25 +153,6 @@ pub(crate) struct SignatureArgs {
     base64: Option<String>,
 }
 
-/// Output of `sign` and `verify`.
-#[derive(Serialize)]
-struct SignatureView {
-    key: String,
-    version: u32,
-    algorithm: String,
-    /// The signature in base64, or `None` if it was verified or written to a file.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    signature: Option<String>,
-    #[serde(skip)]
-    summary: String,
-}
-
-impl Show for SignatureView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
-}
-
 /// Signs a file, stdin or a digest.
 pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure> {
     let key_name = context.key_or_alias_name(&args.key)?;
@@ -223,21 +175,10 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
     };
     let response = response.map_err(|error| signing_failure(error, &args.key, &args.payload))?;
     let (version, algorithm) = (response.version, algorithm_name(response.algorithm()));
-    let encoded = STANDARD.encode(&response.signature);
     // Report the resolved key name, not an alias: the version number belongs to that key.
-    let key = response.key;
-    let (signature, summary) = match &args.output {
-        Some(path) => {
-            write_output(path, &response.signature)?;
-            (None, format!("signed by {} v{version}, {algorithm}", short_name(&key)))
-        }
-        None => {
-            // The verifier needs the key and version, so print them to stderr.
-            note(&format!("signed by {} v{version}, {algorithm}", short_name(&key)));
-            (Some(encoded.clone()), encoded)
-        }
-    };
-    context.print(&SignatureView { key, version, algorithm, signature, summary })
+    let view = json!({ "key": response.key, "version": version, "algorithm": algorithm });
+    let summary = format!("signed by {} v{version}, {algorithm}", short_name(&response.key));
+    print_tag("signature", &response.signature, args.output.as_deref(), view, &summary, context)
 }
 
 /// Verifies the signature of a file, stdin or a digest.
@@ -271,7 +212,7 @@ pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<()
     let algorithm =
         algorithm_name(response.map_err(|error| signing_failure(error, &args.key, &args.payload))?.algorithm());
     let summary = format!("good signature by {} v{version}, {algorithm}", key_display_name(&key));
-    context.print(&SignatureView { key, version, algorithm, signature: None, summary })
+    context.print_as(&json!({ "key": key, "version": version, "algorithm": algorithm }), &summary)
 }
 
 enum SigningInput {
@@ -331,9 +272,23 @@ impl Tag {
     }
 }
 
-/// Writes a signature or MAC to a file atomically.
-pub(crate) fn write_output(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    private_file::write(path, bytes).map_err(Failure::from)
+/// Writes a new signature or MAC to `out` atomically, or else prints it in base64, as the field `field` of `view`.
+pub(super) fn print_tag(
+    field: &str,
+    tag: &[u8],
+    out: Option<&Path>,
+    view: Value,
+    summary: &str,
+    context: &Context,
+) -> Result<(), Failure> {
+    if let Some(path) = out {
+        private_file::write(path, tag)?;
+        return context.print_as(&view, summary);
+    }
+    // The verifier needs the key and version, so print them to stderr.
+    note(summary);
+    let encoded = STANDARD.encode(tag);
+    context.print_as(&with_fields(view, json!({ field: encoded })), &encoded)
 }
 
 fn signing_failure(error: SigningError, key: &str, payload: &MessageArgs) -> Failure {

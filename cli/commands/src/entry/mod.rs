@@ -233,7 +233,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print_messages(fetch_entries(&args, context).await?, views::entry_table)
+    context.print_messages(fetch_entries(&args, context).await?, views::ENTRY_COLUMNS)
 }
 
 pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Result<Vec<Entry>, Failure> {
@@ -323,8 +323,8 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let mut paths = Vec::new();
     let EntryChangeArgs { parent, fields, no_expiry, no_federation, removed_labels } = args.changes;
     let EntryFieldArgs { selectors, ttl, dns_names, hint, expires, labels, federates_with, mesh } = fields;
-    let mut changes = |path: &str, changes: bool| {
-        paths.extend(changes.then(|| path.to_owned()));
+    let mut changes = |path: &'static str, changes: bool| {
+        paths.push((path, changes));
         changes
     };
     if changes("labels", !labels.is_empty() || !removed_labels.is_empty()) {
@@ -363,7 +363,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     }
     let request = UpdateEntryRequest {
         entry: Some(entry),
-        update_mask: Some(Failure::require_update_mask(paths, "entry update")?),
+        update_mask: Some(Failure::require_update_mask(&paths, "entry update")?),
         validate_only: context.dry_run(),
         ..Default::default()
     };

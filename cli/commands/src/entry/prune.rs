@@ -11,7 +11,7 @@ use cli_common::{Context, Failure};
 use types::{Millis, Time};
 
 use super::fetch_entries;
-use super::views::entry_table;
+use super::views::ENTRY_COLUMNS;
 
 /// Arguments of `entry prune`.
 #[derive(Args, Debug)]
@@ -29,7 +29,7 @@ pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failur
     let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
     validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
-    context.print_messages(orphans, entry_table)?;
+    context.print_messages(orphans, ENTRY_COLUMNS)?;
     let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
     note(&format!("{label}: {}", steps.len()));
     Ok(())

@@ -3,21 +3,17 @@
 use chancery_client::proto::ca::v1 as ca;
 use cli_common::input::mesh_setting::MeshSetting;
 use cli_common::input::values::short_name;
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{format_fields, or_dash, table_duration, table_time};
 
-pub(super) fn entry_table(entries: &[ca::Entry]) -> Table {
-    Table::of(["ENTRY", "SPIFFE ID", "AGENT", "STATE", "TTL", "SELECTORS"], entries, |entry| {
-        [
-            short_name(&entry.name).to_owned(),
-            entry.spiffe_id.clone(),
-            short_name(&entry.parent_agent).to_owned(),
-            state(entry),
-            table_duration(entry.svid_ttl.as_ref()),
-            entry.selectors.join(" "),
-        ]
-    })
-}
+pub(super) const ENTRY_COLUMNS: Columns<ca::Entry> = &[
+    ("ENTRY", |entry| short_name(&entry.name).to_owned()),
+    ("SPIFFE ID", |entry| entry.spiffe_id.clone()),
+    ("AGENT", |entry| short_name(&entry.parent_agent).to_owned()),
+    ("STATE", state),
+    ("TTL", |entry| table_duration(entry.svid_ttl.as_ref())),
+    ("SELECTORS", |entry| entry.selectors.join(" ")),
+];
 
 pub(super) fn entry_text(entry: &ca::Entry) -> String {
     let labels: Vec<_> = entry.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();

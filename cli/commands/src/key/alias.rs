@@ -6,7 +6,7 @@ use chancery_client::proto::kms::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{key_display_name, short_name};
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{format_fields, table_time};
 use cli_common::{Context, Failure};
 use types::{AliasName, Reason, ResourceKind};
@@ -57,11 +57,11 @@ pub(crate) struct AliasNameArgs {
     name: String,
 }
 
-fn alias_table(aliases: &[Alias]) -> Table {
-    Table::of(["ALIAS", "KEY", "CREATED"], aliases, |alias| {
-        [key_display_name(&alias.name), short_name(&alias.key).to_owned(), table_time(alias.create_time.as_ref())]
-    })
-}
+const ALIAS_COLUMNS: Columns<Alias> = &[
+    ("ALIAS", |alias| key_display_name(&alias.name)),
+    ("KEY", |alias| short_name(&alias.key).to_owned()),
+    ("CREATED", |alias| table_time(alias.create_time.as_ref())),
+];
 
 fn alias_text(alias: &Alias) -> String {
     format_fields(&[
@@ -115,7 +115,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let keys = context.client().await?.keys();
     let request = ListAliasesRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &keys).await?, alias_table)
+    context.print_messages(fetch_all(request, &keys).await?, ALIAS_COLUMNS)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {

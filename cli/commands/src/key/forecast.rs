@@ -8,7 +8,7 @@ use cli_common::{Context, Exit, Failure};
 use types::{Millis, Time};
 
 use super::fetch_keys;
-use super::views::{ForecastView, forecast_table};
+use super::views::{FORECAST_COLUMNS, ForecastView};
 
 /// Arguments of `key forecast`.
 #[derive(Args, Debug)]
@@ -43,5 +43,5 @@ pub(super) async fn run(args: ForecastArgs, context: &Context) -> Result<(), Fai
     rotating.retain(|forecast| forecast.due_time() <= cutoff || forecast.due_time() == Time::NEVER);
     // The sort is stable, so keys with the same time stay in name order.
     rotating.sort_by_key(ForecastView::due_time);
-    context.print_list(rotating, forecast_table)
+    context.print_list(rotating, FORECAST_COLUMNS)
 }

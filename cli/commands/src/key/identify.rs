@@ -9,10 +9,9 @@ use chancery_client::proto::kms::v1::{Algorithm, Key, KeyVersion, ListKeyVersion
 use clap::Args;
 use cli_common::input::algorithms::algorithm_name;
 use cli_common::input::pagination::fetch_all;
-use cli_common::output::Show;
 use cli_common::output::fields::format_fields;
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use serde_json::json;
 
 use crate::shared::ciphertext::Ciphertext;
 use crate::shared::data_io::IoArgs;
@@ -24,31 +23,6 @@ pub(crate) struct IdentifyArgs {
     /// Read this file instead of stdin; only the start of the ciphertext is needed
     #[arg(id = "in", long = "in", value_name = "FILE")]
     input: Option<PathBuf>,
-}
-
-/// Output of `key identify`: the ciphertext's header fields and the state of its key.
-#[derive(Serialize)]
-struct IdentifiedView {
-    /// The key name, `namespaces/{ns}/keys/{key}`.
-    key: String,
-    version: u32,
-    algorithm: String,
-    key_id: String,
-    can_decrypt: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    blocked_reason: Option<&'static str>,
-}
-
-impl Show for IdentifiedView {
-    fn text(&self) -> String {
-        format_fields(&[
-            ("key", self.key.clone()),
-            ("version", format!("v{}", self.version)),
-            ("algorithm", self.algorithm.replace('_', "-")),
-            ("can decrypt", self.blocked_reason.map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))),
-            ("key id", self.key_id.clone()),
-        ])
-    }
 }
 
 /// Prints the ciphertext's key and version, and whether they can still decrypt it.
@@ -68,8 +42,22 @@ pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Fai
         Suite::Aes256Gcm => Algorithm::Aes256Gcm,
         Suite::ChaCha20Poly1305 => Algorithm::Chacha20Poly1305,
     });
-    let (version, can_decrypt) = (ciphertext_header.version, blocked_reason.is_none());
-    context.print(&IdentifiedView { key: key.name, version, algorithm, key_id, can_decrypt, blocked_reason })
+    let text = format_fields(&[
+        ("key", key.name.clone()),
+        ("version", format!("v{}", ciphertext_header.version)),
+        ("algorithm", algorithm.replace('_', "-")),
+        ("can decrypt", blocked_reason.map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))),
+        ("key id", key_id.clone()),
+    ]);
+    let view = json!({
+        "key": key.name,
+        "version": ciphertext_header.version,
+        "algorithm": algorithm,
+        "key_id": key_id,
+        "can_decrypt": blocked_reason.is_none(),
+        "blocked_reason": blocked_reason,
+    });
+    context.print_as(&view, &text)
 }
 
 async fn version(client: &Client, key: &str, number: u32) -> Result<Option<KeyVersion>, Failure> {

@@ -15,10 +15,10 @@ use chancery_client::proto::kms::v1::{
 use clap::Args;
 use cli_common::input::algorithms::algorithm_name;
 use cli_common::input::values::{parse_version, short_name};
-use cli_common::output::Show;
+use cli_common::output::with_fields;
 use cli_common::{Context, Exit, Failure};
 use crypto::{SecretBytes, pki_file};
-use serde::Serialize;
+use serde_json::json;
 use transport::pki_file::PkiFile;
 use transport::private_file;
 use types::Reason;
@@ -103,28 +103,6 @@ pub(crate) struct ExportArgs {
     /// Write the wrapped key to this file instead of printing it in base64
     #[arg(id = "out", long = "out", value_name = "FILE")]
     output: Option<PathBuf>,
-}
-
-/// Output of `key export`.
-#[derive(Serialize)]
-struct ExportView {
-    key: String,
-    version: u32,
-    algorithm: String,
-    /// Encoding of the key inside the wrapping.
-    format: &'static str,
-    check_value: String,
-    /// The wrapped key in base64, or `None` if it was written to a file.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    wrapped_key: Option<String>,
-    #[serde(skip)]
-    summary: String,
-}
-
-impl Show for ExportView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
 }
 
 /// Runs `key import`.
@@ -220,21 +198,22 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
     let response = context.client().await?.keys().export_version(request).await;
     let response = response.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let format = response.format().as_str_name().trim_start_matches("KEY_FORMAT_");
-    let (wrapped_key, summary) = match &args.output {
-        Some(path) => {
-            private_file::write(path, &response.wrapped_key)?;
-            let (short, version, check_value) = (short_name(&name), response.version, &response.check_value);
-            let format = format.to_ascii_lowercase();
-            (None, format!("{short} v{version} wrapped for the recipient, {format}, check value {check_value}"))
-        }
-        None => {
-            let encoded = STANDARD.encode(&response.wrapped_key);
-            (Some(encoded.clone()), encoded)
-        }
+    let (version, check_value) = (response.version, &response.check_value);
+    let view = json!({
+        "key": name,
+        "version": version,
+        "algorithm": algorithm_name(response.algorithm()),
+        "format": format,
+        "check_value": check_value,
+    });
+    let Some(path) = &args.output else {
+        let encoded = STANDARD.encode(&response.wrapped_key);
+        return context.print_as(&with_fields(view, json!({ "wrapped_key": encoded })), &encoded);
     };
-    let algorithm = algorithm_name(response.algorithm());
-    let (version, check_value) = (response.version, response.check_value);
-    context.print(&ExportView { key: name, version, algorithm, format, check_value, wrapped_key, summary })
+    private_file::write(path, &response.wrapped_key)?;
+    let (short, format) = (short_name(&name), format.to_ascii_lowercase());
+    let summary = format!("{short} v{version} wrapped for the recipient, {format}, check value {check_value}");
+    context.print_as(&view, &summary)
 }
 
 /// Extracts the key from a file and determines its format.

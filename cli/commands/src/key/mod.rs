@@ -29,7 +29,7 @@ use cli_common::input::values::{
     format_minute, from_wire_time, parse_duration, parse_on_off, parse_version, short_name, to_wire_duration,
 };
 use cli_common::output::note;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{Cause, KeyName, Millis, Reason, ResourceKind};
 
 use self::apply::ApplyArgs;
@@ -191,6 +191,13 @@ pub(crate) struct KeyOrVersionArgs {
     /// Apply to this version only, instead of the whole key
     #[arg(id = "only", long = "version", value_name = "N", value_parser = parse_version)]
     version: Option<u32>,
+}
+
+impl KeyOrVersionArgs {
+    /// Returns the arguments as they were given, for a command that the output suggests.
+    fn to_arguments(&self) -> String {
+        self.version.map_or_else(|| self.key.clone(), |version| format!("{} --version {version}", self.key))
+    }
 }
 
 /// Arguments of `key destroy`.
@@ -360,7 +367,7 @@ impl CreateArgs {
 }
 
 async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print_messages(fetch_keys(args, context).await?, views::key_table)
+    context.print_messages(fetch_keys(args, context).await?, views::KEY_COLUMNS)
 }
 
 pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {
@@ -383,7 +390,7 @@ async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
     let request = ListKeyVersionsRequest { parent: parent.clone(), ..Default::default() };
     let key = keys.get(GetKeyRequest { name: parent.clone() }).await?;
     let versions = fetch_all(request, &keys).await?.into_iter().map(|version| VersionView::new(version, &key));
-    context.print_list(versions.collect(), views::version_table)
+    context.print_list(versions.collect(), views::VERSION_COLUMNS)
 }
 
 async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
@@ -437,13 +444,8 @@ async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failur
     let (version, version_suffix) = (args.version.unwrap_or(0), format_version_suffix(args.version));
     let request = RestoreKeyRequest { name, version, validate_only: context.dry_run(), ..Default::default() };
     let key = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
-    let version_flag = args.version.map(|version| format!(" --version {version}")).unwrap_or_default();
-    let summary = format!(
-        "{}{version_suffix} restored but disabled; to use it, run `chancery key enable {}{version_flag}{}`",
-        short_name(&key.name),
-        args.key,
-        context.namespace_flag()
-    );
+    let enable = format!("chancery key enable {}{}", args.to_arguments(), context.namespace_flag());
+    let summary = format!("{}{version_suffix} restored but disabled; to use it, run `{enable}`", short_name(&key.name));
     context.print_message_as(&key, &summary)
 }
 
@@ -502,13 +504,9 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let version = target.version.unwrap_or(0);
     let request = DestroyKeyRequest { name, version, erase_now, force, validate_only, ..Default::default() };
     let key = keys.destroy(request).await.map_err(|error| {
-        let disable = target.version.map_or_else(
-            || format!("chancery key disable {}", target.key),
-            |version| format!("chancery key disable {} --version {version}", target.key),
-        );
         Failure::from(error)
             .hint_if_missing(ResourceKind::KeyVersion, format!("chancery key versions {}", target.key))
-            .hint_for(Reason::PreconditionFailed, disable)
+            .hint_for(Reason::PreconditionFailed, format!("chancery key disable {}", target.to_arguments()))
             .hint_for(Reason::VersionInUse, version_usage_hint(&target.key))
             .hint_for(
                 Reason::PropagationPending,
@@ -529,11 +527,10 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let version = format_version_suffix(target.version);
     let summary = match due {
         Some(due) => format!(
-            "{}{version} is no longer usable and will be destroyed at {}; to cancel before then, run `chancery key restore {}{}{}`",
+            "{}{version} is no longer usable and will be destroyed at {}; to cancel before then, run `chancery key restore {}{}`",
             short_name(&key.name),
             format_minute(from_wire_time(&due)),
-            target.key,
-            target.version.map(|version| format!(" --version {version}")).unwrap_or_default(),
+            target.to_arguments(),
             context.namespace_flag(),
         ),
         None => {
@@ -549,68 +546,52 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
     // Send the etag, so that a concurrent change makes the update fail instead of being overwritten.
     let current = keys.get(GetKeyRequest { name: name.clone() }).await?;
-    let KeyChangeArgs {
-        rotation_period,
-        no_rotation,
-        rotation_jitter,
-        usage,
-        budget,
-        description,
-        labels,
-        removed,
-        deletion_protection,
-        waiting_period,
-        min_version,
-        min_encryption_version,
-        vault_name,
-        rotation_paused,
-    } = args.changes;
-    let mut paths: Vec<String> = usage.paths().map(str::to_owned).collect();
-    let mut changes = |path: &str, changes: bool| paths.extend(changes.then(|| path.to_owned()));
-    changes("rotation_period", rotation_period.is_some() || no_rotation);
-    changes("rotation_jitter", rotation_jitter.is_some());
-    changes("budget", budget.is_some());
-    changes("description", description.is_some());
-    changes("labels", !labels.is_empty() || !removed.is_empty());
-    changes("deletion_protection", deletion_protection.is_some());
-    changes("waiting_period", waiting_period.is_some());
-    changes("min_version", min_version.is_some());
-    changes("min_encryption_version", min_encryption_version.is_some());
-    changes("vault_name", vault_name.is_some());
-    changes("rotation_paused", rotation_paused.is_some());
+    let changes = args.changes;
+    let mut fields = changes.usage.paths().to_vec();
+    fields.extend([
+        ("rotation_period", changes.rotation_period.is_some() || changes.no_rotation),
+        ("rotation_jitter", changes.rotation_jitter.is_some()),
+        ("budget", changes.budget.is_some()),
+        ("description", changes.description.is_some()),
+        ("labels", !changes.labels.is_empty() || !changes.removed.is_empty()),
+        ("deletion_protection", changes.deletion_protection.is_some()),
+        ("waiting_period", changes.waiting_period.is_some()),
+        ("min_version", changes.min_version.is_some()),
+        ("min_encryption_version", changes.min_encryption_version.is_some()),
+        ("vault_name", changes.vault_name.is_some()),
+        ("rotation_paused", changes.rotation_paused.is_some()),
+    ]);
     let mut merged_labels = current.labels;
-    for label in &removed {
+    for label in &changes.removed {
         if merged_labels.remove(label).is_none() {
             return Err(Failure::new(Exit::NotFound, format!("the key has no label `{label}`; nothing was changed")));
         }
     }
-    merged_labels.extend(labels);
+    merged_labels.extend(changes.labels);
     let request = UpdateKeyRequest {
         name,
-        rotation_period: rotation_period.map(to_wire_duration),
-        rotation_jitter: rotation_jitter.map(to_wire_duration),
-        rotate_after: usage.rotate_after(),
-        usage_limit: usage.usage_limit(),
-        budget: budget.map(BudgetArg::to_wire),
-        description: description.unwrap_or_default(),
+        rotation_period: changes.rotation_period.map(to_wire_duration),
+        rotation_jitter: changes.rotation_jitter.map(to_wire_duration),
+        rotate_after: changes.usage.rotate_after(),
+        usage_limit: changes.usage.usage_limit(),
+        budget: changes.budget.map(BudgetArg::to_wire),
+        description: changes.description.unwrap_or_default(),
         labels: merged_labels,
-        deletion_protection: deletion_protection.unwrap_or_default(),
-        waiting_period: waiting_period.map(to_wire_duration),
-        min_version: min_version.unwrap_or_default(),
-        min_encryption_version: min_encryption_version.unwrap_or_default(),
-        vault_name: vault_name.filter(|name| name != "none").unwrap_or_default(),
-        rotation_paused: rotation_paused.unwrap_or_default(),
+        deletion_protection: changes.deletion_protection.unwrap_or_default(),
+        waiting_period: changes.waiting_period.map(to_wire_duration),
+        min_version: changes.min_version.unwrap_or_default(),
+        min_encryption_version: changes.min_encryption_version.unwrap_or_default(),
+        vault_name: changes.vault_name.filter(|name| name != "none").unwrap_or_default(),
+        rotation_paused: changes.rotation_paused.unwrap_or_default(),
         force: args.force,
-        update_mask: Some(Failure::require_update_mask(paths.clone(), "key update")?),
+        update_mask: Some(Failure::require_update_mask(&fields, "key update")?),
         etag: current.etag,
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let response = keys.update(request).await;
-    let key =
-        response.map_err(|error| Failure::from(error).hint_for(Reason::VersionInUse, version_usage_hint(&args.key)))?;
+    let key = keys.update(request).await.hint_for(Reason::VersionInUse, version_usage_hint(&args.key))?;
     let rotation_note = match key.rotation_period {
-        _ if !paths.iter().any(|path| path.starts_with("rotat")) => String::new(),
+        _ if !fields.iter().any(|(path, changes)| *changes && path.starts_with("rotat")) => String::new(),
         _ if key.rotation_paused => "; rotation is paused".to_owned(),
         None if next_rotation_suffix(&key).is_empty() => "; automatic rotation is off".to_owned(),
         _ => next_rotation_suffix(&key),

@@ -1,14 +1,14 @@
 //! `chancery key public-key`: prints or saves the public key of a key version.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use chancery_client::proto::kms::v1::{GetPublicKeyRequest, PublicKey};
+use chancery_client::proto::kms::v1::GetPublicKeyRequest;
 use clap::Args;
 use cli_common::input::algorithms::algorithm_name;
 use cli_common::input::values::{key_display_name, parse_version};
-use cli_common::output::{self, Format, Show};
+use cli_common::output::{self, Format};
 use cli_common::{Context, Failure};
-use serde::Serialize;
+use serde_json::{Value, json};
 use transport::private_file;
 use types::{Reason, ResourceKind};
 
@@ -65,48 +65,20 @@ pub(super) async fn run(args: PublicKeyArgs, context: &Context) -> Result<(), Fa
         PublicKeyFormat::Jwk => format!("{}\n", response.jwk).into_bytes(),
     };
     match (&args.output, context.format()) {
+        // The file gets the default permissions, since a public key is not secret.
         (Some(path), _) => {
-            write_public_file(path, &bytes)?;
-            context.print(&PublicKeyView::new(
-                &response,
-                format!("public key of {} v{}", key_display_name(&name), response.version),
-            ))
+            std::fs::write(path, bytes).map_err(|error| Failure::from_file_error("write", path, &error))?
         }
-        (None, Format::Table) => output::write_bytes(&bytes),
-        (None, _) => context.print(&PublicKeyView::new(&response, String::new())),
+        (None, Format::Table) => return output::write_bytes(&bytes),
+        (None, Format::Json | Format::Yaml) => {}
     }
-}
-
-/// Writes a file with default permissions, since a public key is not secret.
-fn write_public_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    std::fs::write(path, bytes).map_err(|error| Failure::from_file_error("write", path, &error))
-}
-
-/// Output view of a key version's public key.
-#[derive(Serialize)]
-struct PublicKeyView {
-    name: String,
-    version: u32,
-    state: String,
-    algorithm: String,
-    pem: String,
-    /// The public key as a JSON Web Key.
-    jwk: serde_json::Value,
-    #[serde(skip)]
-    text: String,
-}
-
-impl PublicKeyView {
-    fn new(wire: &PublicKey, text: String) -> Self {
-        let algorithm = algorithm_name(wire.algorithm());
-        let (pem, jwk) = (wire.pem.clone(), serde_json::from_str(&wire.jwk).unwrap_or_default());
-        let state = wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned();
-        Self { name: wire.name.clone(), version: wire.version, state, algorithm, pem, jwk, text }
-    }
-}
-
-impl Show for PublicKeyView {
-    fn text(&self) -> String {
-        self.text.clone()
-    }
+    let view = json!({
+        "name": response.name,
+        "version": response.version,
+        "state": response.state().as_str_name().trim_start_matches("VERSION_STATE_"),
+        "algorithm": algorithm_name(response.algorithm()),
+        "pem": response.pem,
+        "jwk": serde_json::from_str::<Value>(&response.jwk).unwrap_or_default(),
+    });
+    context.print_as(&view, &format!("public key of {} v{}", key_display_name(&name), response.version))
 }

@@ -8,8 +8,8 @@ use chancery_client::proto::kms::v1::{
 use clap::Args;
 use cli_common::input::pagination::{KeyFilterArgs, fetch_all};
 use cli_common::input::values::{format_minute, from_wire_time, parse_duration, short_name};
-use cli_common::output::Table;
-use cli_common::output::fields::{or_dash, rfc3339};
+use cli_common::output::fields::or_dash;
+use cli_common::output::{Columns, api_json};
 use cli_common::{Context, Failure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
@@ -43,22 +43,14 @@ struct VersionUsageView {
     primary: bool,
     /// If false, no version of the key can be used, regardless of its own state.
     key_enabled: bool,
-    protect_count: u64,
-    process_count: u64,
-    rewrap_count: u64,
-    refused_count: u64,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    activity: VersionActivity,
     last_use_time: Option<String>,
-    /// Start of the period in which the version is known to be unused. `idle_end_time` is its end.
-    idle_start_time: Option<String>,
-    idle_end_time: Option<String>,
     next_step: &'static str,
     #[serde(skip)]
-    times: UsageTimes,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct UsageTimes {
     last_use: Option<Time>,
+    /// How long the version is known to have been unused.
+    #[serde(skip)]
     idle: Millis,
 }
 
@@ -73,8 +65,8 @@ pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(),
     let rows = futures::stream::iter(selected).map(|key| fetch_version_usage(&keys, key)).buffered(CONCURRENT_KEYS_MAX);
     let rows: Vec<_> = rows.try_concat().await?;
     let min_idle = args.idle_for.unwrap_or(Millis::ZERO);
-    let rows = rows.into_iter().filter(|row| !(old_only && row.primary) && row.times.idle >= min_idle);
-    context.print_list(rows.collect(), usage_table)
+    let rows = rows.into_iter().filter(|row| !(old_only && row.primary) && row.idle >= min_idle);
+    context.print_list(rows.collect(), USAGE_COLUMNS)
 }
 
 async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageView>, Error> {
@@ -87,7 +79,6 @@ async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageVi
 impl VersionUsageView {
     fn new(version: &KeyVersion, key: &Key) -> Self {
         let activity = version.activity.unwrap_or_default();
-        let VersionActivity { protect_count, process_count, rewrap_count, refused_count, .. } = activity;
         let time = |time: Option<&prost_types::Timestamp>| time.map(from_wire_time);
         let last_use = time(activity.last_protect_time.as_ref()).max(time(activity.last_process_time.as_ref()));
         let (start, end) = (activity.idle_start_time.as_ref(), activity.idle_end_time.as_ref());
@@ -99,13 +90,8 @@ impl VersionUsageView {
             state: version.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned(),
             primary,
             key_enabled: key.enabled,
-            protect_count,
-            process_count,
-            rewrap_count,
-            refused_count,
+            activity,
             last_use_time: last_use.map(Time::to_rfc3339),
-            idle_start_time: rfc3339(start),
-            idle_end_time: rfc3339(end),
             next_step: match version.state() {
                 _ if primary => "",
                 // The primary version number never decreases, so this version can no longer be activated.
@@ -117,7 +103,8 @@ impl VersionUsageView {
                     next(state, key.purpose() == Purpose::EncryptDecrypt, &activity, idle, history_complete)
                 }
             },
-            times: UsageTimes { last_use, idle },
+            last_use,
+            idle,
         }
     }
 }
@@ -151,40 +138,22 @@ fn next(
     }
 }
 
-fn usage_table(usages: &[VersionUsageView]) -> Table {
-    let headings = [
-        "KEY",
-        "VERSION",
-        "STATE",
-        "ENCRYPT/SIGN",
-        "DECRYPT/VERIFY",
-        "REWRAP",
-        "REFUSED",
-        "LAST USED",
-        "IDLE",
-        "NEXT STEP",
-    ];
-    Table::of(headings, usages, |usage| {
-        let state = usage.state.to_ascii_lowercase().replace('_', "-");
-        [
-            short_name(&usage.key).to_owned(),
-            format!("v{}", usage.version),
-            [
-                state.as_str(),
-                if usage.primary { ", primary" } else { "" },
-                if usage.key_enabled { "" } else { ", key disabled" },
-            ]
-            .concat(),
-            usage.protect_count.to_string(),
-            usage.process_count.to_string(),
-            usage.rewrap_count.to_string(),
-            usage.refused_count.to_string(),
-            usage.times.last_use.map_or_else(|| "-".to_owned(), format_minute),
-            if usage.times.idle < IDLE_DISPLAY_MIN { "-".to_owned() } else { usage.times.idle.to_string() },
-            or_dash(usage.next_step),
-        ]
-    })
-}
+const USAGE_COLUMNS: Columns<VersionUsageView> = &[
+    ("KEY", |usage| short_name(&usage.key).to_owned()),
+    ("VERSION", |usage| format!("v{}", usage.version)),
+    ("STATE", |usage| {
+        let primary = if usage.primary { ", primary" } else { "" };
+        let disabled = if usage.key_enabled { "" } else { ", key disabled" };
+        format!("{}{primary}{disabled}", usage.state.to_ascii_lowercase().replace('_', "-"))
+    }),
+    ("ENCRYPT/SIGN", |usage| usage.activity.protect_count.to_string()),
+    ("DECRYPT/VERIFY", |usage| usage.activity.process_count.to_string()),
+    ("REWRAP", |usage| usage.activity.rewrap_count.to_string()),
+    ("REFUSED", |usage| usage.activity.refused_count.to_string()),
+    ("LAST USED", |usage| usage.last_use.map_or_else(|| "-".to_owned(), format_minute)),
+    ("IDLE", |usage| if usage.idle < IDLE_DISPLAY_MIN { "-".to_owned() } else { usage.idle.to_string() }),
+    ("NEXT STEP", |usage| or_dash(usage.next_step)),
+];
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use chancery_client::proto::kms::v1 as kms;
 use cli_common::input::algorithms::{algorithm_name, purpose_description};
 use cli_common::input::values::{format_minute, format_size, from_wire_time, short_name};
 use cli_common::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
-use cli_common::output::{Table, api_json};
+use cli_common::output::{Columns, api_json};
 use serde::Serialize;
 use types::Time;
 
@@ -12,25 +12,21 @@ use super::masking_settings::MaskingSettingsArgs;
 use crate::shared::budget::BudgetArg;
 use crate::shared::destruction_receipt::receipt_text;
 
-pub(super) fn key_table(keys: &[kms::Key]) -> Table {
-    Table::of(["KEY", "ALGORITHM", "VERSION", "STATE", "ROTATION POLICY", "NEXT ROTATION", "CREATED"], keys, |key| {
-        [
-            match key.vault_name.as_str() {
-                "" => short_name(&key.name).to_owned(),
-                vault_name => format!("{} ({vault_name})", short_name(&key.name)),
-            },
-            algorithm_name(key.algorithm()).replace('_', "-"),
-            format!("v{}", key.primary_version),
-            state(key),
-            rotation_policy(key),
-            match ForecastView::from_key(key) {
-                _ if key.rotation_paused => "paused".to_owned(),
-                forecast => forecast.map_or_else(|| "-".to_owned(), |forecast| forecast.time()),
-            },
-            table_time(key.create_time.as_ref()),
-        ]
-    })
-}
+pub(super) const KEY_COLUMNS: Columns<kms::Key> = &[
+    ("KEY", |key| match key.vault_name.as_str() {
+        "" => short_name(&key.name).to_owned(),
+        vault_name => format!("{} ({vault_name})", short_name(&key.name)),
+    }),
+    ("ALGORITHM", |key| algorithm_name(key.algorithm()).replace('_', "-")),
+    ("VERSION", |key| format!("v{}", key.primary_version)),
+    ("STATE", state),
+    ("ROTATION POLICY", rotation_policy),
+    ("NEXT ROTATION", |key| match ForecastView::from_key(key) {
+        _ if key.rotation_paused => "paused".to_owned(),
+        forecast => forecast.map_or_else(|| "-".to_owned(), |forecast| forecast.time()),
+    }),
+    ("CREATED", |key| table_time(key.create_time.as_ref())),
+];
 
 pub(super) fn key_text(key: &kms::Key) -> String {
     let mut fields = vec![
@@ -183,12 +179,12 @@ impl ForecastView {
     }
 }
 
-pub(super) fn forecast_table(forecasts: &[ForecastView]) -> Table {
-    Table::of(["KEY", "NEXT ROTATION", "CAUSE", "BLOCKED BY"], forecasts, |forecast| {
-        let (cause, blocker) = (cause_name(forecast.wire.cause()), or_dash(&forecast.wire.blocked_reason));
-        [short_name(&forecast.key).to_owned(), forecast.time(), cause, blocker]
-    })
-}
+pub(super) const FORECAST_COLUMNS: Columns<ForecastView> = &[
+    ("KEY", |forecast| short_name(&forecast.key).to_owned()),
+    ("NEXT ROTATION", |forecast| forecast.time()),
+    ("CAUSE", |forecast| cause_name(forecast.wire.cause())),
+    ("BLOCKED BY", |forecast| or_dash(&forecast.wire.blocked_reason)),
+];
 
 fn cause_name(cause: kms::RotationCause) -> String {
     cause.as_str_name().trim_start_matches("ROTATION_CAUSE_").to_ascii_lowercase()
@@ -209,27 +205,24 @@ impl VersionView {
     }
 }
 
-pub(super) fn version_table(versions: &[VersionView]) -> Table {
-    Table::of(["VERSION", "STATE", "CREATED", "CAUSE", "CHECK VALUE"], versions, |version| {
-        let wire = &version.wire;
-        let state = wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_ascii_lowercase();
-        [
-            format!("v{}", wire.version),
-            match &wire.scheduled_destroy_time {
-                Some(due) => format!("to be destroyed {}", format_minute(from_wire_time(due))),
-                None if version.primary => format!("{state}, primary"),
-                None if version.below_minimum => format!("{state}, below minimum"),
-                None => state.replace('_', "-"),
-            },
-            table_time(wire.create_time.as_ref()),
-            match wire.wrapping_key.as_str() {
-                "" => cause_name(wire.cause()),
-                _ => format!("{}, imported", cause_name(wire.cause())),
-            },
-            or_dash(&wire.check_value),
-        ]
-    })
-}
+pub(super) const VERSION_COLUMNS: Columns<VersionView> = &[
+    ("VERSION", |version| format!("v{}", version.wire.version)),
+    ("STATE", |version| {
+        let state = version.wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_ascii_lowercase();
+        match &version.wire.scheduled_destroy_time {
+            Some(due) => format!("to be destroyed {}", format_minute(from_wire_time(due))),
+            None if version.primary => format!("{state}, primary"),
+            None if version.below_minimum => format!("{state}, below minimum"),
+            None => state.replace('_', "-"),
+        }
+    }),
+    ("CREATED", |version| table_time(version.wire.create_time.as_ref())),
+    ("CAUSE", |version| match version.wire.wrapping_key.as_str() {
+        "" => cause_name(version.wire.cause()),
+        _ => format!("{}, imported", cause_name(version.wire.cause())),
+    }),
+    ("CHECK VALUE", |version| or_dash(&version.wire.check_value)),
+];
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::usage_limits::parse_mib;
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::counted;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{Cause, Limit, Millis, NamespaceName, Profile, Reason};
 
 use self::views::destruction_status;
@@ -283,7 +283,6 @@ impl NamespaceChangeArgs {
             ("trusted_on_shared_agents", self.trusted_on_shared_agents.is_some()),
             ("denied_profiles", denied_profiles.is_some()),
         ];
-        let paths = fields.iter().filter(|(_, changes)| *changes).map(|(path, _)| (*path).to_owned()).collect();
         let namespace = Namespace {
             name: current.name,
             etag: current.etag,
@@ -302,7 +301,7 @@ impl NamespaceChangeArgs {
             limits,
             ..Namespace::default()
         };
-        let update_mask = Some(Failure::require_update_mask(paths, "namespace update")?);
+        let update_mask = Some(Failure::require_update_mask(&fields, "namespace update")?);
         Ok(UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() })
     }
 }
@@ -318,7 +317,7 @@ pub(crate) async fn run(command: NamespaceCommand, context: &Context) -> Result<
         NamespaceCommand::Destroy(args) => destroy(args, context).await,
         NamespaceCommand::Restore { name } => restore(&name, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery namespace list"))
+    result.hint_for(Reason::NotFound, "chancery namespace list")
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -347,7 +346,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let namespaces = context.client().await?.namespaces();
     let request = ListNamespacesRequest { filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &namespaces).await?, views::namespace_table)
+    context.print_messages(fetch_all(request, &namespaces).await?, views::NAMESPACE_COLUMNS)
 }
 
 async fn describe(name: &NamespaceName, context: &Context) -> Result<(), Failure> {

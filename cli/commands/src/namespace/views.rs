@@ -2,25 +2,20 @@
 
 use chancery_client::proto::cluster::v1 as cluster;
 use cli_common::input::values::{format_minute, format_size, from_wire_time, short_name};
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{format_fields, full_time, or_dash, table_duration, table_time};
 
 use crate::shared::destruction_receipt::receipt_text;
 
-pub(super) fn namespace_table(namespaces: &[cluster::Namespace]) -> Table {
-    let headings = ["NAMESPACE", "STATE", "KEYS", "ENTRIES", "MIN ROTATION PERIOD", "DNS SUFFIXES", "CREATED"];
-    Table::of(headings, namespaces, |namespace| {
-        [
-            short_name(&namespace.name).to_owned(),
-            state(namespace),
-            format_quota(namespace.key_count, namespace.max_keys),
-            format_quota(namespace.entry_count, namespace.max_entries),
-            table_duration(namespace.min_rotation_period.as_ref()),
-            or_dash(&namespace.dns_suffixes.join(",")),
-            table_time(namespace.create_time.as_ref()),
-        ]
-    })
-}
+pub(super) const NAMESPACE_COLUMNS: Columns<cluster::Namespace> = &[
+    ("NAMESPACE", |namespace| short_name(&namespace.name).to_owned()),
+    ("STATE", state),
+    ("KEYS", |namespace| format_quota(namespace.key_count, namespace.max_keys)),
+    ("ENTRIES", |namespace| format_quota(namespace.entry_count, namespace.max_entries)),
+    ("MIN ROTATION PERIOD", |namespace| table_duration(namespace.min_rotation_period.as_ref())),
+    ("DNS SUFFIXES", |namespace| or_dash(&namespace.dns_suffixes.join(","))),
+    ("CREATED", |namespace| table_time(namespace.create_time.as_ref())),
+];
 
 pub(super) fn namespace_text(namespace: &cluster::Namespace) -> String {
     let quarantine = namespace.restore_quarantine.as_ref().map_or_else(|| "-".to_owned(), quarantine_text);

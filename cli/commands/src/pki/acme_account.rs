@@ -4,9 +4,9 @@ use chancery_client::proto::ca::v1::{AcmeAccount, DeactivateAcmeAccountRequest, 
 use clap::Subcommand;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{full_time, or_dash};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, ResultExt as _};
 use types::Reason;
 
 use super::acme_key::full_name;
@@ -34,7 +34,7 @@ pub(crate) async fn run(command: AcmeAccountCommand, context: &Context) -> Resul
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let acme = context.client().await?.acme();
     let request = ListAcmeAccountsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &acme).await?, account_table)
+    context.print_messages(fetch_all(request, &acme).await?, ACCOUNT_COLUMNS)
 }
 
 async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
@@ -42,21 +42,17 @@ async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
     let request = DeactivateAcmeAccountRequest { name, validate_only: context.dry_run(), ..Default::default() };
     let account = context.client().await?.acme().deactivate_account(request).await;
     let hint = "chancery pki acme-account list --namespace NAMESPACE";
-    let account = account.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
+    let account = account.hint_for(Reason::NotFound, hint)?;
     let text =
         format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&account.name));
     context.print_message_as(&account, &text)
 }
 
-fn account_table(accounts: &[AcmeAccount]) -> Table {
-    Table::of(["ID", "PROFILE", "STATUS", "DNS SUFFIXES", "CONTACTS", "LAST USED"], accounts, |account| {
-        [
-            short_name(&account.name).to_owned(),
-            short_name(&account.profile).to_owned(),
-            account.status.clone(),
-            or_dash(&account.dns_suffixes.join(",")),
-            or_dash(&account.contacts.join(",")),
-            full_time(account.last_use_time.as_ref()),
-        ]
-    })
-}
+const ACCOUNT_COLUMNS: Columns<AcmeAccount> = &[
+    ("ID", |account| short_name(&account.name).to_owned()),
+    ("PROFILE", |account| short_name(&account.profile).to_owned()),
+    ("STATUS", |account| account.status.clone()),
+    ("DNS SUFFIXES", |account| or_dash(&account.dns_suffixes.join(","))),
+    ("CONTACTS", |account| or_dash(&account.contacts.join(","))),
+    ("LAST USED", |account| full_time(account.last_use_time.as_ref())),
+];

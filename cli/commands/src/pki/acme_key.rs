@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_dns_name, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339};
-use cli_common::output::{Table, api_json};
-use cli_common::{Context, Failure};
+use cli_common::output::{Columns, api_json};
+use cli_common::{Context, Failure, ResultExt as _};
 use serde::Serialize;
 use types::{CertificateProfileName, Millis, Reason};
 
@@ -77,9 +77,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     };
     let client = context.client().await?;
     let created = client.acme().create_key(request).await;
-    let created = created.map_err(|error| {
-        Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")
-    })?;
+    let created = created.hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")?;
     let address = context.addresses().first().or_else(|| client.addresses().next()).map_or("HOST", Address::as_str);
     let view = CreatedView {
         key: created.key.clone().unwrap_or_default(),
@@ -94,16 +92,14 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let acme = context.client().await?.acme();
     let request = ListAcmeKeysRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &acme).await?, key_table)
+    context.print_messages(fetch_all(request, &acme).await?, KEY_COLUMNS)
 }
 
 async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
     let name = full_name(id, "acmeKeys", context)?;
     let request = DeleteAcmeKeyRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     let deleted = context.client().await?.acme().delete_key(request).await;
-    deleted.map_err(|error| {
-        Failure::from(error).hint_for(Reason::NotFound, "chancery pki acme-key list --namespace NAMESPACE")
-    })?;
+    deleted.hint_for(Reason::NotFound, "chancery pki acme-key list --namespace NAMESPACE")?;
     context.print_removed(&name, &format!("deleted ACME key {}", short_name(&name)))
 }
 
@@ -127,15 +123,11 @@ impl CreatedView {
     }
 }
 
-fn key_table(keys: &[AcmeKey]) -> Table {
-    Table::of(["ID", "PROFILE", "DNS SUFFIXES", "ACCOUNTS", "EXPIRES", "CREATED BY"], keys, |key| {
-        [
-            short_name(&key.name).to_owned(),
-            short_name(&key.profile).to_owned(),
-            or_dash(&key.dns_suffixes.join(",")),
-            format!("{} of {}", key.account_count, key.max_accounts),
-            full_time(key.expire_time.as_ref()),
-            key.created_by.clone(),
-        ]
-    })
-}
+const KEY_COLUMNS: Columns<AcmeKey> = &[
+    ("ID", |key| short_name(&key.name).to_owned()),
+    ("PROFILE", |key| short_name(&key.profile).to_owned()),
+    ("DNS SUFFIXES", |key| or_dash(&key.dns_suffixes.join(","))),
+    ("ACCOUNTS", |key| format!("{} of {}", key.account_count, key.max_accounts)),
+    ("EXPIRES", |key| full_time(key.expire_time.as_ref())),
+    ("CREATED BY", |key| key.created_by.clone()),
+];

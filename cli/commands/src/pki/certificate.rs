@@ -6,17 +6,20 @@ use chancery_client::api::Pki;
 use chancery_client::proto::ca::v1::{
     Certificate, GetCertificateRequest, ListCertificatesRequest, RevocationReason, RevokeCertificateRequest,
 };
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{parse_duration, to_wire_duration};
+use cli_common::input::values::{Choices, choice_parser, parse_duration, to_wire_duration};
+use cli_common::output::fields::to_pem;
 use cli_common::output::{note, printable};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, ResultExt as _};
 use transport::pki_file::PkiFile;
 use types::{Millis, Reason};
 
-use super::files::{print_or_write, to_pem};
+use super::files::print_or_write;
 use super::issue;
-use super::views::{certificate_table, certificate_text};
+use super::views::{CERTIFICATE_COLUMNS, certificate_text};
+
+const LIST_HINT: &str = "chancery pki certificate list --namespace NAMESPACE";
 
 /// Subcommands of `pki certificate`.
 #[derive(Subcommand, Debug)]
@@ -60,19 +63,18 @@ pub(crate) struct RevokeArgs {
     #[arg(long, short = 'f', value_name = "FILE")]
     file: Option<PathBuf>,
     /// Reason to put on the CRL
-    #[arg(long, value_name = "REASON", default_value = "unspecified")]
-    reason: ReasonArg,
+    #[arg(long, value_name = "REASON", default_value = "unspecified", value_parser = choice_parser(REASONS))]
+    reason: RevocationReason,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum ReasonArg {
-    Unspecified,
-    KeyCompromise,
-    AffiliationChanged,
-    Superseded,
-    CessationOfOperation,
-    PrivilegeWithdrawn,
-}
+const REASONS: Choices<RevocationReason> = &[
+    (&["unspecified"], RevocationReason::Unspecified),
+    (&["key-compromise"], RevocationReason::KeyCompromise),
+    (&["affiliation-changed"], RevocationReason::AffiliationChanged),
+    (&["superseded"], RevocationReason::Superseded),
+    (&["cessation-of-operation"], RevocationReason::CessationOfOperation),
+    (&["privilege-withdrawn"], RevocationReason::PrivilegeWithdrawn),
+];
 
 /// Runs a `pki certificate` subcommand.
 pub(super) async fn run(command: CertificateCommand, context: &Context) -> Result<(), Failure> {
@@ -86,7 +88,7 @@ pub(super) async fn run(command: CertificateCommand, context: &Context) -> Resul
                 expires_within: expires_within.map(to_wire_duration),
                 ..Default::default()
             };
-            context.print_messages(fetch_all(request, &pki).await?, certificate_table)
+            context.print_messages(fetch_all(request, &pki).await?, CERTIFICATE_COLUMNS)
         }
         CertificateCommand::Describe { serial } => {
             context.print_message(&get(&serial, &pki, context).await?, certificate_text)
@@ -101,28 +103,20 @@ pub(super) async fn run(command: CertificateCommand, context: &Context) -> Resul
 
 async fn get(serial: &str, pki: &Pki, context: &Context) -> Result<Certificate, Failure> {
     let request = GetCertificateRequest { name: format!("{}/certificates/{serial}", context.parent()) };
-    pki.get_certificate(request).await.map_err(with_list_hint)
+    pki.get_certificate(request).await.hint_for(Reason::NotFound, LIST_HINT)
 }
 
 async fn revoke(args: RevokeArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
-    let reason = match args.reason {
-        ReasonArg::Unspecified => RevocationReason::Unspecified,
-        ReasonArg::KeyCompromise => RevocationReason::KeyCompromise,
-        ReasonArg::AffiliationChanged => RevocationReason::AffiliationChanged,
-        ReasonArg::Superseded => RevocationReason::Superseded,
-        ReasonArg::CessationOfOperation => RevocationReason::CessationOfOperation,
-        ReasonArg::PrivilegeWithdrawn => RevocationReason::PrivilegeWithdrawn,
-    };
     let request = RevokeCertificateRequest {
         parent: context.parent(),
         serial: args.serial.unwrap_or_default(),
         certificate: args.file.as_deref().map(read_first_certificate).transpose()?.unwrap_or_default(),
-        reason: reason.into(),
+        reason: args.reason.into(),
         validate_only: context.dry_run(),
         request_id: String::new(),
     };
-    let revoked = pki.revoke_certificate(request).await.map_err(with_list_hint)?;
-    if revoked.revocation_reason() != reason {
+    let revoked = pki.revoke_certificate(request).await.hint_for(Reason::NotFound, LIST_HINT)?;
+    if revoked.revocation_reason() != args.reason {
         note("warning: the certificate was already revoked with another reason, which cannot be changed");
     }
     let summary = format!("revoked certificate {} ({})", revoked.serial, printable(&revoked.names.join(", ")));
@@ -133,10 +127,6 @@ async fn revoke(args: RevokeArgs, pki: &Pki, context: &Context) -> Result<(), Fa
 fn read_first_certificate(path: &Path) -> Result<Vec<u8>, Failure> {
     let certificates = PkiFile::open(path)?.parse(crypto::pki_file::certificates)?;
     Ok(to_pem("CERTIFICATE", certificates.first()).into_bytes())
-}
-
-fn with_list_hint(error: chancery_client::Error) -> Failure {
-    Failure::from(error).hint_for(Reason::NotFound, "chancery pki certificate list --namespace NAMESPACE")
 }
 
 /// Parses a serial number as `openssl x509` prints it with `-serial` or `-text`.

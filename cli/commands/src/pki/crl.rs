@@ -6,9 +6,10 @@ use chancery_client::proto::ca::v1::GetCrlRequest;
 use clap::Args;
 use cli_common::input::values::{parse_issuer, parse_version};
 use cli_common::output::counted;
+use cli_common::output::fields::to_pem;
 use cli_common::{Context, Failure};
 
-use super::files::{print_or_write, to_pem};
+use super::files::print_or_write;
 
 /// Arguments of `pki crl`.
 #[derive(Args, Debug)]

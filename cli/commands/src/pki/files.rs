@@ -9,12 +9,6 @@ use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use transport::private_file;
 
-/// Encodes each DER object as a PEM block with `label`.
-pub(super) fn to_pem<'a>(label: &str, objects: impl IntoIterator<Item = &'a Vec<u8>>) -> String {
-    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    objects.into_iter().map(|der| pem::encode_config(&pem::Pem::new(label, der.as_slice()), config)).collect()
-}
-
 /// Writes `pem` to `out`, or prints it if there is no path. `what` describes the content.
 pub(super) fn print_or_write(what: &str, pem: &str, out: Option<&Path>, context: &Context) -> Result<(), Failure> {
     let Some(path) = out else { return context.print_as(&json!({ "pem": pem }), pem) };
@@ -52,6 +46,8 @@ fn has_private_key(content: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cli_common::output::fields::to_pem;
+
     use super::*;
 
     #[test]

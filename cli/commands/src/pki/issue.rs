@@ -10,8 +10,8 @@ use chancery_client::api::Pki;
 use chancery_client::proto::ca::v1::{Certificate, CreateCertificateRequest};
 use chancery_client::{CertificateKey, CertificateKeyType};
 use clap::{ArgGroup, Args};
-use cli_common::input::values::{parse_dns_name, parse_duration, to_wire_duration};
-use cli_common::output::fields::table_time;
+use cli_common::input::values::{choice_parser, parse_dns_name, parse_duration, to_wire_duration};
+use cli_common::output::fields::{table_time, to_pem};
 use cli_common::output::{api_json, note, printable};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
@@ -20,8 +20,8 @@ use transport::private_file;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
 
-use super::files::{check_output, to_pem, write_public};
-use super::issuer::KeyType;
+use super::files::{check_output, write_public};
+use super::key_types::{KEY_TYPES, detect_key_type};
 use super::profile::profile_name;
 
 /// The certificate, its intermediate CAs, and both together.
@@ -48,8 +48,8 @@ pub(crate) struct IssueArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key_type", "replace_key"])]
     csr: Option<PathBuf>,
     /// Type of the key that is generated on this machine [default: that of the replaced key, or ecdsa-p256]
-    #[arg(long, value_name = "TYPE")]
-    key_type: Option<KeyType>,
+    #[arg(long, value_name = "TYPE", value_parser = choice_parser(KEY_TYPES))]
+    key_type: Option<CertificateKeyType>,
     /// Replace an existing key.pem, to renew a certificate in place
     #[arg(long)]
     replace_key: bool,
@@ -127,21 +127,18 @@ struct LocalKey<'a> {
 
 impl<'a> LocalKey<'a> {
     /// Returns the directory's pending key, or else a new one. Writes nothing.
-    fn load_or_generate(dir: &'a Path, key_type: Option<KeyType>, may_replace: bool) -> Result<Self, Failure> {
+    fn load_or_generate(
+        dir: &'a Path,
+        key_type: Option<CertificateKeyType>,
+        may_replace: bool,
+    ) -> Result<Self, Failure> {
         let (path, pending) = (dir.join(KEY_FILE), dir.join(PENDING_KEY_FILE));
         private_file::check_replaceable(&path)?;
         if !may_replace && path.exists() {
             let failure = Failure::new(Exit::Conflict, format!("`{}` already exists", path.display()));
             return Err(failure.hint("pass `--replace-key` to replace it, or `--csr` to keep it"));
         }
-        let key_type = match key_type {
-            None => read_key_type(&path).unwrap_or(CertificateKeyType::EcdsaP256),
-            Some(KeyType::EcdsaP256) => CertificateKeyType::EcdsaP256,
-            Some(KeyType::EcdsaP384) => CertificateKeyType::EcdsaP384,
-            Some(KeyType::Rsa2048) => CertificateKeyType::Rsa2048,
-            Some(KeyType::Rsa3072) => CertificateKeyType::Rsa3072,
-            Some(KeyType::Rsa4096) => CertificateKeyType::Rsa4096,
-        };
+        let key_type = key_type.or_else(|| read_key_type(&path)).unwrap_or(CertificateKeyType::EcdsaP256);
         let (key, is_left_over) = match private_file::read(&pending).map(Zeroizing::new) {
             Ok(content) => {
                 let pkcs8 = crypto::pki_file::private_key(&content).ok();
@@ -197,18 +194,6 @@ fn read_key_type(path: &Path) -> Option<CertificateKeyType> {
     detect_key_type(pkcs8.expose())
 }
 
-/// Returns the type of a PKCS#8 private key, if it is one that can be generated.
-pub(super) fn detect_key_type(pkcs8: &[u8]) -> Option<CertificateKeyType> {
-    let key_types = [
-        CertificateKeyType::EcdsaP256,
-        CertificateKeyType::EcdsaP384,
-        CertificateKeyType::Rsa2048,
-        CertificateKeyType::Rsa3072,
-        CertificateKeyType::Rsa4096,
-    ];
-    key_types.into_iter().find(|key_type| CertificateKey::from_pkcs8(*key_type, pkcs8).is_ok())
-}
-
 fn write_files(dir: &Path, issued: &Certificate, key: Option<&LocalKey<'_>>) -> Result<(), Failure> {
     let contents = [
         to_pem("CERTIFICATE", [&issued.certificate]),
@@ -251,7 +236,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         let first = saved_key(dir.path(), false);
         first.abandon(Exit::Unavailable);
-        assert!(LocalKey::load_or_generate(dir.path(), Some(KeyType::EcdsaP384), false).is_err());
+        assert!(LocalKey::load_or_generate(dir.path(), Some(CertificateKeyType::EcdsaP384), false).is_err());
         let second = saved_key(dir.path(), false);
         assert_eq!(second.key.spki_der(), first.key.spki_der());
         second.abandon(Exit::Denied);
@@ -261,7 +246,7 @@ mod tests {
     #[test]
     fn renewal_keeps_the_key_type() {
         let dir = tempfile::tempdir().expect("directory");
-        let first = LocalKey::load_or_generate(dir.path(), Some(KeyType::EcdsaP384), false).expect("a key");
+        let first = LocalKey::load_or_generate(dir.path(), Some(CertificateKeyType::EcdsaP384), false).expect("a key");
         first.save_pending().expect("saves");
         first.install().expect("installs");
         assert_eq!(saved_key(dir.path(), true).key.key_type(), CertificateKeyType::EcdsaP384);

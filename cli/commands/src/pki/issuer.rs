@@ -2,25 +2,27 @@
 
 use std::path::{Path, PathBuf};
 
+use chancery_client::CertificateKeyType;
 use chancery_client::api::Pki;
 use chancery_client::proto::ca::v1::{
     CertificateIssuer, CertificateIssuerVersion, CertificateIssuerVersionState as VersionState,
     CreateCertificateIssuerRequest, DeleteCertificateIssuerRequest, GetCertificateIssuerRequest,
-    ImportCertificateChainRequest, IssuerKeyType, ListCertificateIssuersRequest, RenewCertificateIssuerRequest,
+    ImportCertificateChainRequest, ListCertificateIssuersRequest, RenewCertificateIssuerRequest,
     UpdateCertificateIssuerRequest,
 };
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{parse_duration, parse_issuer, short_name, to_wire_duration};
-use cli_common::output::fields::table_date;
+use cli_common::input::values::{choice_parser, parse_duration, parse_issuer, short_name, to_wire_duration};
+use cli_common::output::fields::{table_date, to_pem};
 use cli_common::output::{note, printable};
 use cli_common::{Context, Exit, Failure};
 use transport::pki_file::PkiFile;
 use types::{Millis, Reason};
 
-use super::files::{check_output, print_or_write, to_pem, write_public};
+use super::files::{check_output, print_or_write, write_public};
 use super::issuer_import::ImportArgs;
-use super::views::{issuer_table, issuer_text};
+use super::key_types::{KEY_TYPES, to_wire_key_type};
+use super::views::{ISSUER_COLUMNS, issuer_text};
 
 /// Subcommands of `pki issuer`.
 #[derive(Subcommand, Debug)]
@@ -95,8 +97,8 @@ pub(crate) struct CreateArgs {
 #[derive(Args, Debug)]
 pub(crate) struct KeyArgs {
     /// Type of the key [default: that of the newest version, or ecdsa-p256]
-    #[arg(long, value_name = "TYPE")]
-    key_type: Option<KeyType>,
+    #[arg(long, value_name = "TYPE", value_parser = choice_parser(KEY_TYPES))]
+    key_type: Option<CertificateKeyType>,
     /// Make a self-signed root that signs at once, if you have no company CA
     #[arg(long, conflicts_with = "out")]
     self_signed: bool,
@@ -134,21 +136,6 @@ pub(crate) struct ExportArgs {
     out: Option<PathBuf>,
 }
 
-/// The type of a generated key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum KeyType {
-    #[value(name = "ecdsa-p256")]
-    EcdsaP256,
-    #[value(name = "ecdsa-p384")]
-    EcdsaP384,
-    #[value(name = "rsa-2048")]
-    Rsa2048,
-    #[value(name = "rsa-3072")]
-    Rsa3072,
-    #[value(name = "rsa-4096")]
-    Rsa4096,
-}
-
 /// Runs a `pki issuer` subcommand.
 pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
@@ -174,7 +161,7 @@ async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
     let issuer = CertificateIssuer {
         name: args.issuer.name,
         subject: args.subject.unwrap_or_default(),
-        key_type: imported_type.unwrap_or_else(|| to_wire_key_type(args.key.key_type)).into(),
+        key_type: to_wire_key_type(imported_type.or(args.key.key_type)).into(),
         url: args.url.unwrap_or_default(),
         crl_lifetime: args.crl_lifetime.map(to_wire_duration),
         ..CertificateIssuer::default()
@@ -271,10 +258,9 @@ pub(super) fn read_chain_file(path: &Path) -> Result<Vec<u8>, Failure> {
 
 async fn update(args: UpdateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
     let fields = [("url", args.url.is_some() || args.no_url), ("crl_lifetime", args.crl_lifetime.is_some())];
-    let paths = fields.into_iter().filter(|(_, is_set)| *is_set).map(|(path, _)| path.to_owned()).collect();
     let summary = format!("updated certificate issuer {}", short_name(&args.issuer.name));
     let request = UpdateCertificateIssuerRequest {
-        update_mask: Some(Failure::require_update_mask(paths, "pki issuer update")?),
+        update_mask: Some(Failure::require_update_mask(&fields, "pki issuer update")?),
         issuer: Some(CertificateIssuer {
             name: args.issuer.name,
             url: args.url.unwrap_or_default(),
@@ -313,7 +299,7 @@ async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Fai
     let request = ListCertificateIssuersRequest { filter: args.filter.clone(), ..Default::default() };
     let issuers = fetch_all(request, pki).await?;
     let warnings: Vec<String> = issuers.iter().filter_map(warning).collect();
-    context.print_messages(issuers, issuer_table)?;
+    context.print_messages(issuers, ISSUER_COLUMNS)?;
     warnings.iter().for_each(|warning| note(warning));
     Ok(())
 }
@@ -344,17 +330,6 @@ fn find_version(issuer: &CertificateIssuer, state: VersionState) -> Option<&Cert
 fn warning(issuer: &CertificateIssuer) -> Option<String> {
     let name = short_name(&issuer.name);
     (!issuer.warning.is_empty()).then(|| format!("warning: {name}: {}", printable(&issuer.warning)))
-}
-
-const fn to_wire_key_type(key_type: Option<KeyType>) -> IssuerKeyType {
-    match key_type {
-        None => IssuerKeyType::Unspecified,
-        Some(KeyType::EcdsaP256) => IssuerKeyType::EcdsaP256,
-        Some(KeyType::EcdsaP384) => IssuerKeyType::EcdsaP384,
-        Some(KeyType::Rsa2048) => IssuerKeyType::Rsa2048,
-        Some(KeyType::Rsa3072) => IssuerKeyType::Rsa3072,
-        Some(KeyType::Rsa4096) => IssuerKeyType::Rsa4096,
-    }
 }
 
 #[cfg(test)]

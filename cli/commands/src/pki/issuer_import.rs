@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use chancery_client::proto::ca::v1::{ImportedCa, IssuerKeyType};
+use chancery_client::proto::ca::v1::ImportedCa;
 use chancery_client::proto::kms::v1::{GetPublicKeyRequest, KeyFormat, WrappedKey};
 use chancery_client::{CertificateKeyType, key_wrap};
 use clap::Args;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use transport::pki_file::PkiFile;
 use types::Reason;
 
-use super::issue::detect_key_type;
 use super::issuer::read_chain_file;
+use super::key_types::detect_key_type;
 use crate::shared::keys::check_wrapping_key;
 
 /// The files of an existing CA.
@@ -38,23 +38,16 @@ pub(crate) struct ImportArgs {
 
 impl ImportArgs {
     /// Reads the files and wraps the key. Returns `None` without `--private-key`.
-    pub(super) async fn read(&self, context: &Context) -> Result<Option<(IssuerKeyType, ImportedCa)>, Failure> {
+    pub(super) async fn read(&self, context: &Context) -> Result<Option<(CertificateKeyType, ImportedCa)>, Failure> {
         let (Some(key_path), Some(crl_path), Some(wrapping_name)) = (&self.private_key, &self.crl, &self.wrapping_key)
         else {
             return Ok(None);
         };
         let key = PkiFile::open(key_path)?.parse(crypto::pki_file::private_key)?;
-        let key_type = match detect_key_type(key.expose()) {
-            Some(CertificateKeyType::EcdsaP256) => IssuerKeyType::EcdsaP256,
-            Some(CertificateKeyType::EcdsaP384) => IssuerKeyType::EcdsaP384,
-            Some(CertificateKeyType::Rsa2048) => IssuerKeyType::Rsa2048,
-            Some(CertificateKeyType::Rsa3072) => IssuerKeyType::Rsa3072,
-            Some(CertificateKeyType::Rsa4096) => IssuerKeyType::Rsa4096,
-            None => {
-                let message = "an issuer's key must be ECDSA on P-256 or P-384, or RSA with 2048, 3072 or 4096 bits";
-                let hint = "create an issuer with `--subject` instead, and have the same root sign its CSR";
-                return Err(Failure::new(Exit::Invalid, message).hint(hint));
-            }
+        let Some(key_type) = detect_key_type(key.expose()) else {
+            let message = "an issuer's key must be ECDSA on P-256 or P-384, or RSA with 2048, 3072 or 4096 bits";
+            let hint = "create an issuer with `--subject` instead, and have the same root sign its CSR";
+            return Err(Failure::new(Exit::Invalid, message).hint(hint));
         };
         let files = self.chain.iter().map(|path| read_chain_file(path)).collect::<Result<_, _>>()?;
         let crl = PkiFile::open(crl_path)?;
@@ -63,10 +56,8 @@ impl ImportArgs {
         }
         let wrapping_key = context.key_name(wrapping_name)?;
         let request = GetPublicKeyRequest { name: wrapping_key.clone(), ..Default::default() };
-        let public = context.client().await?.keys().get_public_key(request).await.map_err(|error| {
-            let hint = format!("chancery key create {wrapping_name} --algorithm rsa-aes-key-wrap-3072-sha-256");
-            Failure::from(error).hint_for(Reason::NotFound, hint)
-        })?;
+        let hint = format!("chancery key create {wrapping_name} --algorithm rsa-aes-key-wrap-3072-sha-256");
+        let public = context.client().await?.keys().get_public_key(request).await.hint_for(Reason::NotFound, hint)?;
         check_wrapping_key(&public, wrapping_name)?;
         let wrapped_key = key_wrap::wrap_to(&public.der, key.expose())
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot wrap the key: {error}")))?;

@@ -8,6 +8,7 @@ mod files;
 mod issue;
 pub(super) mod issuer;
 mod issuer_import;
+mod key_types;
 mod profile;
 mod views;
 

@@ -5,15 +5,15 @@ use chancery_client::proto::ca::v1::{
     CertificateKeyType, CertificateUsage, DeleteCertificateProfileRequest, GetCertificateProfileRequest,
     ListCertificateProfilesRequest, PkiProfile, SetCertificateProfileRequest,
 };
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{
-    parse_dns_name, parse_duration, parse_issuer, parse_lowercase, short_name, to_wire_duration,
+    Choices, choice_parser, parse_dns_name, parse_duration, parse_issuer, parse_lowercase, short_name, to_wire_duration,
 };
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{CertificateProfileName, Millis, Reason};
 
-use super::views::{profile_table, profile_text};
+use super::views::{PROFILE_COLUMNS, profile_text};
 
 /// The options of `pki profile update`, of which it needs at least one.
 const UPDATE_FLAGS: [&str; 18] = [
@@ -80,11 +80,11 @@ pub(crate) struct SettingsArgs {
     #[arg(long, value_name = "CIDR", value_parser = parse_lowercase)]
     ip_range: Vec<String>,
     /// Extended key usage of every certificate; may be repeated, and replaces the list [default: server]
-    #[arg(long, value_name = "USAGE")]
-    usage: Vec<Usage>,
+    #[arg(long, value_name = "USAGE", value_parser = choice_parser(USAGES))]
+    usage: Vec<CertificateUsage>,
     /// Accepted type of public key; may be repeated, and replaces the list [default: rsa, ecdsa]
-    #[arg(long, value_name = "TYPE")]
-    key_type: Vec<KeyFamily>,
+    #[arg(long, value_name = "TYPE", value_parser = choice_parser(KEY_TYPES))]
+    key_type: Vec<CertificateKeyType>,
     /// Lifetime of a certificate whose request has none [default: 90d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
@@ -136,23 +136,16 @@ pub(crate) struct UpdateArgs {
     keep_inventory: bool,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Usage {
-    #[value(alias = "CERTIFICATE_USAGE_SERVER")]
-    Server,
-    #[value(alias = "CERTIFICATE_USAGE_CLIENT")]
-    Client,
-}
+const USAGES: Choices<CertificateUsage> = &[
+    (&["server", "CERTIFICATE_USAGE_SERVER"], CertificateUsage::Server),
+    (&["client", "CERTIFICATE_USAGE_CLIENT"], CertificateUsage::Client),
+];
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum KeyFamily {
-    #[value(alias = "CERTIFICATE_KEY_TYPE_RSA")]
-    Rsa,
-    #[value(alias = "CERTIFICATE_KEY_TYPE_ECDSA")]
-    Ecdsa,
-    #[value(alias = "CERTIFICATE_KEY_TYPE_ED25519")]
-    Ed25519,
-}
+const KEY_TYPES: Choices<CertificateKeyType> = &[
+    (&["rsa", "CERTIFICATE_KEY_TYPE_RSA"], CertificateKeyType::Rsa),
+    (&["ecdsa", "CERTIFICATE_KEY_TYPE_ECDSA"], CertificateKeyType::Ecdsa),
+    (&["ed25519", "CERTIFICATE_KEY_TYPE_ED25519"], CertificateKeyType::Ed25519),
+];
 
 /// Parses a profile's short or full name into the full name.
 pub(super) fn profile_name(text: &str, context: &Context) -> Result<String, Failure> {
@@ -177,7 +170,7 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
         }
         ProfileCommand::Update(args) => {
             if !UPDATE_FLAGS.iter().any(|flag| context.is_explicit(flag)) {
-                Failure::require_update_mask(Vec::new(), "pki profile update")?;
+                return Err(Failure::nothing_to_update("pki profile update"));
             }
             let current = get(&args.name, &pki, context).await?;
             set("updated", args.apply(current)?, &pki, context).await
@@ -185,7 +178,7 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
         ProfileCommand::List(args) => {
             let request =
                 ListCertificateProfilesRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
-            context.print_messages(fetch_all(request, &pki).await?, profile_table)
+            context.print_messages(fetch_all(request, &pki).await?, PROFILE_COLUMNS)
         }
         ProfileCommand::Describe { name } => context.print_message(&get(&name, &pki, context).await?, profile_text),
         ProfileCommand::Delete { name } => {
@@ -208,20 +201,11 @@ impl SettingsArgs {
             list.sort();
             list.dedup();
         }
-        let usage = |usage: &Usage| match usage {
-            Usage::Server => CertificateUsage::Server,
-            Usage::Client => CertificateUsage::Client,
-        };
-        let key_type = |family: &KeyFamily| match family {
-            KeyFamily::Rsa => CertificateKeyType::Rsa,
-            KeyFamily::Ecdsa => CertificateKeyType::Ecdsa,
-            KeyFamily::Ed25519 => CertificateKeyType::Ed25519,
-        };
         if !self.usage.is_empty() {
-            profile.usages = self.usage.iter().map(usage).map(i32::from).collect();
+            profile.usages = self.usage.into_iter().map(i32::from).collect();
         }
         if !self.key_type.is_empty() {
-            profile.key_types = self.key_type.iter().map(key_type).map(i32::from).collect();
+            profile.key_types = self.key_type.into_iter().map(i32::from).collect();
         }
         profile.default_ttl = self.ttl.map(to_wire_duration).or(profile.default_ttl);
         profile.max_ttl = self.max_ttl.map(to_wire_duration).or(profile.max_ttl);
@@ -261,9 +245,7 @@ impl UpdateArgs {
 
 async fn get(name: &str, pki: &Pki, context: &Context) -> Result<PkiProfile, Failure> {
     let result = pki.get_profile(GetCertificateProfileRequest { name: profile_name(name, context)? }).await;
-    result.map_err(|error| {
-        Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")
-    })
+    result.hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")
 }
 
 async fn set(verb: &str, profile: PkiProfile, pki: &Pki, context: &Context) -> Result<(), Failure> {

@@ -1,25 +1,20 @@
 //! Text output of certificate issuers, profiles and certificates.
 
-use chancery_client::proto::ca::v1::{Certificate, CertificateIssuer, PkiProfile};
+use chancery_client::proto::ca::v1::{Certificate, CertificateIssuer, CertificateIssuerVersion, PkiProfile};
 use cli_common::input::values::short_name;
-use cli_common::output::Table;
 use cli_common::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
+use cli_common::output::{Columns, Table};
 
-pub(super) fn issuer_table(issuers: &[CertificateIssuer]) -> Table {
-    Table::of(["NAME", "STATUS", "VERSION", "EXPIRES", "SUBJECT"], issuers, |issuer| {
-        let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
-        [
-            short_name(&issuer.name).to_owned(),
-            issuer_status(issuer),
-            active.map_or_else(|| "-".to_owned(), |active| active.version.to_string()),
-            table_time(issuer.expire_time.as_ref()),
-            active.map_or(&issuer.subject, |active| &active.subject).clone(),
-        ]
-    })
-}
+pub(super) const ISSUER_COLUMNS: Columns<CertificateIssuer> = &[
+    ("NAME", |issuer| short_name(&issuer.name).to_owned()),
+    ("STATUS", issuer_status),
+    ("VERSION", |issuer| active_version(issuer).map_or_else(|| "-".to_owned(), |active| active.version.to_string())),
+    ("EXPIRES", |issuer| table_time(issuer.expire_time.as_ref())),
+    ("SUBJECT", |issuer| active_version(issuer).map_or(&issuer.subject, |active| &active.subject).clone()),
+];
 
 pub(super) fn issuer_text(issuer: &CertificateIssuer) -> String {
-    let active = issuer.versions.iter().find(|version| version.version == issuer.active_version);
+    let active = active_version(issuer);
     let fields = format_fields(&[
         ("name", issuer.name.clone()),
         ("status", issuer_status(issuer)),
@@ -43,18 +38,16 @@ pub(super) fn issuer_text(issuer: &CertificateIssuer) -> String {
     format!("{fields}\n\n{}", table.text())
 }
 
-pub(super) fn profile_table(profiles: &[PkiProfile]) -> Table {
-    Table::of(["NAME", "ISSUER", "TTL", "ACME", "ALLOWED NAMES"], profiles, |profile| {
+pub(super) const PROFILE_COLUMNS: Columns<PkiProfile> = &[
+    ("NAME", |profile| short_name(&profile.name).to_owned()),
+    ("ISSUER", |profile| short_name(&profile.issuer).to_owned()),
+    ("TTL", |profile| table_duration(profile.default_ttl.as_ref())),
+    ("ACME", |profile| yes_no(profile.acme)),
+    ("ALLOWED NAMES", |profile| {
         let dns_names = if profile.dns_patterns.is_empty() { &profile.dns_suffixes } else { &profile.dns_patterns };
-        [
-            short_name(&profile.name).to_owned(),
-            short_name(&profile.issuer).to_owned(),
-            table_duration(profile.default_ttl.as_ref()),
-            yes_no(profile.acme),
-            [dns_names.as_slice(), profile.ip_ranges.as_slice()].concat().join(", "),
-        ]
-    })
-}
+        [dns_names.as_slice(), profile.ip_ranges.as_slice()].concat().join(", ")
+    }),
+];
 
 pub(super) fn profile_text(profile: &PkiProfile) -> String {
     let usages = profile.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
@@ -78,17 +71,13 @@ pub(super) fn profile_text(profile: &PkiProfile) -> String {
     ])
 }
 
-pub(super) fn certificate_table(certificates: &[Certificate]) -> Table {
-    Table::of(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"], certificates, |certificate| {
-        [
-            certificate.serial.clone(),
-            certificate_state(certificate),
-            table_time(certificate.expire_time.as_ref()),
-            or_dash(short_name(&certificate.profile)),
-            or_dash(&certificate.names.join(", ")),
-        ]
-    })
-}
+pub(super) const CERTIFICATE_COLUMNS: Columns<Certificate> = &[
+    ("SERIAL", |certificate| certificate.serial.clone()),
+    ("STATE", certificate_state),
+    ("EXPIRES", |certificate| table_time(certificate.expire_time.as_ref())),
+    ("PROFILE", |certificate| or_dash(short_name(&certificate.profile))),
+    ("NAMES", |certificate| or_dash(&certificate.names.join(", "))),
+];
 
 pub(super) fn certificate_text(certificate: &Certificate) -> String {
     let mut fields = vec![
@@ -106,6 +95,10 @@ pub(super) fn certificate_text(certificate: &Certificate) -> String {
         fields.push(("revoked", format!("{} ({reason})", table_time(certificate.revoke_time.as_ref()))));
     }
     format_fields(&fields)
+}
+
+fn active_version(issuer: &CertificateIssuer) -> Option<&CertificateIssuerVersion> {
+    issuer.versions.iter().find(|version| version.version == issuer.active_version)
 }
 
 fn issuer_status(issuer: &CertificateIssuer) -> String {

@@ -8,7 +8,7 @@ use chancery_client::proto::audit::v1::{Gap, ListRecordsRequest, Record, SearchR
 use clap::Args;
 use cli_common::input::pagination::PAGE_SIZE;
 use cli_common::input::values::{from_wire_time, now, parse_past_time, to_wire_time};
-use cli_common::{Exit, Failure};
+use cli_common::{Exit, Failure, ResultExt as _};
 use policy::RecordedContext;
 use policy::hypothetical::{self, Attribute};
 use types::action::ActionKind;
@@ -71,10 +71,8 @@ impl History {
         let mut request = SearchRequest { start_time: Some(to_wire_time(since)), ..search(parent, PAGE_SIZE) };
         let mut remaining = args.limit;
         loop {
-            let page = client.audit().search(request.clone()).await.map_err(|error| {
-                let hint = "this command reads the audit log, which needs the auditor role";
-                Failure::from(error).hint_for(Reason::PermissionDenied, hint)
-            })?;
+            let hint = "this command reads the audit log, which needs the auditor role";
+            let page = client.audit().search(request.clone()).await.hint_for(Reason::PermissionDenied, hint)?;
             for gap in &page.gaps {
                 if !ends_before(client, gap, since).await {
                     let Gap { log, start_index, cause, .. } = gap;

@@ -5,7 +5,7 @@ use chancery_client::proto::access::v1::{ListPoliciesRequest, ListPoliciesRespon
 use clap::Args;
 use cli_common::input::values::{namespace_of, short_name};
 use cli_common::output::fields::table_time;
-use cli_common::output::{Format, Table, api_json, note, printable};
+use cli_common::output::{Columns, Format, api_json, note, printable};
 use cli_common::{Context, Exit, Failure};
 use policy::{Document, Statement};
 use serde::Serialize;
@@ -49,14 +49,13 @@ impl From<Policy> for PolicyView {
     }
 }
 
-fn policy_table(views: &[PolicyView]) -> Table {
-    Table::of(["NAME", "STATEMENTS", "APPLIED", "BY", "STATE"], views, |view| {
-        let Policy { name, update_time, updated_by, outdated, .. } = &view.policy;
-        let state = if *outdated { "outdated: only forbids" } else { "active" };
-        let (name, updated) = (short_name(name).to_owned(), table_time(update_time.as_ref()));
-        [name, view.statements.to_string(), updated, updated_by.clone(), state.to_owned()]
-    })
-}
+const POLICY_COLUMNS: Columns<PolicyView> = &[
+    ("NAME", |view| short_name(&view.policy.name).to_owned()),
+    ("STATEMENTS", |view| view.statements.to_string()),
+    ("APPLIED", |view| table_time(view.policy.update_time.as_ref())),
+    ("BY", |view| view.policy.updated_by.clone()),
+    ("STATE", |view| if view.policy.outdated { "outdated: only forbids" } else { "active" }.to_owned()),
+];
 
 pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Failure> {
     let stored = fetch(&context.client().await?, &args.scope(context)).await?;
@@ -67,7 +66,7 @@ pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Fail
         ));
     }
     warn_if_invalid(&stored.policies, &args.scope(context));
-    context.print_list(stored.policies.into_iter().map(PolicyView::from).collect(), policy_table)
+    context.print_list(stored.policies.into_iter().map(PolicyView::from).collect(), POLICY_COLUMNS)
 }
 
 pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<(), Failure> {

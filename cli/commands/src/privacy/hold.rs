@@ -4,9 +4,9 @@ use chancery_client::proto::kms::v1::{CreateHoldRequest, DeleteHoldRequest, Hold
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::full_time;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{HoldName, Reason};
 
 use super::subject::ids::lookup;
@@ -67,14 +67,14 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let subjects = context.client().await?.subjects();
     let request = ListHoldsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &subjects).await?, hold_table)
+    context.print_messages(fetch_all(request, &subjects).await?, HOLD_COLUMNS)
 }
 
 async fn delete(hold: &HoldName, context: &Context) -> Result<(), Failure> {
     let name = full_name(hold, context);
     let request = DeleteHoldRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     let deleted = context.client().await?.subjects().delete_hold(request).await;
-    deleted.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery privacy hold list"))?;
+    deleted.hint_for(Reason::NotFound, "chancery privacy hold list")?;
     context.print_removed(&name, &format!("released hold {hold}"))
 }
 
@@ -99,14 +99,13 @@ impl CreateArgs {
     }
 }
 
-fn hold_table(holds: &[Hold]) -> Table {
-    Table::of(["HOLD", "SUBJECT", "CREATED", "BY", "REASON"], holds, |hold| {
-        let subject = if hold.subject.is_empty() { "all" } else { short_name(&hold.subject) };
-        let created = full_time(hold.create_time.as_ref());
-        let cells = [short_name(&hold.name), subject, created.as_str(), hold.created_by.as_str(), hold.reason.as_str()];
-        cells.map(str::to_owned)
-    })
-}
+const HOLD_COLUMNS: Columns<Hold> = &[
+    ("HOLD", |hold| short_name(&hold.name).to_owned()),
+    ("SUBJECT", |hold| if hold.subject.is_empty() { "all" } else { short_name(&hold.subject) }.to_owned()),
+    ("CREATED", |hold| full_time(hold.create_time.as_ref())),
+    ("BY", |hold| hold.created_by.clone()),
+    ("REASON", |hold| hold.reason.clone()),
+];
 
 #[cfg(test)]
 mod tests {

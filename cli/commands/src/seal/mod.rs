@@ -10,7 +10,7 @@ pub(crate) mod slots;
 use std::path::PathBuf;
 
 use chancery_client::proto::cluster::v1::{
-    SealRequest, SealServiceGetStatusRequest, SealSlot, SealStatus, UnsealRequest,
+    GetRootKeyRequest, SealRequest, SealServiceGetStatusRequest, SealSlot, SealStatus, UnsealRequest,
 };
 use chancery_client::{Address, Client, Error};
 use clap::{Args, Subcommand};
@@ -18,8 +18,8 @@ use cli_common::admin_socket::admin_channel;
 use cli_common::failure::node_error_message;
 use cli_common::input::passphrase;
 use cli_common::output::fields::NodeName;
-use cli_common::output::{Format, Show as _, Table, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, Format, api_json, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use proto::rpc::RpcChannel as _;
 use serde::Serialize;
 use types::{NodeId, Reason};
@@ -82,77 +82,44 @@ pub(crate) struct UnsealArgs {
     share_file: Option<PathBuf>,
 }
 
+/// A node's seal status, or the reason why the request failed.
 #[derive(Serialize)]
 pub(crate) struct NodeSealView {
     address: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<NodeName>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sealed: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    initialized: Option<bool>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    seal_type: String,
-    /// The number of shares submitted so far.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    progress: Option<u32>,
-    /// The number of shares needed to unseal.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    threshold: Option<u32>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    slots: Vec<SlotView>,
-    /// Why AWS KMS has not unsealed the node.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    auto_unseal_error: String,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    status: Option<SealStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(skip)]
     exit: Option<Exit>,
 }
 
-/// One of a node's seals.
-#[derive(Serialize)]
-struct SlotView {
-    slot: u32,
-    seal_type: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    threshold: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    share_count: Option<u32>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    kms_key_id: String,
+const SEAL_COLUMNS: Columns<NodeSealView> = &[
+    ("ADDRESS", |view| view.address.clone()),
+    ("NODE", |view| NodeName(view.node()).to_string()),
+    ("STATE", |view| view.status.as_ref().map(state_text).or_else(|| view.error.clone()).unwrap_or_default()),
+    ("SEALS", |view| view.status.as_ref().map(seals_text).unwrap_or_default()),
+];
+
+fn state_text(status: &SealStatus) -> String {
+    let state = match (status.initialized, status.sealed, status.threshold) {
+        (false, ..) => "not initialized".to_owned(),
+        (true, false, _) => "unsealed".to_owned(),
+        (true, true, 0) => "sealed".to_owned(),
+        (true, true, needed) => format!("sealed, {} of {needed} shares", status.progress),
+    };
+    if status.auto_unseal_error.is_empty() { state } else { format!("{state}; {}", status.auto_unseal_error) }
 }
 
-impl SlotView {
-    fn text(&self) -> String {
-        let Self { slot, seal_type, threshold, share_count, kms_key_id } = self;
-        match threshold.zip(*share_count) {
-            Some((needed, total)) => format!("{slot} {seal_type} ({needed} of {total})"),
-            None if !kms_key_id.is_empty() => format!("{slot} {seal_type} ({kms_key_id})"),
-            None => format!("{slot} {seal_type}"),
-        }
-    }
-}
-
-fn seal_table(views: &[NodeSealView]) -> Table {
-    Table::of(["ADDRESS", "NODE", "STATE", "SEALS"], views, |view| {
-        let state = match (&view.error, view.sealed, view.initialized) {
-            (Some(error), _, _) => error.clone(),
-            (None, _, Some(false)) => "not initialized".to_owned(),
-            (None, Some(true), _) => match view.progress.zip(view.threshold) {
-                Some((submitted, needed)) => format!("sealed, {submitted} of {needed} shares"),
-                None => "sealed".to_owned(),
-            },
-            (None, _, _) => "unsealed".to_owned(),
-        };
-        let state =
-            if view.auto_unseal_error.is_empty() { state } else { format!("{state}; {}", view.auto_unseal_error) };
-        let node = view.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let seals: Vec<String> = view.slots.iter().map(SlotView::text).collect();
-        // A node that has no seal yet reports its configured seal type instead.
-        let seals = if seals.is_empty() { view.seal_type.clone() } else { seals.join(", ") };
-        [view.address.clone(), node, state, seals]
-    })
+fn seals_text(status: &SealStatus) -> String {
+    let describe = |SealSlot { slot, seal_type, threshold, share_count, kms_key_id }: &SealSlot| match share_count {
+        0 if kms_key_id.is_empty() => format!("{slot} {seal_type}"),
+        0 => format!("{slot} {seal_type} ({kms_key_id})"),
+        _ => format!("{slot} {seal_type} ({threshold} of {share_count})"),
+    };
+    let seals: Vec<String> = status.slots.iter().map(describe).collect();
+    // A node that has no seal yet reports its configured seal type instead.
+    if seals.is_empty() { status.seal_type.clone() } else { seals.join(", ") }
 }
 
 /// A connection to one node, through its API or its admin socket.
@@ -173,9 +140,9 @@ pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), F
             if target.socket.is_none()
                 && context.format() == Format::Table
                 && let Ok(client) = context.client().await
-                && let Some(key) = root_key::fetch_status(&client).await
+                && let Ok(key) = client.seal().get_root_key(GetRootKeyRequest {}).await
             {
-                note(&key.text());
+                note(&root_key::root_key_text(&key));
             }
             note_other_nodes(&rows, context);
             print_results(context, rows)
@@ -194,9 +161,7 @@ pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), F
 async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
     let (mut rows, mut passphrase, mut share) = (Vec::new(), None, None);
     let hint = "run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's machine: these credentials cannot verify a sealed node";
-    for node in
-        &mut connect_nodes(&args.target, context).await.map_err(|failure| failure.hint_for(Reason::Sealed, hint))?
-    {
+    for node in &mut connect_nodes(&args.target, context).await.hint_for(Reason::Sealed, hint)? {
         let status = match node.status().await {
             Ok(status) if status.sealed => status,
             // A sealed node does answer status requests. This error therefore comes from an earlier step: the client
@@ -248,7 +213,7 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
 
 /// Prints the nodes that `--addr` left out, so that the rows are not mistaken for the whole cluster.
 fn note_other_nodes(rows: &[NodeSealView], context: &Context) {
-    let is_shown = |id: &NodeId| rows.iter().any(|row| row.node == Some(NodeName(id.0)));
+    let is_shown = |id: &NodeId| rows.iter().any(|row| row.node() == id.0);
     let others: Vec<String> =
         context.known_nodes().iter().filter(|id| !is_shown(id)).map(ToString::to_string).collect();
     if !context.addresses().is_empty() && !others.is_empty() {
@@ -279,7 +244,7 @@ async fn connect_nodes(target: &TargetArgs, context: &Context) -> Result<Vec<Nod
 pub(crate) fn print_results(context: &Context, rows: Vec<NodeSealView>) -> Result<(), Failure> {
     let total = rows.len();
     let exits: Vec<Exit> = rows.iter().filter_map(|row| row.exit).collect();
-    context.print_list(rows, seal_table)?;
+    context.print_list(rows, SEAL_COLUMNS)?;
     let Some(exit) = combined_exit(&exits) else { return Ok(()) };
 
     Err(Failure::new(exit, format!("the command failed on {} of {total} nodes", exits.len())))
@@ -292,48 +257,19 @@ fn combined_exit(failed: &[Exit]) -> Option<Exit> {
 }
 
 impl NodeSealView {
-    pub(crate) fn new(address: String, status: Result<SealStatus, Error>) -> Self {
-        match status {
-            Ok(status) => Self {
-                address,
-                node: (status.node != 0).then_some(NodeName(status.node)),
-                sealed: Some(status.sealed),
-                initialized: Some(status.initialized),
-                progress: (status.threshold > 0).then_some(status.progress),
-                threshold: (status.threshold > 0).then_some(status.threshold),
-                seal_type: status.seal_type,
-                slots: status.slots.into_iter().map(SlotView::from).collect(),
-                auto_unseal_error: status.auto_unseal_error,
-                error: None,
-                exit: None,
-            },
-            Err(error) => Self {
-                address,
-                node: None,
-                sealed: None,
-                initialized: None,
-                seal_type: String::new(),
-                progress: None,
-                threshold: None,
-                slots: Vec::new(),
-                auto_unseal_error: String::new(),
-                error: Some(node_error_message(&error)),
-                exit: Some(Failure::from(error).exit()),
-            },
+    pub(crate) fn new(address: String, result: Result<SealStatus, Error>) -> Self {
+        match result {
+            Ok(status) => Self { address, status: Some(status), error: None, exit: None },
+            Err(error) => {
+                let message = node_error_message(&error);
+                Self { address, status: None, error: Some(message), exit: Some(Failure::from(error).exit()) }
+            }
         }
     }
-}
 
-impl From<SealSlot> for SlotView {
-    fn from(slot: SealSlot) -> Self {
-        let has_shares = slot.share_count > 0;
-        Self {
-            slot: slot.slot,
-            seal_type: slot.seal_type,
-            threshold: has_shares.then_some(slot.threshold),
-            share_count: has_shares.then_some(slot.share_count),
-            kms_key_id: slot.kms_key_id,
-        }
+    /// Returns the node's number, or zero if it is not known.
+    fn node(&self) -> u64 {
+        self.status.as_ref().map_or(0, |status| status.node)
     }
 }
 

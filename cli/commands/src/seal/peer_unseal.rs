@@ -5,10 +5,9 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::values::parse_node_id;
-use cli_common::output::Show;
+
 use cli_common::output::fields::{NodeName, rfc3339};
-use cli_common::{Context, Failure};
-use serde::Serialize;
+use cli_common::{Context, Failure, ResultExt as _};
 use serde_json::json;
 use types::{NodeId, Reason};
 
@@ -34,23 +33,6 @@ pub(crate) struct ApproveArgs {
     cancel: bool,
 }
 
-#[derive(Serialize)]
-struct ApprovedView {
-    node: NodeName,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expire_time: Option<String>,
-}
-
-impl Show for ApprovedView {
-    fn text(&self) -> String {
-        let Self { node, expire_time } = self;
-        match expire_time {
-            Some(expires) => format!("{node} may fetch the root key once before {expires}"),
-            None => format!("{node} has already used its approval"),
-        }
-    }
-}
-
 /// Runs a `seal peer-unseal` subcommand.
 pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
@@ -72,14 +54,14 @@ pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), 
         return cancel(args.node.0, context).await;
     }
     let request = ApproveUnsealRequest { node: args.node.0, validate_only: context.dry_run(), ..Default::default() };
-    let approved = context
-        .client()
-        .await?
-        .seal()
-        .approve_unseal(request)
-        .await
-        .map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster status"))?;
-    context.print(&ApprovedView { node: NodeName(args.node.0), expire_time: rfc3339(approved.expire_time.as_ref()) })
+    let approved = context.client().await?.seal().approve_unseal(request).await;
+    let approved = approved.hint_for(Reason::NotFound, "chancery cluster status")?;
+    let (node, expire_time) = (NodeName(args.node.0), rfc3339(approved.expire_time.as_ref()));
+    let text = match &expire_time {
+        Some(expires) => format!("{node} may fetch the root key once before {expires}"),
+        None => format!("{node} has already used its approval"),
+    };
+    context.print_as(&json!({ "node": node, "expire_time": expire_time }), &text)
 }
 
 async fn cancel(node: u64, context: &Context) -> Result<(), Failure> {

@@ -5,16 +5,15 @@ use std::time::{Duration, Instant};
 
 use chancery_client::Client;
 use chancery_client::proto::cluster::v1::{
-    CancelRootKeyRotationRequest, GetRootKeyRequest, RootKey, RotateRootKeyRequest, ShamirSeal,
+    CancelRootKeyRotationRequest, GetRootKeyRequest, RootKey, RotateRootKeyRequest, ShamirSeal, StagedRootKey,
 };
 use clap::Args;
 use cli_common::input::values::parse_duration;
-use cli_common::output::fields::{NodeName, rfc3339};
-use cli_common::output::{Format, Show, note};
+use cli_common::output::fields::{format_nodes, rfc3339};
+use cli_common::output::{Format, note};
 use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
 use prost::Message as _;
-use serde::Serialize;
 use transport::{private_file, seal_shares};
 use types::{ClusterId, Millis, Reason};
 
@@ -51,86 +50,31 @@ pub(crate) struct RekeyArgs {
     wait: Millis,
 }
 
-/// Output form of the active root key and of any rotation in progress.
-#[derive(Serialize)]
-pub(crate) struct RootKeyView {
-    epoch: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    activate_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    staged: Option<StagedView>,
-}
-
-#[derive(Serialize)]
-struct StagedView {
-    epoch: u32,
-    requested_by: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    request_time: Option<String>,
-    new_shares: bool,
-    confirmed_nodes: Vec<NodeName>,
-    pending_nodes: Vec<NodeName>,
-}
-
-impl From<RootKey> for RootKeyView {
-    fn from(key: RootKey) -> Self {
-        let staged = key.staged.map(|staged| StagedView {
-            epoch: staged.epoch,
-            requested_by: staged.requested_by,
-            request_time: rfc3339(staged.request_time.as_ref()),
-            new_shares: staged.new_shares,
-            confirmed_nodes: node_names(&staged.confirmed_nodes),
-            pending_nodes: node_names(&staged.pending_nodes),
-        });
-        Self { epoch: key.epoch, activate_time: rfc3339(key.activate_time.as_ref()), staged }
-    }
-}
-
-impl Show for RootKeyView {
-    fn text(&self) -> String {
-        let active = match &self.activate_time {
-            Some(since) => format!("root key {} has been active since {since}", self.epoch),
-            None => format!("root key {} is active", self.epoch),
-        };
-        match &self.staged {
-            None => active,
-            Some(staged) => format!("{active}\n{}", staged.text()),
-        }
-    }
-}
-
-impl StagedView {
-    fn text(&self) -> String {
-        let shares = if self.new_shares { " with new shares" } else { "" };
-        let progress = match format_nodes(&self.pending_nodes).as_str() {
-            "" => "all nodes have it".to_owned(),
-            names => format!("waiting for {names}"),
-        };
-        format!(
-            "rotation to root key {}{shares} is in progress, requested by {}: {progress}",
-            self.epoch, self.requested_by
-        )
-    }
+/// Describes the active root key, and any rotation in progress.
+pub(super) fn root_key_text(key: &RootKey) -> String {
+    let active = match rfc3339(key.activate_time.as_ref()) {
+        Some(since) => format!("root key {} has been active since {since}", key.epoch),
+        None => format!("root key {} is active", key.epoch),
+    };
+    let Some(StagedRootKey { epoch, requested_by, new_shares, pending_nodes, .. }) = &key.staged else { return active };
+    let shares = if *new_shares { " with new shares" } else { "" };
+    let progress = match pending_nodes.as_slice() {
+        [] => "all nodes have it".to_owned(),
+        nodes => format!("waiting for {}", format_nodes(nodes)),
+    };
+    format!("{active}\nrotation to root key {epoch}{shares} is in progress, requested by {requested_by}: {progress}")
 }
 
 /// Runs `seal rotate-root-key`.
 pub(crate) async fn rotate_root_key(args: RotateRootKeyArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     if args.cancel {
-        let canceled = client
-            .seal()
-            .cancel_root_key_rotation(CancelRootKeyRotationRequest {
-                validate_only: context.dry_run(),
-                ..Default::default()
-            })
-            .await?;
-        return context.print(&RootKeyView::from(canceled));
+        let request = CancelRootKeyRotationRequest { validate_only: context.dry_run(), ..Default::default() };
+        return context.print_message(&client.seal().cancel_root_key_rotation(request).await?, root_key_text);
     }
-    let root_key = client
-        .seal()
-        .rotate_root_key(RotateRootKeyRequest { validate_only: context.dry_run(), ..Default::default() })
-        .await?;
-    context.print(&RootKeyView::from(wait_until_active(&client, root_key, args.wait, context).await?))
+    let request = RotateRootKeyRequest { validate_only: context.dry_run(), ..Default::default() };
+    let root_key = client.seal().rotate_root_key(request).await?;
+    context.print_message(&wait_until_active(&client, root_key, args.wait, context).await?, root_key_text)
 }
 
 /// Runs `seal rekey`.
@@ -138,11 +82,6 @@ pub(crate) async fn rotate_root_key(args: RotateRootKeyArgs, context: &Context) 
 /// The shares are generated locally and written to disk before the request is sent, so a lost response cannot lose
 /// them. The shares themselves are never sent.
 pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Failure> {
-    if args.seal_threshold > args.seal_shares {
-        let message =
-            format!("the threshold ({}) exceeds the number of shares ({})", args.seal_threshold, args.seal_shares);
-        return Err(Failure::new(Exit::Usage, message).hint("--seal-threshold no larger than --seal-shares"));
-    }
     let client = context.client().await?;
     let cluster = client.trust_document().statement().cluster_id;
     let (shamir, pending) =
@@ -151,7 +90,7 @@ pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Fail
     let request = RotateRootKeyRequest { shamir: Some(shamir), validate_only: context.dry_run(), ..Default::default() };
     let result = client.seal().rotate_root_key(request).await;
     if context.dry_run() {
-        return context.print(&RootKeyView::from(result?));
+        return context.print_message(&result?, root_key_text);
     }
     pending.update(&saved, std::slice::from_ref(&result))?;
     let root_key = result.map_err(|error| {
@@ -166,7 +105,7 @@ pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Fail
             root_key.staged.as_ref().map_or(root_key.epoch, |staged| staged.epoch)
         ));
     }
-    context.print(&RootKeyView::from(wait_until_active(&client, root_key, args.wait, context).await?))
+    context.print_message(&wait_until_active(&client, root_key, args.wait, context).await?, root_key_text)
 }
 
 /// Returns a hint on what to do with the new shares after the request failed for `reason`.
@@ -188,11 +127,6 @@ const fn new_shares_hint(reason: Option<Reason>) -> &'static str {
     }
 }
 
-/// Returns the root key status for `seal status`, or `None` if the request fails, as it does on a sealed cluster.
-pub(crate) async fn fetch_status(client: &Client) -> Option<RootKeyView> {
-    client.seal().get_root_key(GetRootKeyRequest {}).await.ok().map(RootKeyView::from)
-}
-
 /// Generates Shamir shares in `dir` and returns the seal's public parameters. Reuses the shares already in `dir` if
 /// their request is waiting for approval. A dry run writes nothing.
 pub(crate) fn generate_shares(
@@ -202,6 +136,10 @@ pub(crate) fn generate_shares(
     count: u8,
     dry_run: bool,
 ) -> Result<(ShamirSeal, PendingFile), Failure> {
+    if threshold > count {
+        let message = format!("the threshold ({threshold}) exceeds the number of shares ({count})");
+        return Err(Failure::new(Exit::Usage, message).hint("--seal-threshold no larger than --seal-shares"));
+    }
     let pending = PendingFile(dir.join("pending-approval"));
     if let Some(saved) = pending.load()? {
         let matches =
@@ -271,10 +209,10 @@ async fn wait_until_active(
             && started.elapsed() > Duration::from_secs(2)
         {
             last_reported.clone_from(&staged.pending_nodes);
-            note(&format!("waiting for {}", format_nodes(&node_names(&last_reported))));
+            note(&format!("waiting for {}", format_nodes(&last_reported)));
         }
         if started.elapsed() >= wait.to_std() {
-            let names = format_nodes(&node_names(&staged.pending_nodes));
+            let names = format_nodes(&staged.pending_nodes);
             let message = format!(
                 "the rotation to root key {epoch} is still waiting for {names}; root key {} remains active",
                 latest.epoch
@@ -286,14 +224,6 @@ async fn wait_until_active(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-fn node_names(numbers: &[u64]) -> Vec<NodeName> {
-    numbers.iter().copied().map(NodeName).collect()
-}
-
-fn format_nodes(nodes: &[NodeName]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -313,23 +243,17 @@ mod tests {
 
     #[test]
     fn rotation_status_names_pending_nodes() {
-        let view = |pending_nodes: Vec<u64>| RootKeyView {
-            epoch: 1,
-            activate_time: None,
-            staged: Some(StagedView {
-                epoch: 2,
-                requested_by: "operators/root".to_owned(),
-                request_time: None,
-                new_shares: true,
-                confirmed_nodes: node_names(&[1]),
-                pending_nodes: node_names(&pending_nodes),
-            }),
+        let text = |pending_nodes| {
+            let requested_by = "operators/root".to_owned();
+            let staged =
+                StagedRootKey { epoch: 2, requested_by, new_shares: true, pending_nodes, ..Default::default() };
+            root_key_text(&RootKey { epoch: 1, activate_time: None, staged: Some(staged) })
         };
         assert_eq!(
-            view(vec![2, 3]).text(),
+            text(vec![2, 3]),
             "root key 1 is active\n\
              rotation to root key 2 with new shares is in progress, requested by operators/root: waiting for node-2, node-3"
         );
-        assert!(view(Vec::new()).text().ends_with("all nodes have it"));
+        assert!(text(Vec::new()).ends_with("all nodes have it"));
     }
 }

@@ -97,10 +97,6 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
         }
         SealTypeArg::Shamir => {
             let (threshold, shares) = (args.seal_threshold.unwrap_or(3), args.seal_shares.unwrap_or(5));
-            if threshold > shares {
-                let message = format!("the threshold ({threshold}) exceeds the number of shares ({shares})");
-                return Err(Failure::new(Exit::Usage, message).hint("--seal-threshold no larger than --seal-shares"));
-            }
             let cluster = client.trust_document().statement().cluster_id;
             let dir = args.seal_shares_dir.unwrap_or_default();
             let (public, file) = generate_shares(&dir, cluster, threshold, shares, context.dry_run())?;

@@ -5,9 +5,9 @@ use chancery_client::proto::security::v1::{Canary, CreateCanaryRequest, DeleteCa
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::full_time;
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, ResultExt as _};
 use serde_json::json;
 use types::Reason;
 
@@ -38,7 +38,7 @@ pub(super) async fn run(command: CanaryCommand, context: &Context) -> Result<(),
         CanaryCommand::Create(args) => create(context.key_name(&args.key)?, context).await,
         CanaryCommand::Delete(args) => delete(context.key_name(&args.key)?, context)
             .await
-            .map_err(|failure| failure.hint_for(Reason::NotFound, "chancery security canary list")),
+            .hint_for(Reason::NotFound, "chancery security canary list"),
     }
 }
 
@@ -47,7 +47,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     let request = ListCanariesRequest { filter: filter.to_owned(), ..Default::default() };
     let prefix = context.explicit_namespace().map(|name| format!("namespaces/{name}/")).unwrap_or_default();
     let canaries = fetch_all(request, &detection).await?.into_iter().filter(|canary| canary.key.starts_with(&prefix));
-    context.print_messages(canaries.collect(), canary_table)
+    context.print_messages(canaries.collect(), CANARY_COLUMNS)
 }
 
 async fn create(key: String, context: &Context) -> Result<(), Failure> {
@@ -76,8 +76,8 @@ async fn delete(key: String, context: &Context) -> Result<(), Failure> {
     context.print_as(&json!({"key": key}), &format!("{key} is no longer a canary"))
 }
 
-fn canary_table(canaries: &[Canary]) -> Table {
-    Table::of(["KEY", "SINCE", "BY"], canaries, |canary| {
-        [canary.key.clone(), full_time(canary.update_time.as_ref()), canary.updated_by.clone()]
-    })
-}
+const CANARY_COLUMNS: Columns<Canary> = &[
+    ("KEY", |canary| canary.key.clone()),
+    ("SINCE", |canary| full_time(canary.update_time.as_ref())),
+    ("BY", |canary| canary.updated_by.clone()),
+];

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{from_wire_time, now, short_name};
 use cli_common::output::fields::{format_fields, full_time, or_dash, rfc3339, table_duration};
-use cli_common::output::{Table, counted, printable};
-use cli_common::{Context, Failure};
+use cli_common::output::{Columns, Table, counted, printable};
+use cli_common::{Context, Failure, ResultExt as _};
 use types::detection::{Severity, Verdict};
 use types::{Millis, Reason};
 
@@ -24,7 +24,11 @@ pub(crate) enum FindingCommand {
     /// List the open findings, newest first; with --namespace, only those about its workloads
     List(ListArgs),
     /// Show what happened, the evidence and the response
-    Describe(DescribeArgs),
+    Describe {
+        /// The number from `security finding list`, or findings/ID
+        #[arg(value_parser = parse_id)]
+        id: u64,
+    },
     /// Close a finding, or correct its verdict
     ///
     /// The verdict `benign` also undoes the response, and keeps the same alert from opening a new finding for an hour.
@@ -48,14 +52,6 @@ pub(crate) struct ListArgs {
     filter: FilterArgs,
 }
 
-/// Arguments of `security finding describe`.
-#[derive(Args, Debug)]
-pub(crate) struct DescribeArgs {
-    /// The number from `security finding list`, or findings/ID
-    #[arg(value_parser = parse_id)]
-    id: u64,
-}
-
 /// Arguments of `security finding resolve`.
 #[derive(Args, Debug)]
 pub(crate) struct ResolveArgs {
@@ -74,10 +70,10 @@ pub(crate) struct ResolveArgs {
 pub(crate) async fn run(command: FindingCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         FindingCommand::List(args) => list(args, context).await,
-        FindingCommand::Describe(args) => describe(args.id, context).await,
+        FindingCommand::Describe { id } => describe(id, context).await,
         FindingCommand::Resolve(args) => resolve(args, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery security finding list --all"))
+    result.hint_for(Reason::NotFound, "chancery security finding list --all")
 }
 
 async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
@@ -91,7 +87,7 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
         }
         false => Failure::from(error),
     })?;
-    context.print_messages(found, finding_table)
+    context.print_messages(found, FINDING_COLUMNS)
 }
 
 async fn describe(id: u64, context: &Context) -> Result<(), Failure> {
@@ -144,19 +140,15 @@ impl ListArgs {
     }
 }
 
-fn finding_table(findings: &[Finding]) -> Table {
-    Table::of(["ID", "AGE", "SEVERITY", "TITLE", "SUBJECT", "RESPONSE", "STATE"], findings, |finding| {
-        [
-            short_name(&finding.name).to_owned(),
-            age_text(finding),
-            finding.severity.clone(),
-            labeled_title(finding),
-            finding.subject.clone(),
-            or_dash(finding.response.as_ref().map_or("", |response| response.state.as_str())),
-            if finding.verdict.is_empty() { finding.state.clone() } else { finding.verdict.clone() },
-        ]
-    })
-}
+const FINDING_COLUMNS: Columns<Finding> = &[
+    ("ID", |finding| short_name(&finding.name).to_owned()),
+    ("AGE", age_text),
+    ("SEVERITY", |finding| finding.severity.clone()),
+    ("TITLE", labeled_title),
+    ("SUBJECT", |finding| finding.subject.clone()),
+    ("RESPONSE", |finding| or_dash(finding.response.as_ref().map_or("", |response| response.state.as_str()))),
+    ("STATE", |finding| if finding.verdict.is_empty() { finding.state.clone() } else { finding.verdict.clone() }),
+];
 
 fn finding_text(finding: &Finding) -> String {
     let state = match finding.verdict.as_str() {

@@ -7,8 +7,8 @@ use chancery_client::proto::ca::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::output::fields::table_time;
-use cli_common::output::{Table, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::Reason;
 
 use crate::shared::unregistered;
@@ -68,13 +68,13 @@ fn subject(revocation: &Revocation) -> String {
     if revocation.serial.is_empty() { revocation.spiffe_id.clone() } else { format!("serial {}", revocation.serial) }
 }
 
-fn revocation_table(revocations: &[Revocation]) -> Table {
-    Table::of(["IDENTITY", "STATE", "CREATED", "CREATED BY", "REASON"], revocations, |revocation| {
-        let state = if revocation.quarantined { "quarantined" } else { "earlier SVIDs revoked" };
-        let (since, by) = (table_time(revocation.create_time.as_ref()), revocation.principal.clone());
-        [subject(revocation), state.to_owned(), since, by, revocation.reason.clone()]
-    })
-}
+const REVOCATION_COLUMNS: Columns<Revocation> = &[
+    ("IDENTITY", subject),
+    ("STATE", |revocation| if revocation.quarantined { "quarantined" } else { "earlier SVIDs revoked" }.to_owned()),
+    ("CREATED", |revocation| table_time(revocation.create_time.as_ref())),
+    ("CREATED BY", |revocation| revocation.principal.clone()),
+    ("REASON", |revocation| revocation.reason.clone()),
+];
 
 /// Runs an `identity` subcommand.
 pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(), Failure> {
@@ -84,7 +84,7 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
         IdentityCommand::List(args) => {
             let identities = client.identities();
             let request = ListRevocationsRequest { parent, filter: args.filter, ..Default::default() };
-            return context.print_messages(fetch_all(request, &identities).await?, revocation_table);
+            return context.print_messages(fetch_all(request, &identities).await?, REVOCATION_COLUMNS);
         }
         IdentityCommand::Quarantine(IdentityArgs { spiffe_id: identity, entry, reason }) => {
             let spiffe_id = spiffe_id(identity, entry, context).await?;
@@ -106,8 +106,7 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
             ("revoked", client.identities().revoke(request).await)
         }
     };
-    let add_hint = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery security identity list");
-    let revocation = response.map_err(Failure::from).map_err(add_hint)?;
+    let revocation = response.hint_for(Reason::PreconditionFailed, "chancery security identity list")?;
     let spiffe_id = revocation.spiffe_id.clone();
     context.print_message_as(&revocation, &format!("{action} {}", subject(&revocation)))?;
     // If the ID is mistyped, the identity that the user meant is still trusted.

@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, short_name};
 use cli_common::output::fields::full_time;
-use cli_common::output::{Table, counted};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, counted};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{IndicatorListName, Reason};
 
 use super::read_text;
@@ -52,13 +52,13 @@ pub(crate) struct ApplyArgs {
 pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         IndicatorCommand::List(args) => {
-            list(&args.filter, context).await.and_then(|all| context.print_messages(all, indicator_table))
+            list(&args.filter, context).await.and_then(|all| context.print_messages(all, INDICATOR_COLUMNS))
         }
         IndicatorCommand::Describe(args) => describe(&args.name, context).await,
         IndicatorCommand::Apply(args) => apply(args, context).await,
         IndicatorCommand::Delete(args) => delete(args.name, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
+    result.hint_for(Reason::NotFound, LIST_HINT)
 }
 
 async fn list(filter: &str, context: &Context) -> Result<Vec<IndicatorList>, Failure> {
@@ -97,13 +97,9 @@ fn parse_list_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "indicatorLists", IndicatorListName::parse)
 }
 
-fn indicator_table(lists: &[IndicatorList]) -> Table {
-    Table::of(["LIST", "INDICATORS", "UPDATED", "BY"], lists, |list| {
-        [
-            short_name(&list.name).to_owned(),
-            list.indicators.len().to_string(),
-            full_time(list.update_time.as_ref()),
-            list.updated_by.clone(),
-        ]
-    })
-}
+const INDICATOR_COLUMNS: Columns<IndicatorList> = &[
+    ("LIST", |list| short_name(&list.name).to_owned()),
+    ("INDICATORS", |list| list.indicators.len().to_string()),
+    ("UPDATED", |list| full_time(list.update_time.as_ref())),
+    ("BY", |list| list.updated_by.clone()),
+];

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
-use cli_common::output::{Table, printable};
+use cli_common::output::{Columns, printable};
 use cli_common::{Context, Exit, Failure};
 use serde_json::json;
 use types::{Millis, Time};
@@ -80,7 +80,7 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
             let request = ListResponsesRequest { parent, filter: filter.clone(), ..Default::default() };
             let (rows, now) = (fetch_all(request, &responses).await?, now());
             let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
-            context.print_messages(shown.collect(), response_table)
+            context.print_messages(shown.collect(), RESPONSE_COLUMNS)
         }
         ResponseCommand::Undo(UndoArgs { id, reason }) => {
             let name = format!("responses/{id}");
@@ -122,25 +122,20 @@ pub(crate) fn format_steps(steps: &[String], agents: &[String]) -> String {
     steps.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
-fn response_table(responses: &[Response]) -> Table {
-    Table::of(["ID", "STATE", "SUBJECT", "RULE", "STEPS", "STARTED", "ENDS", "NOTE"], responses, |response| {
-        let note = match response.state.as_str() {
-            "monitored" => "not enforced: monitor mode",
-            "active" if response.effective_time.is_none() => "propagating",
-            _ => response.reason.as_str(),
-        };
-        [
-            short_name(&response.name).to_owned(),
-            if response.drill { format!("{} (drill)", response.state) } else { response.state.clone() },
-            response.subject.clone(),
-            short_name(&response.rule).to_owned(),
-            steps_text(response),
-            table_time(response.create_time.as_ref()),
-            table_time(response.end_time.as_ref().or(response.expire_time.as_ref())),
-            or_dash(note),
-        ]
-    })
-}
+const RESPONSE_COLUMNS: Columns<Response> = &[
+    ("ID", |response| short_name(&response.name).to_owned()),
+    ("STATE", |response| if response.drill { format!("{} (drill)", response.state) } else { response.state.clone() }),
+    ("SUBJECT", |response| response.subject.clone()),
+    ("RULE", |response| short_name(&response.rule).to_owned()),
+    ("STEPS", steps_text),
+    ("STARTED", |response| table_time(response.create_time.as_ref())),
+    ("ENDS", |response| table_time(response.end_time.as_ref().or(response.expire_time.as_ref()))),
+    ("NOTE", |response| match response.state.as_str() {
+        "monitored" => "not enforced: monitor mode".to_owned(),
+        "active" if response.effective_time.is_none() => "propagating".to_owned(),
+        _ => or_dash(&response.reason),
+    }),
+];
 
 fn response_text(response: &Response) -> String {
     printable(&format!("undid {} for {}: {}", response.name, response.subject, steps_text(response)))
@@ -183,7 +178,7 @@ mod tests {
             agents: vec!["agents/edge".to_owned()],
             ..Response::default()
         };
-        let text = response_table(&[response]).text();
+        let text = cli_common::output::Table::of(RESPONSE_COLUMNS, &[response]).text();
         assert!(text.contains("throttle, isolate at agents/edge") && text.contains("not enforced"), "{text}");
     }
 }

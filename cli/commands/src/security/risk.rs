@@ -4,7 +4,7 @@ use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, Sig
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::output::fields::{table_time, yes_no};
-use cli_common::output::{Table, note};
+use cli_common::output::{Columns, note};
 use cli_common::{Context, Failure};
 
 use crate::shared::unregistered;
@@ -31,17 +31,17 @@ pub(crate) struct SetArgs {
     level: String,
 }
 
-fn risk_table(records: &[SignalRecord]) -> Table {
-    Table::of(["PRINCIPAL", "RISK", "DEVICE", "SESSIONS REVOKED", "DEACTIVATED"], records, |record| {
-        let device = match record.device_compliant {
-            Some(true) => "compliant",
-            Some(false) => "not compliant",
-            None => "-",
-        };
-        let revoked = table_time(record.sessions_revoke_time.as_ref());
-        [record.principal.clone(), record.risk.clone(), device.to_owned(), revoked, yes_no(record.deactivated)]
-    })
-}
+const RISK_COLUMNS: Columns<SignalRecord> = &[
+    ("PRINCIPAL", |record| record.principal.clone()),
+    ("RISK", |record| record.risk.clone()),
+    ("DEVICE", |record| match record.device_compliant {
+        Some(true) => "compliant".to_owned(),
+        Some(false) => "not compliant".to_owned(),
+        None => "-".to_owned(),
+    }),
+    ("SESSIONS REVOKED", |record| table_time(record.sessions_revoke_time.as_ref())),
+    ("DEACTIVATED", |record| yes_no(record.deactivated)),
+];
 
 fn risk_text(record: &SignalRecord) -> String {
     format!("set the risk level of {} to {}", record.principal, record.risk)
@@ -62,7 +62,7 @@ pub(crate) async fn run(command: RiskCommand, context: &Context) -> Result<(), F
         }
         RiskCommand::List(args) => {
             let request = ListSignalsRequest { filter: args.filter, ..Default::default() };
-            context.print_messages(fetch_all(request, &signals).await?, risk_table)
+            context.print_messages(fetch_all(request, &signals).await?, RISK_COLUMNS)
         }
     }
 }

@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{format_fields, or_dash};
-use cli_common::output::{Table, counted, note, printable};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Columns, counted, note, printable};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use serde_json::json;
 use types::Reason;
 
@@ -57,7 +57,7 @@ pub(crate) struct ApplyArgs {
 pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         RuleCommand::List(args) => {
-            list(&args.filter, context).await.and_then(|rules| context.print_messages(rules, rule_table))
+            list(&args.filter, context).await.and_then(|rules| context.print_messages(rules, RULE_COLUMNS))
         }
         RuleCommand::Describe(args) => describe(&args.name, context).await,
         RuleCommand::Apply(args) => apply(&args.files, context).await,
@@ -66,7 +66,7 @@ pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), F
         RuleCommand::Disable(args) => set_disabled(args.name, true, context).await,
         RuleCommand::Validate(args) => validate::run(&args, context),
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
+    result.hint_for(Reason::NotFound, LIST_HINT)
 }
 
 async fn list(filter: &str, context: &Context) -> Result<Vec<Rule>, Failure> {
@@ -151,18 +151,14 @@ fn origin(rule: &Rule) -> String {
     if rule.shipped { "shipped".to_owned() } else { rule.updated_by.clone() }
 }
 
-fn rule_table(rules: &[Rule]) -> Table {
-    Table::of(["RULE", "SEVERITY", "ATT&CK", "TITLE", "FROM", "STATUS"], rules, |rule| {
-        [
-            short_name(&rule.name).to_owned(),
-            or_dash(&rule.severity),
-            or_dash(&rule.technique),
-            or_dash(&rule.title),
-            origin(rule),
-            status(rule),
-        ]
-    })
-}
+const RULE_COLUMNS: Columns<Rule> = &[
+    ("RULE", |rule| short_name(&rule.name).to_owned()),
+    ("SEVERITY", |rule| or_dash(&rule.severity)),
+    ("ATT&CK", |rule| or_dash(&rule.technique)),
+    ("TITLE", |rule| or_dash(&rule.title)),
+    ("FROM", origin),
+    ("STATUS", status),
+];
 
 fn rule_text(rule: &Rule) -> String {
     let mut fields = vec![

@@ -3,7 +3,7 @@
 use chancery_client::proto::security::v1 as wire;
 use clap::{Args, Subcommand};
 use cli_common::output::fields::{format_fields, table_duration, table_time};
-use cli_common::output::{Table, counted, note, printable};
+use cli_common::output::{Columns, Table, counted, note, printable};
 use cli_common::{Context, Failure};
 
 /// Shown in place of a metric that cannot be computed yet.
@@ -45,23 +45,19 @@ pub(crate) async fn run(command: OverviewCommand, context: &Context) -> Result<(
             if graph.total_edge_count > shown {
                 note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));
             }
-            context.print_messages(graph.edges, edge_table)
+            context.print_messages(graph.edges, EDGE_COLUMNS)
         }
     }
 }
 
-fn edge_table(edges: &[wire::ServiceEdge]) -> Table {
-    Table::of(["CALLER", "TARGET", "KIND", "ALLOWED", "DENIED", "LAST SEEN"], edges, |edge| {
-        [
-            format!("{}{}", edge.caller, if edge.caller_contained { " (contained)" } else { "" }),
-            edge.target.clone(),
-            edge.kind.clone(),
-            edge.allowed_count.to_string(),
-            edge.denied_count.to_string(),
-            table_time(edge.last_seen_time.as_ref()),
-        ]
-    })
-}
+const EDGE_COLUMNS: Columns<wire::ServiceEdge> = &[
+    ("CALLER", |edge| format!("{}{}", edge.caller, if edge.caller_contained { " (contained)" } else { "" })),
+    ("TARGET", |edge| edge.target.clone()),
+    ("KIND", |edge| edge.kind.clone()),
+    ("ALLOWED", |edge| edge.allowed_count.to_string()),
+    ("DENIED", |edge| edge.denied_count.to_string()),
+    ("LAST SEEN", |edge| table_time(edge.last_seen_time.as_ref())),
+];
 
 fn status_text(status: &wire::SecurityStatus) -> String {
     let mut sections = vec![overview(status), metrics_table(status).text()];

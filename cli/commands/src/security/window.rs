@@ -6,7 +6,7 @@ use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{
     parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
 };
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::{full_time, or_dash};
 use cli_common::{Context, Failure};
 use types::detection::WindowKind;
@@ -22,7 +22,11 @@ pub(crate) enum WindowCommand {
     /// Announce planned work, whose alerts are dropped, or a drill, whose findings are counted separately
     Create(CreateArgs),
     /// Delete a window, which ends it at once
-    Delete(DeleteArgs),
+    Delete {
+        /// Name of the window
+        #[arg(value_parser = parse_window_name)]
+        name: String,
+    },
 }
 
 /// Arguments of `security window create`.
@@ -51,20 +55,12 @@ pub(crate) struct CreateArgs {
     reason: Option<String>,
 }
 
-/// Arguments of `security window delete`.
-#[derive(Args, Debug)]
-pub(crate) struct DeleteArgs {
-    /// Name of the window
-    #[arg(value_parser = parse_window_name)]
-    name: String,
-}
-
 /// Runs a `security window` subcommand.
 pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         WindowCommand::List(args) => list(&args.filter, context).await,
         WindowCommand::Create(args) => create(args, context).await,
-        WindowCommand::Delete(args) => delete(args.name, context).await,
+        WindowCommand::Delete { name } => delete(name, context).await,
     };
     result.map_err(|failure| {
         failure
@@ -76,7 +72,7 @@ pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(),
 async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     let detection = context.client().await?.detection();
     let request = ListWindowsRequest { filter: filter.to_owned(), ..Default::default() };
-    context.print_messages(fetch_all(request, &detection).await?, window_table)
+    context.print_messages(fetch_all(request, &detection).await?, WINDOW_COLUMNS)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -107,16 +103,12 @@ fn parse_window_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "windows", WindowName::parse)
 }
 
-fn window_table(windows: &[Window]) -> Table {
-    Table::of(["WINDOW", "KIND", "SUBJECT", "RULES", "START", "END", "REASON"], windows, |window| {
-        [
-            short_name(&window.name).to_owned(),
-            window.kind.clone(),
-            window.subject.clone(),
-            if window.rules.is_empty() { "all".to_owned() } else { short_names(&window.rules) },
-            full_time(window.start_time.as_ref()),
-            full_time(window.end_time.as_ref()),
-            or_dash(&window.reason),
-        ]
-    })
-}
+const WINDOW_COLUMNS: Columns<Window> = &[
+    ("WINDOW", |window| short_name(&window.name).to_owned()),
+    ("KIND", |window| window.kind.clone()),
+    ("SUBJECT", |window| window.subject.clone()),
+    ("RULES", |window| if window.rules.is_empty() { "all".to_owned() } else { short_names(&window.rules) }),
+    ("START", |window| full_time(window.start_time.as_ref())),
+    ("END", |window| full_time(window.end_time.as_ref())),
+    ("REASON", |window| or_dash(&window.reason)),
+];

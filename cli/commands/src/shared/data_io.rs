@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::EnvelopeError;
 use clap::Args;
-use cli_common::output::{Format, Show, note, write_bytes};
+use cli_common::output::{Format, note, with_fields, write_bytes};
 use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use transport::private_file;
 
@@ -24,33 +24,11 @@ pub(crate) struct IoArgs {
     pub(crate) output: Option<PathBuf>,
 }
 
-/// Output of `encrypt`, `decrypt` and `rewrap`.
-#[derive(Serialize)]
-pub(crate) struct CipherResultView {
-    /// The key name (`namespaces/{ns}/keys/{key}`), or the alias that was given.
-    pub(crate) key: String,
-    pub(crate) version: u32,
-    pub(crate) plaintext_bytes: u64,
-    /// The result in base64, unless it was written to a file.
-    #[serde(flatten)]
-    pub(crate) data: Option<InlineData>,
-    #[serde(skip)]
-    pub(crate) summary: String,
-}
-
-/// Base64 data in JSON or YAML output. The variant is the field name.
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum InlineData {
-    Ciphertext(String),
-    CiphertextForRecipient(String),
-    Plaintext(String),
-}
-
-impl Show for CipherResultView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
+/// The data that a command produced. The variant names its field in JSON or YAML output.
+pub(crate) enum Data<'a> {
+    Ciphertext(&'a [u8]),
+    CiphertextForRecipient(&'a [u8]),
+    Plaintext(&'a [u8]),
 }
 
 impl IoArgs {
@@ -100,20 +78,35 @@ impl IoArgs {
         self.output.is_none() && context.format() != Format::Table
     }
 
-    /// Returns `data` in base64 if it must be embedded in the output.
-    pub(crate) fn inline_base64(&self, context: &Context, data: &[u8]) -> Option<String> {
-        self.is_inline(context).then(|| STANDARD.encode(data))
-    }
-
-    /// Prints the result. If the raw data went to stdout, prints the summary to stderr instead.
-    pub(crate) fn print_result(&self, context: &Context, view: impl Show + Serialize) -> Result<(), Failure> {
-        if self.output.is_none() && context.format() == Format::Table {
+    /// Prints the result, with `data` in base64 if it is inline. If the raw data went to stdout, prints the summary to
+    /// stderr instead.
+    pub(crate) fn print_result(
+        &self,
+        context: &Context,
+        view: Value,
+        data: Data<'_>,
+        summary: &str,
+    ) -> Result<(), Failure> {
+        if self.output.is_some() {
+            return context.print_as(&view, summary);
+        }
+        if context.format() == Format::Table {
             // The data may not have ended its line.
-            note(&format!("{}{}", if std::io::stdout().is_terminal() { "\n" } else { "" }, view.text()));
+            note(&format!("{}{summary}", if std::io::stdout().is_terminal() { "\n" } else { "" }));
             return Ok(());
         }
-        context.print(&view)
+        let (field, bytes) = match data {
+            Data::Ciphertext(bytes) => ("ciphertext", bytes),
+            Data::CiphertextForRecipient(bytes) => ("ciphertext_for_recipient", bytes),
+            Data::Plaintext(bytes) => ("plaintext", bytes),
+        };
+        context.print_as(&with_fields(view, json!({ field: STANDARD.encode(bytes) })), summary)
     }
+}
+
+/// Returns the output of `encrypt`, `decrypt` and `rewrap`. `key` is the key's full name, or the alias that was given.
+pub(crate) fn cipher_view(key: &str, version: u32, plaintext_bytes: u64) -> Value {
+    json!({ "key": key, "version": version, "plaintext_bytes": plaintext_bytes })
 }
 
 /// Returns the destination of streamed data when there is no output file. JSON and YAML need all of it in memory.

@@ -22,7 +22,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
 use crate::output::api_json::ApiJson;
-use crate::output::{self, Format, Show, Table, ToValue};
+use crate::output::{self, Columns, Format, Show, Table, ToValue};
 
 /// Default for `--timeout`.
 const DEFAULT_TIMEOUT: Millis = Millis::from_secs(10);
@@ -134,8 +134,8 @@ impl Context {
     }
 
     /// Prints views as a table or an array.
-    pub fn print_list<V: Serialize>(&self, views: Vec<V>, table: fn(&[V]) -> Table) -> Result<(), Failure> {
-        output::print(self.format(), &|| views.to_value(), &|| table(&views).text())
+    pub fn print_list<V: Serialize + 'static>(&self, views: Vec<V>, columns: Columns<V>) -> Result<(), Failure> {
+        output::print(self.format(), &|| views.to_value(), &|| Table::of(columns, &views).text())
     }
 
     /// Prints an API message as `text` formats it, or as JSON or YAML.
@@ -149,8 +149,8 @@ impl Context {
     }
 
     /// Prints API messages as a table or an array.
-    pub fn print_messages<M: ApiJson>(&self, messages: Vec<M>, table: fn(&[M]) -> Table) -> Result<(), Failure> {
-        output::print(self.format(), &|| messages.to_json(), &|| table(&messages).text())
+    pub fn print_messages<M: ApiJson + 'static>(&self, messages: Vec<M>, columns: Columns<M>) -> Result<(), Failure> {
+        output::print(self.format(), &|| messages.to_json(), &|| Table::of(columns, &messages).text())
     }
 
     /// Prints `text` in the table format, and otherwise an object with the name of a resource that was removed.

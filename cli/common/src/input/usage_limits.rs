@@ -49,15 +49,14 @@ impl UsageArgs {
         Some(to_usage_limits(self.max_uses, self.max_bytes))
     }
 
-    /// Returns the update mask paths of the options that were given.
-    pub fn paths(&self) -> impl Iterator<Item = &'static str> {
-        let options = [
-            ("rotate_after.uses", self.rotate_after_uses),
-            ("rotate_after.bytes", self.rotate_after_bytes),
-            ("usage_limit.uses", self.max_uses),
-            ("usage_limit.bytes", self.max_bytes),
-        ];
-        options.into_iter().filter(|(_, limit)| limit.is_some()).map(|(path, _)| path)
+    /// Returns the update mask path of each option, and whether the option was given.
+    pub fn paths(&self) -> [(&'static str, bool); 4] {
+        [
+            ("rotate_after.uses", self.rotate_after_uses.is_some()),
+            ("rotate_after.bytes", self.rotate_after_bytes.is_some()),
+            ("usage_limit.uses", self.max_uses.is_some()),
+            ("usage_limit.bytes", self.max_bytes.is_some()),
+        ]
     }
 }
 

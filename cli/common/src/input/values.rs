@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use prost_types::{Duration, Timestamp};
 use types::{
     AgentName, AliasName, CertificateIssuerName, ClusterId, KeyName, Millis, NameError, NamespaceName, NodeId,
@@ -28,6 +29,19 @@ pub fn parse_on_off(text: &str) -> Result<bool, String> {
         "off" => Ok(false),
         _ => Err("expected `on` or `off`".to_owned()),
     }
+}
+
+/// The values that a flag accepts. Each has a name, which aliases may follow.
+pub type Choices<T> = &'static [(&'static [&'static str], T)];
+
+/// Returns a clap parser for `choices`, so that a flag can take one of the API's enums.
+pub fn choice_parser<T: Copy + Send + Sync + 'static>(choices: Choices<T>) -> impl TypedValueParser<Value = T> {
+    let names = choices.iter().filter_map(|(names, _)| names.split_first());
+    let values = names.map(|(name, aliases)| PossibleValue::new(*name).aliases(aliases.iter().copied()));
+    PossibleValuesParser::new(values).try_map(move |text| {
+        let choice = choices.iter().find(|(names, _)| names.contains(&text.as_str()));
+        choice.map(|(_, value)| *value).ok_or("unknown value")
+    })
 }
 
 /// Decodes base64 as common tools print it: in either alphabet, with or without padding, and with any line breaks.

@@ -2,15 +2,21 @@
 //!
 //! Two of the mapping's options differ from the HTTP API's responses, so that messages match `--filter`, manifests and
 //! the other commands' output: fields have their `.proto` names, and 64-bit integers are numbers. The API accepts both.
+//! Node IDs are spelled `node-2`, as in every command.
 
-use prost_reflect::{FieldDescriptor, SerializeOptions};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, SerializeOptions};
 use proto::descriptors;
 use serde::ser::Error as _;
 use serde::{Serialize as _, Serializer};
-use serde_json::{Error, Value};
+use serde_json::{Error, Value, json};
+
+use super::fields::NodeName;
 
 /// Lists that only some RPCs fill in. They are omitted if empty, because `[]` would claim that there is nothing.
 const DETAIL_FIELDS: [&str; 3] = ["destroy_scheduled_versions", "evidence", "receipts"];
+/// The names of the integer fields that hold node IDs.
+const NODE_FIELDS: [&str; 7] =
+    ["confirmed_nodes", "leader", "node", "nodes", "pending_nodes", "replaces", "responding_node"];
 
 /// An API message that commands print in full, or a list of such messages.
 pub trait ApiJson {
@@ -49,11 +55,11 @@ printable_messages! {
     access: AccessToken, Group, IdentityProvider, LoginRole, Policy, ScimUser, SignalRecord;
     ca: AcmeAccount, AcmeKey, Agent, Attestor, Authority, Certificate, CertificateIssuer, Entry, ExternalAuthorities,
         PkiProfile, Relationship, Revocation;
-    cluster: ApprovalRules, Binding, ClockJump, ClusterLimits, JoinToken, Namespace, Operator, PendingClockJump,
-        WhoAmIResponse;
+    cluster: Approval, ApprovalRules, Backup, Binding, ClusterLimits, ClusterStatus, CompromiseRecovery, JoinToken,
+        Namespace, Operator, RootKey, SealStatus, WhoAmIResponse;
     compat: Mount;
     compliance: ComplianceStatus, Exception;
-    kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject;
+    kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject, VersionActivity;
     security: BudgetSuggestion, Canary, Finding, IndicatorList, Response, Rule, SecuritySettings, SecurityStatus,
         ServiceEdge, Window;
 }
@@ -73,7 +79,26 @@ fn convert(name: &str, encoded: &[u8]) -> Result<Value, Error> {
         fields.retain(|name, _| !descriptor.get_field_by_name(name).is_some_and(|field| is_secret(&field)));
         fields.retain(|name, value| !(DETAIL_FIELDS.contains(&name.as_str()) && *value == Value::Array(Vec::new())));
     }
+    name_nodes(&descriptor, &mut json);
     Ok(json)
+}
+
+/// Replaces the node IDs in a message, and in its nested messages, with their names.
+fn name_nodes(message: &MessageDescriptor, json: &mut Value) {
+    for field in message.fields() {
+        let values = match json.get_mut(field.name()) {
+            Some(Value::Array(items)) => items.as_mut_slice(),
+            Some(value) => std::slice::from_mut(value),
+            None => continue,
+        };
+        for value in values {
+            match (field.kind(), value.as_u64()) {
+                (Kind::Message(nested), _) => name_nodes(&nested, value),
+                (Kind::Uint64, Some(id)) if NODE_FIELDS.contains(&field.name()) => *value = json!(NodeName(id)),
+                _ => {}
+            }
+        }
+    }
 }
 
 fn is_secret(field: &FieldDescriptor) -> bool {
@@ -82,9 +107,6 @@ fn is_secret(field: &FieldDescriptor) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use prost_reflect::MessageDescriptor;
-    use serde_json::json;
-
     use super::*;
 
     fn descriptor(name: &str) -> MessageDescriptor {
@@ -111,6 +133,18 @@ mod tests {
         let (serial, private_key) = ("07".to_owned(), vec![1]);
         let json = proto::ca::v1::Certificate { serial, private_key, ..Default::default() }.to_json().expect("JSON");
         assert_eq!((json["serial"].as_str(), json.get("private_key")), (Some("07"), None));
+    }
+
+    #[test]
+    fn node_ids_are_spelled_as_names() {
+        use proto::cluster::v1::{ClusterStatus, CompromiseRecovery, NodeStatus};
+        let nodes = vec![NodeStatus { node: 2, lag: 2, ..Default::default() }];
+        let status = ClusterStatus { leader: 1, nodes, ..Default::default() }.to_json().expect("JSON");
+        let node = &status["nodes"][0];
+        let fields = json!([status["leader"], node["node"], node["replaces"], node["lag"]]);
+        assert_eq!(fields, json!(["node-1", "node-2", null, 2]));
+        let recovery = CompromiseRecovery { nodes: vec![3], ..Default::default() }.to_json().expect("JSON");
+        assert_eq!(recovery["nodes"], json!(["node-3"]));
     }
 
     #[test]

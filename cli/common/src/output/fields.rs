@@ -25,6 +25,11 @@ impl Serialize for NodeName {
     }
 }
 
+/// Formats node numbers from the API as `node-1, node-2`.
+pub fn format_nodes(nodes: &[u64]) -> String {
+    nodes.iter().map(|node| NodeName(*node).to_string()).collect::<Vec<_>>().join(", ")
+}
+
 /// Formats a time for JSON output.
 pub fn rfc3339(time: Option<&Timestamp>) -> Option<String> {
     time.map(|time| from_wire_time(time).to_rfc3339())
@@ -87,6 +92,12 @@ pub fn fetch_status(status: &str, error: &str) -> String {
 /// Returns the hash of the cluster key, as `--cluster-key` takes it.
 pub fn cluster_key_hash(trust: &TrustDocument) -> SpkiHash {
     SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki))
+}
+
+/// Encodes each DER object as a PEM block with `label`, with LF line endings.
+pub fn to_pem<'a>(label: &str, objects: impl IntoIterator<Item = &'a Vec<u8>>) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    objects.into_iter().map(|der| pem::encode_config(&pem::Pem::new(label, der.as_slice()), config)).collect()
 }
 
 /// Encodes a DER certificate as a PEM block.

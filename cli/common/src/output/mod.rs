@@ -80,6 +80,14 @@ pub fn print(
     print_line(text.trim_end_matches('\n'))
 }
 
+/// Returns the JSON object `base` with the fields of the object `more`.
+pub fn with_fields(mut base: Value, more: Value) -> Value {
+    if let (Value::Object(fields), Value::Object(more)) = (&mut base, more) {
+        fields.extend(more);
+    }
+    base
+}
+
 /// Prints a failure to stderr. The JSON form is a single line, so that a script can separate it from earlier notes.
 pub fn print_failure(format: Format, failure: &Failure) {
     let structured = failure.to_value().ok().and_then(|value| match format {
@@ -140,6 +148,9 @@ fn serialization_error(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Exit::Failed, format!("cannot serialize the output: {error}"))
 }
 
+/// The columns of a table of `T`: each one's heading, and the function that formats its cell.
+pub type Columns<T> = &'static [(&'static str, fn(&T) -> String)];
+
 /// A text table with a header row. Columns are two spaces apart, and cells are never truncated.
 #[derive(Debug)]
 pub struct Table {
@@ -153,10 +164,10 @@ impl Table {
     }
 
     /// Creates a table with one row for each item.
-    pub fn of<T, const N: usize>(headings: [&str; N], items: &[T], cells: impl Fn(&T) -> [String; N]) -> Self {
-        let mut table = Self::new(headings);
-        items.iter().for_each(|item| table.row(cells(item)));
-        table
+    pub fn of<T: 'static>(columns: Columns<T>, items: &[T]) -> Self {
+        let headings: Vec<String> = columns.iter().map(|(heading, _)| (*heading).to_owned()).collect();
+        let row = |item: &T| columns.iter().map(|(_, cell)| printable(&cell(item))).collect::<Vec<_>>();
+        Self { rows: std::iter::once(headings).chain(items.iter().map(row)).collect() }
     }
 
     /// Adds a row. Control characters are replaced, so that stored text cannot inject terminal escape sequences.

@@ -19,7 +19,7 @@ use cli_common::input::manifest::entries::spire::{self, Destination, LIVE_OWNER,
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{now, short_name};
 use cli_common::lists::{fetch_entries_of, fetch_namespaces, fetch_relationships};
-use cli_common::{Exit, Failure};
+use cli_common::{Exit, Failure, ResultExt as _};
 use prost_types::FieldMask;
 use types::limits::{DNS_NAMES_MAX, GROUP_MEMBERS_MAX};
 use types::{NamespaceName, Reason, Time};
@@ -83,8 +83,7 @@ impl Needs {
 pub(super) async fn run(spire: &SpireServer, client: &Client, options: &Options) -> Result<Vec<Item>, Failure> {
     let (entries, agents) = (spire.entries().await?, spire.agents().await?);
     let fleet = Fleet::new(&agents, &entries, &options.parents, now());
-    let namespaces = fetch_namespaces(client, None).await;
-    let namespaces = namespaces.map_err(|failure| failure.hint_for(Reason::PermissionDenied, "run it as an admin"))?;
+    let namespaces = fetch_namespaces(client, None).await.hint_for(Reason::PermissionDenied, "run it as an admin")?;
     let mut destination = destination(client, &namespaces, options.parents.clone()).await?;
     let mut import = Import::new(client, options, namespaces).await?;
     let workloads: Vec<SpireEntry> = entries.iter().filter(|entry| !entry.is_node_alias()).cloned().collect();

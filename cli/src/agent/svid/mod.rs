@@ -17,6 +17,7 @@ use cli_common::output::fields::certificates_to_pem;
 use cli_common::output::{self, Show, note};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
+use serde_json::json;
 use tonic::Code;
 use transport::private_file;
 use types::limits::JWT_BYTES_MAX;
@@ -78,31 +79,6 @@ pub(crate) struct ValidateArgs {
     socket: String,
 }
 
-/// Output of `agent svid token`.
-#[derive(Serialize)]
-struct TokenView {
-    spiffe_id: String,
-    token: String,
-}
-
-impl Show for TokenView {
-    fn text(&self) -> String {
-        self.token.clone()
-    }
-}
-
-/// Output of `agent svid validate`: the token's subject.
-#[derive(Serialize)]
-struct ValidatedView {
-    spiffe_id: String,
-}
-
-impl Show for ValidatedView {
-    fn text(&self) -> String {
-        self.spiffe_id.clone()
-    }
-}
-
 /// Arguments of `agent svid fetch` and `agent svid watch`.
 #[derive(Args, Debug)]
 pub(crate) struct FetchArgs {
@@ -151,7 +127,7 @@ async fn token(args: &TokenArgs, context: &Context) -> Result<(), Failure> {
     // The first SVID is the default identity.
     let first = fetch_jwt(&socket, &args.audience, id.as_deref()).await?.into_iter().next();
     let svid = first.ok_or_else(|| Failure::new(Exit::NotFound, "this process has no matching identity"))?;
-    context.print(&TokenView { spiffe_id: svid.spiffe_id, token: svid.token })
+    context.print_as(&json!({ "spiffe_id": svid.spiffe_id, "token": svid.token }), &svid.token)
 }
 
 async fn validate(args: &ValidateArgs, context: &Context) -> Result<(), Failure> {
@@ -159,7 +135,7 @@ async fn validate(args: &ValidateArgs, context: &Context) -> Result<(), Failure>
     let read_result = std::io::stdin().take(JWT_BYTES_MAX as u64 + 1).read_to_string(&mut token);
     read_result.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}")))?;
     let spiffe_id = validate_jwt(&socket_path(&args.socket)?, &args.audience, token.trim()).await?;
-    context.print(&ValidatedView { spiffe_id })
+    context.print_as(&json!({ "spiffe_id": spiffe_id }), &spiffe_id)
 }
 
 async fn fetch(args: &FetchArgs, context: &Context) -> Result<(), Failure> {
@@ -293,8 +269,7 @@ fn write_and_describe(svid: &X509Svid, args: &FetchArgs) -> Result<SvidView, Fai
 /// Writes the key, certificate and bundle files. The key goes first, so that a reader that sees a new certificate finds
 /// its key.
 fn write(svid: &X509Svid, dir: &Path) -> Result<(), Failure> {
-    std::fs::create_dir_all(dir)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot create `{}`: {error}", dir.display())))?;
+    std::fs::create_dir_all(dir).map_err(|error| Failure::from_file_error("create", dir, &error))?;
     let key = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", svid.key.expose())));
     private_file::write(&dir.join("key.pem"), key.as_bytes())?;
     private_file::write(&dir.join("svid.pem"), certificates_to_pem(&svid.chain).as_bytes())?;

@@ -10,7 +10,7 @@ use clap::Args;
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{format_fields, or_dash, rfc3339, table_time};
 use cli_common::output::{note, printable};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use serde_json::json;
 use transport::credentials::{CredentialsDir, Profile};
 use types::{IdentityProviderName, Reason};
@@ -63,7 +63,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     };
     let login = anonymous.tokens().login(request).await;
     let hint = "`chancery auth login --reauthenticate`, or ask an admin whether your account is deactivated";
-    let login = login.map_err(|error| Failure::from(error).hint_for(Reason::TokenRejected, hint))?;
+    let login = login.hint_for(Reason::TokenRejected, hint)?;
     let token = Zeroizing::new(login.token);
 
     // A login without a profile is for an unknown cluster, so do not send it. A damaged one is just replaced.

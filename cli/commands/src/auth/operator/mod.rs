@@ -20,11 +20,10 @@ use cli_common::input::values::{
     from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
 };
 use cli_common::output::fields::{cluster_key_hash, full_time, table_date};
-use cli_common::output::{Format, Show, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::output::{Format, note};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use crypto::password::Params;
 use crypto::sign::P256Signer;
-use serde::Serialize;
 use serde_json::json;
 use transport::credentials::{CredentialsDir, Profile, Protection};
 use transport::tls::Identity;
@@ -130,20 +129,6 @@ pub(crate) struct EnrollArgs {
     cluster_wide: bool,
 }
 
-#[derive(Serialize)]
-struct PublicKeyView {
-    /// Base64 of the DER SubjectPublicKeyInfo.
-    public_key: String,
-    spki_sha256: String,
-    credentials_dir: PathBuf,
-}
-
-impl Show for PublicKeyView {
-    fn text(&self) -> String {
-        self.public_key.clone()
-    }
-}
-
 /// Runs an `operator` subcommand.
 pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
@@ -167,15 +152,13 @@ fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), F
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
     let signer = protection.load_or_generate_key(&credentials_dir, context)?;
     let spki = signer.spki_der();
-    let public_key = STANDARD.encode(&spki);
+    let (public_key, dir) = (STANDARD.encode(&spki), credentials_dir.path().display().to_string());
     if context.format() == Format::Table {
-        note(&format!(
-            "key stored in {}; public key for `chancery auth operator enroll`:",
-            credentials_dir.path().display()
-        ));
+        note(&format!("key stored in {dir}; public key for `chancery auth operator enroll`:"));
     }
     let spki_sha256 = SpkiHash(crypto::hash::sha256(&spki)).to_hex();
-    context.print(&PublicKeyView { public_key, spki_sha256, credentials_dir: credentials_dir.path().to_owned() })
+    let view = json!({ "public_key": public_key, "spki_sha256": spki_sha256, "credentials_dir": dir });
+    context.print_as(&view, &public_key)
 }
 
 /// Opens the credentials directory, which must have a key.
@@ -309,7 +292,7 @@ async fn find_existing_enrollment(
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let operators = context.client().await?.operators();
     let request = ListOperatorsRequest { filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &operators).await?, views::operator_table)
+    context.print_messages(fetch_all(request, &operators).await?, views::OPERATOR_COLUMNS)
 }
 
 async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Result<(), Failure> {
@@ -319,10 +302,9 @@ async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Resu
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let operator: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
-        let hint = format!("chancery auth operator suspend {operator}, to block the operator in the meantime");
-        Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
-    })?;
+    let hint = format!("chancery auth operator suspend {operator}, to block the operator in the meantime");
+    let operator: Operator =
+        context.client().await?.operators().revoke(request).await.hint_for(Reason::ApprovalRequired, hint)?;
     context.print_message_as(&operator, &views::revocation_text(&operator))?;
     views::revocation_notes(&operator).iter().for_each(|text| note(text));
     Ok(())
@@ -366,8 +348,7 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let renewed = client.operators().renew(request).await;
-    let operator = renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
+    let operator = client.operators().renew(request).await.hint_for(Reason::NotFound, hint)?;
     context.print_message_as(
         &operator,
         &format!("renewed {} until {}", operator.name, table_date(operator.expire_time.as_ref())),

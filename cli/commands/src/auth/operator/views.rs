@@ -3,39 +3,35 @@
 use chancery_client::proto::cluster::v1 as cluster;
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{recovery_summary, rfc3339, table_date};
-use cli_common::output::{Table, counted};
+use cli_common::output::{Columns, Table, counted};
 
-pub(super) fn operator_table(operators: &[cluster::Operator]) -> Table {
-    Table::of(["NAME", "STATE", "EXPIRES", "KEY SHA-256"], operators, |operator| {
+pub(super) const OPERATOR_COLUMNS: Columns<cluster::Operator> = &[
+    ("NAME", |operator| short_name(&operator.name).to_owned()),
+    ("STATE", |operator| {
         let state = match (&operator.recovery, operator.revoked) {
             (_, true) => "revoked".to_owned(),
             (Some(recovery), false) => format!("enrolled by {}", recovery_summary(recovery)),
             (None, false) => "enrolled".to_owned(),
         };
-        let state = match rfc3339(operator.suspension_end_time.as_ref()) {
+        match rfc3339(operator.suspension_end_time.as_ref()) {
             Some(end) => format!("{state}, suspended until {end}"),
             None => state,
-        };
-        [
-            short_name(&operator.name).to_owned(),
-            state,
-            table_date(operator.expire_time.as_ref()),
-            operator.spki_sha256.clone(),
-        ]
-    })
-}
+        }
+    }),
+    ("EXPIRES", |operator| table_date(operator.expire_time.as_ref())),
+    ("KEY SHA-256", |operator| operator.spki_sha256.clone()),
+];
 
-fn remaining_table(items: &[cluster::RemainingItem]) -> Table {
-    Table::of(["KIND", "NAME", "CREATOR", "INVOLVEMENT"], items, |item| {
-        let involvement = match (item.known_secret, item.direct) {
-            (true, _) => "knows the secret",
-            (false, true) => "direct",
-            (false, false) => "indirect",
-        };
-        let creator = if item.creator.is_empty() { "unknown" } else { &item.creator };
-        [item.kind.as_str(), &item.name, creator, involvement].map(str::to_owned)
-    })
-}
+const REMAINING_COLUMNS: Columns<cluster::RemainingItem> = &[
+    ("KIND", |item| item.kind.clone()),
+    ("NAME", |item| item.name.clone()),
+    ("CREATOR", |item| if item.creator.is_empty() { "unknown" } else { &item.creator }.to_owned()),
+    ("INVOLVEMENT", |item| match (item.known_secret, item.direct) {
+        (true, _) => "knows the secret".to_owned(),
+        (false, true) => "direct".to_owned(),
+        (false, false) => "indirect".to_owned(),
+    }),
+];
 
 /// Returns the result of `auth operator revoke`.
 pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
@@ -50,7 +46,7 @@ pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
     }
     format!(
         "{revoked}; it created or changed these, which still give access:\n{}",
-        remaining_table(&remaining.items).text()
+        Table::of(REMAINING_COLUMNS, &remaining.items).text()
     )
 }
 

@@ -11,7 +11,7 @@ use chancery_client::Client;
 use chancery_client::envelope::{AssociatedData, CiphertextKind, rewrap_value};
 use chancery_client::proto::kms::v1::{GetKeyRequest, Key};
 use cli_common::output::progress::{Progress, Spinner};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use futures::StreamExt as _;
 use rustix::fs::OFlags;
 use types::Reason;
@@ -37,7 +37,7 @@ pub(super) async fn run(
     let to = match to {
         Some(name) => {
             let key = client.keys().get(GetKeyRequest { name: name.to_owned() }).await;
-            Some(key.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery key list"))?)
+            Some(key.hint_for(Reason::NotFound, "chancery key list")?)
         }
         None => None,
     };

@@ -14,12 +14,12 @@ use chancery_client::envelope::{
 use clap::Args;
 use cli_common::input::values::{parse_key_or_alias, short_name};
 use cli_common::output::progress::Progress;
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::Reason;
 use types::limits::SEGMENT_BYTES;
 
 use crate::shared::ciphertext::{Ciphertext, explain, write_text};
-use crate::shared::data_io::{CipherResultView, InlineData, IoArgs, stdout_or_buffer};
+use crate::shared::data_io::{Data, IoArgs, cipher_view, stdout_or_buffer};
 use crate::shared::encryption_context::EncryptionContextArgs;
 use crate::shared::keys::explain_vault_format;
 
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
     if let Some(key) = &args.key {
         let name = context.key_or_alias_name(key)?;
         let result = vault_lines::run(name, to, &binding, &args.files, context).await;
-        return result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery key list"));
+        return result.hint_for(Reason::NotFound, "chancery key list");
     }
     copy(&args.files, &binding, to.as_deref(), context).await
 }
@@ -116,6 +116,5 @@ async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, contex
             written.saturating_sub(HEADER_BYTES as u64 + TAG_BYTES),
         ),
     };
-    let data = files.inline_base64(context, &buffer).map(InlineData::Ciphertext);
-    files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
+    files.print_result(context, cipher_view(&key, version, plaintext_bytes), Data::Ciphertext(&buffer), &summary)
 }

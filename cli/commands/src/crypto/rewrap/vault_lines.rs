@@ -8,16 +8,17 @@ use chancery_client::batch::ItemResult as _;
 use chancery_client::envelope::AssociatedData;
 use chancery_client::proto::kms::v1::{BatchReEncryptRequest, ReEncryptItem};
 use cli_common::input::values::short_name;
+use cli_common::output::counted;
 use cli_common::output::progress::Progress;
-use cli_common::output::{Format, Show, counted};
 use cli_common::{Context, Exit, Failure};
 use prost::Message as _;
 use serde::Serialize;
+use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use types::Reason;
 use types::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 
-use crate::shared::data_io::{InlineData, IoArgs, read_failure};
+use crate::shared::data_io::{Data, IoArgs, read_failure};
 use crate::shared::encryption_context::EncryptionContextArgs;
 use crate::shared::staged_output::Output;
 use crate::shared::vault_text;
@@ -32,20 +33,6 @@ struct LinesView {
     key: String,
     version: u32,
     rewrapped: u64,
-    /// All lines in base64, unless they were written to a file.
-    #[serde(flatten)]
-    data: Option<InlineData>,
-}
-
-impl Show for LinesView {
-    fn text(&self) -> String {
-        match self.rewrapped {
-            0 => "the input has no ciphertexts".to_owned(),
-            count => {
-                format!("{} rewrapped to {} v{}", counted(count, "ciphertext"), short_name(&self.key), self.version)
-            }
-        }
-    }
 }
 
 /// Rewraps the ciphertexts of the key `name` to its primary version, or to that of `to`.
@@ -57,13 +44,12 @@ pub(super) async fn run(
     context: &Context,
 ) -> Result<(), Failure> {
     let (input, total) = files.open_input().await?;
-    let is_inline = files.output.is_none() && context.format() != Format::Table;
     let mut run = Run {
         client: context.client().await?,
         request: BatchReEncryptRequest { name, destination_name: to.unwrap_or_default(), ..Default::default() },
         line_numbers: Vec::new(),
         item_bytes: 0,
-        output: if is_inline { None } else { Some(Output::create(files.output.as_deref())?) },
+        output: if files.is_inline(context) { None } else { Some(Output::create(files.output.as_deref())?) },
         text: String::new(),
         lines_written: 0,
         view: LinesView::default(),
@@ -89,8 +75,13 @@ pub(super) async fn run(
         output.write(run.text.as_bytes())?;
         output.finish().await?;
     }
-    let data = files.inline_base64(context, run.text.as_bytes()).map(InlineData::Ciphertext);
-    files.print_result(context, LinesView { data, ..run.view })
+    let summary = match &run.view {
+        LinesView { rewrapped: 0, .. } => "the input has no ciphertexts".to_owned(),
+        LinesView { key, version, rewrapped } => {
+            format!("{} rewrapped to {} v{version}", counted(*rewrapped, "ciphertext"), short_name(key))
+        }
+    };
+    files.print_result(context, json!(run.view), Data::Ciphertext(run.text.as_bytes()), &summary)
 }
 
 struct Run {
@@ -135,8 +126,7 @@ impl Run {
             self.pad_to(number - 1);
             self.text.push_str(&vault_text::from_ciphertext(new.version, &new.ciphertext));
             self.pad_to(number);
-            self.view =
-                LinesView { key: new.key, version: new.version, rewrapped: self.view.rewrapped + 1, data: None };
+            self.view = LinesView { key: new.key, version: new.version, rewrapped: self.view.rewrapped + 1 };
         }
         match &mut self.output {
             Some(output) => output.write(std::mem::take(&mut self.text).as_bytes()),

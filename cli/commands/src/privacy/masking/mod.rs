@@ -132,7 +132,8 @@ pub(crate) async fn mask(args: MaskArgs, context: &Context) -> Result<(), Failur
         Rule::Redact { keep_last } => Conversion::Redact { keep_last: *keep_last },
     };
     let conversions = rules.columns.values().map(to_conversion).collect();
-    run("masked", &rules, conversions, &args.data, syntax, context.client().await?, context).await
+    until_sigterm(convert_all("masked", &rules, conversions, &args.data, syntax, context.client().await?, context))
+        .await
 }
 
 /// Unmasks a data set, except for its one-way columns.
@@ -150,14 +151,15 @@ pub(crate) async fn unmask(args: UnmaskArgs, context: &Context) -> Result<(), Fa
             Rule::Key(_) | Rule::Redact { .. } => Conversion::Keep,
         });
     }
-    run("unmasked", &rules, conversions, &args.data, syntax, client, context).await
+    until_sigterm(convert_all("unmasked", &rules, conversions, &args.data, syntax, client, context)).await
 }
 
 /// Converts a masked data set to other versions of its keys.
 pub(crate) async fn remask(args: RemaskArgs, context: &Context) -> Result<(), Failure> {
     let (old, new) = (load_rules(&args.rules, context)?, load_rules(&args.to_rules, context)?);
     let (conversions, syntax) = (convert::plan_remask(&old, &new)?, args.data.syntax(context)?);
-    run("remasked", &new, conversions, &args.data, syntax, context.client().await?, context).await
+    until_sigterm(convert_all("remasked", &new, conversions, &args.data, syntax, context.client().await?, context))
+        .await
 }
 
 impl MaskArgs {
@@ -217,20 +219,12 @@ impl Show for Summary {
     }
 }
 
-/// Runs [`convert_all`], and drops it on SIGTERM, which would otherwise leave a temporary file with clear values.
-async fn run(
-    verb: &'static str,
-    rules: &Rules,
-    conversions: Vec<Conversion>,
-    data: &DataArgs,
-    syntax: Syntax,
-    client: Client,
-    context: &Context,
-) -> Result<(), Failure> {
+/// Runs a command, and drops it on SIGTERM, which would otherwise leave a temporary file with clear values.
+async fn until_sigterm(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot handle SIGTERM: {error}")))?;
     tokio::select! {
-        result = convert_all(verb, rules, conversions, data, syntax, client, context) => result,
+        result = command => result,
         _ = terminate.recv() => Err(Failure::new(Exit::Failed, "stopped by SIGTERM")),
     }
 }

@@ -5,15 +5,14 @@ use chancery_client::proto::kms::v1::{
 };
 use clap::Args;
 use cli_common::input::values::format_size;
-use cli_common::output::Show;
-use cli_common::{Context, Exit, Failure};
-use serde::Serialize;
+use cli_common::{Context, Exit, Failure, ResultExt as _};
+use serde_json::json;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::ids::IdArgs;
 use crate::shared::ciphertext::{UNARY_BYTES_MAX, read_bytes_or_base64};
-use crate::shared::data_io::{InlineData, IoArgs};
+use crate::shared::data_io::{Data, IoArgs};
 use crate::shared::encryption_context::EncryptionContextArgs;
 use crate::shared::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 
@@ -37,23 +36,6 @@ pub(crate) struct DecryptArgs {
     recipient: RecipientArgs,
 }
 
-/// Output of both commands.
-#[derive(Serialize)]
-struct DataView {
-    plaintext_bytes: u64,
-    /// The result in base64, unless it was written to a file.
-    #[serde(flatten)]
-    data: Option<InlineData>,
-    #[serde(skip)]
-    verb: &'static str,
-}
-
-impl Show for DataView {
-    fn text(&self) -> String {
-        format!("{} {}", format_size(self.plaintext_bytes), self.verb)
-    }
-}
-
 /// Runs `privacy subject encrypt`.
 pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Failure> {
     let binding = args.binding.to_binding(context.namespace().clone())?;
@@ -63,13 +45,11 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
     let item = SubjectPlaintext { subject_id, plaintext, context: pairs, additional_authenticated_data: binding.aad };
     let request = EncryptForSubjectRequest { parent: context.parent(), items: vec![item] };
     let result = only(context.client().await?.subjects().encrypt(request).await?.results)?;
-    check(result.error).map_err(|failure| {
-        failure.hint_for(
-            Reason::SubjectErased,
-            "if the person has returned, `chancery privacy subject create ID --recreate`",
-        )
-    })?;
-    args.write(context, &result.ciphertext, InlineData::Ciphertext, bytes, "encrypted")
+    check(result.error).hint_for(
+        Reason::SubjectErased,
+        "if the person has returned, `chancery privacy subject create ID --recreate`",
+    )?;
+    args.write(context, &result.ciphertext, Data::Ciphertext, bytes, "encrypted")
 }
 
 /// Runs `privacy subject decrypt`.
@@ -86,17 +66,15 @@ pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), 
         recipient_public_key: recipient.public_key(),
     };
     let result = only(context.client().await?.subjects().decrypt(request).await?.results)?;
-    check(result.error).map_err(|failure| {
-        failure
-            .hint_for(Reason::InvalidCiphertext, "pass the ID, `--namespace` and `--context` that were used to encrypt")
-    })?;
+    check(result.error)
+        .hint_for(Reason::InvalidCiphertext, "pass the ID, `--namespace` and `--context` that were used to encrypt")?;
     let output = recipient.output(result.plaintext, result.ciphertext_for_recipient)?;
     if matches!(recipient, Recipient::Other(_)) {
         let bytes = output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES);
         let verb = "decrypted, and encrypted to the recipient";
-        return args.write(context, output.expose(), InlineData::CiphertextForRecipient, bytes, verb);
+        return args.write(context, output.expose(), Data::CiphertextForRecipient, bytes, verb);
     }
-    args.write(context, output.expose(), InlineData::Plaintext, output.len(), "decrypted")
+    args.write(context, output.expose(), Data::Plaintext, output.len(), "decrypted")
 }
 
 impl DataArgs {
@@ -118,17 +96,17 @@ impl DataArgs {
     }
 
     /// Writes the result, and reports the size of the plaintext.
-    fn write(
+    fn write<'a>(
         &self,
         context: &Context,
-        result: &[u8],
-        field: fn(String) -> InlineData,
+        result: &'a [u8],
+        field: fn(&'a [u8]) -> Data<'a>,
         plaintext_bytes: usize,
         verb: &'static str,
     ) -> Result<(), Failure> {
         self.files.write(context, result)?;
-        let data = self.files.inline_base64(context, result).map(field);
-        self.files.print_result(context, DataView { plaintext_bytes: plaintext_bytes as u64, data, verb })
+        let summary = format!("{} {verb}", format_size(plaintext_bytes as u64));
+        self.files.print_result(context, json!({ "plaintext_bytes": plaintext_bytes }), field(result), &summary)
     }
 }
 

@@ -15,8 +15,8 @@ use transport::private_file;
 use types::Millis;
 use types::limits::BATCH_ITEMS_MAX;
 
+use super::SUBJECT_COLUMNS;
 use super::ids::{IdArgs, lookup};
-use super::subject_table;
 
 /// Delay between requests for a receipt that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -86,13 +86,13 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
     };
     let erased = subjects.erase(request).await?.subjects;
     if context.dry_run() {
-        return context.print_messages(erased, subject_table);
+        return context.print_messages(erased, SUBJECT_COLUMNS);
     }
     let count = counted(ids.len() as u64, "subject");
     let later = LATER_HINT.replace(" ID`", &format!(" ID{}`", context.namespace_flag()));
     if args.defer {
         note(&format!("erased {count}; the nodes erase their disks within a day, and {later}"));
-        return context.print_messages(erased, subject_table);
+        return context.print_messages(erased, SUBJECT_COLUMNS);
     }
     note(&format!("erased {count}; waiting for the nodes to erase their disks (if you stop now, {later})"));
     let delivered = args.receipts.deliver(&subjects, ids.into_iter().zip(found), context).await;

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
 use cli_common::output::fields::{format_fields, full_time, or_dash};
-use cli_common::output::{Table, counted};
+use cli_common::output::{Columns, counted};
 use cli_common::{Context, Failure};
 use types::Reason;
 use types::limits::BATCH_ITEMS_MAX;
@@ -91,7 +91,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         })?;
         created.extend(response.subjects);
     }
-    context.print_messages(created, subject_table)
+    context.print_messages(created, SUBJECT_COLUMNS)
 }
 
 async fn describe(args: &IdArgs, context: &Context) -> Result<(), Failure> {
@@ -103,7 +103,7 @@ async fn describe(args: &IdArgs, context: &Context) -> Result<(), Failure> {
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let subjects = context.client().await?.subjects();
     let request = ListSubjectsRequest { parent: context.parent(), filter: args.filter, ..Default::default() };
-    context.print_messages(fetch_all(request, &subjects).await?, subject_table)
+    context.print_messages(fetch_all(request, &subjects).await?, SUBJECT_COLUMNS)
 }
 
 async fn purge(context: &Context) -> Result<(), Failure> {
@@ -122,25 +122,24 @@ async fn purge(context: &Context) -> Result<(), Failure> {
     }
 }
 
-/// Returns the state, creation time, erasure time and holds as text.
-fn cells(subject: &Subject) -> [String; 4] {
-    let holds: Vec<&str> = subject.holds.iter().map(|hold| short_name(hold)).collect();
-    [
-        subject.state.clone(),
-        full_time(subject.create_time.as_ref()),
-        full_time(subject.erase_time.as_ref()),
-        or_dash(&holds.join(",")),
-    ]
+fn holds(subject: &Subject) -> String {
+    or_dash(&subject.holds.iter().map(|hold| short_name(hold)).collect::<Vec<_>>().join(","))
 }
 
-fn subject_table(subjects: &[Subject]) -> Table {
-    Table::of(["SUBJECT", "STATE", "CREATED", "ERASED", "HOLDS"], subjects, |subject| {
-        let [state, created, erased, holds] = cells(subject);
-        [short_name(&subject.name).to_owned(), state, created, erased, holds]
-    })
-}
+const SUBJECT_COLUMNS: Columns<Subject> = &[
+    ("SUBJECT", |subject| short_name(&subject.name).to_owned()),
+    ("STATE", |subject| subject.state.clone()),
+    ("CREATED", |subject| full_time(subject.create_time.as_ref())),
+    ("ERASED", |subject| full_time(subject.erase_time.as_ref())),
+    ("HOLDS", holds),
+];
 
 fn subject_text(subject: &Subject) -> String {
-    let ([state, created, erased, holds], name) = (cells(subject), subject.name.clone());
-    format_fields(&[("name", name), ("state", state), ("created", created), ("erased", erased), ("holds", holds)])
+    format_fields(&[
+        ("name", subject.name.clone()),
+        ("state", subject.state.clone()),
+        ("created", full_time(subject.create_time.as_ref())),
+        ("erased", full_time(subject.erase_time.as_ref())),
+        ("holds", holds(subject)),
+    ])
 }

@@ -6,9 +6,9 @@ use chancery_client::proto::compliance::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use cli_common::output::Table;
+use cli_common::output::Columns;
 use cli_common::output::fields::full_time;
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, ResultExt as _};
 use types::{ExceptionName, Millis, Reason};
 
 /// Subcommands of `security compliance exception`.
@@ -19,7 +19,11 @@ pub(crate) enum ExceptionCommand {
     /// Accept the failure of a check for a limited time, so that it does not fail `security compliance check`
     Create(CreateArgs),
     /// Delete an exception, which ends it at once
-    Delete(DeleteArgs),
+    Delete {
+        /// Name of the exception
+        #[arg(value_parser = parse_exception_name)]
+        name: String,
+    },
 }
 
 /// Arguments of `security compliance exception create`.
@@ -45,28 +49,20 @@ pub(crate) struct CreateArgs {
     duration: Millis,
 }
 
-/// Arguments of `security compliance exception delete`.
-#[derive(Args, Debug)]
-pub(crate) struct DeleteArgs {
-    /// Name of the exception
-    #[arg(value_parser = parse_exception_name)]
-    name: String,
-}
-
 /// Runs a `security compliance exception` subcommand.
 pub(super) async fn run(command: ExceptionCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         ExceptionCommand::List(args) => list(&args.filter, context).await,
         ExceptionCommand::Create(args) => create(args, context).await,
-        ExceptionCommand::Delete(args) => delete(args.name, context).await,
+        ExceptionCommand::Delete { name } => delete(name, context).await,
     };
-    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery security compliance exception list"))
+    result.hint_for(Reason::NotFound, "chancery security compliance exception list")
 }
 
 async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     let service = context.client().await?.compliance();
     let request = ListExceptionsRequest { filter: filter.to_owned(), ..Default::default() };
-    context.print_messages(fetch_all(request, &service).await?, exception_table)
+    context.print_messages(fetch_all(request, &service).await?, EXCEPTION_COLUMNS)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -95,16 +91,12 @@ fn parse_exception_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "exceptions", ExceptionName::parse)
 }
 
-fn exception_table(exceptions: &[Exception]) -> Table {
-    Table::of(["EXCEPTION", "CHECK", "RESOURCE", "OWNER", "STATE", "EXPIRES", "REASON"], exceptions, |exception| {
-        [
-            short_name(&exception.name).to_owned(),
-            exception.check.clone(),
-            if exception.resource.is_empty() { "all".to_owned() } else { exception.resource.clone() },
-            exception.owner.clone(),
-            if exception.expired { "expired" } else { "active" }.to_owned(),
-            full_time(exception.expire_time.as_ref()),
-            exception.reason.clone(),
-        ]
-    })
-}
+const EXCEPTION_COLUMNS: Columns<Exception> = &[
+    ("EXCEPTION", |exception| short_name(&exception.name).to_owned()),
+    ("CHECK", |exception| exception.check.clone()),
+    ("RESOURCE", |exception| if exception.resource.is_empty() { "all".to_owned() } else { exception.resource.clone() }),
+    ("OWNER", |exception| exception.owner.clone()),
+    ("STATE", |exception| if exception.expired { "expired" } else { "active" }.to_owned()),
+    ("EXPIRES", |exception| full_time(exception.expire_time.as_ref())),
+    ("REASON", |exception| exception.reason.clone()),
+];

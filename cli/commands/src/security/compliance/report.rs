@@ -12,7 +12,7 @@ use cli_common::output::progress::Progress;
 use cli_common::{Context, Exit, Failure};
 use compliance::report::{FILE_NAMES, MANIFEST_NAME};
 
-use super::verify::{ReportView, verify_dir};
+use super::verify::{print_report, verify_dir};
 use crate::shared::staged_directory::{publish, resolve_target};
 
 /// Arguments of `security compliance report`.
@@ -38,7 +38,7 @@ pub(super) async fn run(args: ReportArgs, context: &Context) -> Result<(), Failu
     let key = download(&client, framework.unwrap_or_default(), staging.path()).await?;
     let manifest = verify_dir(staging.path(), &key)?;
     publish(staging.path(), &target).map_err(|error| Failure::from_file_error("create", &out, &error))?;
-    context.print(&ReportView::new("wrote", &out, &manifest, &key))
+    print_report("wrote", &out, &manifest, &key, context)
 }
 
 /// Writes the report's files to `dir`, and returns the public key that the node sent with the manifest.

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use audit::note::NoteVerifier;
 use clap::Args;
-use cli_common::output::{Show, printable};
+use cli_common::output::printable;
 use cli_common::{Context, Exit, Failure};
 use compliance::report::{FILE_NAMES, MANIFEST_NAME, Manifest};
 use crypto::hash::Sha256;
-use serde::Serialize;
+use serde_json::json;
 
 use crate::shared::signed_notes::{read_key, read_note};
 
@@ -26,50 +26,26 @@ pub(crate) struct VerifyArgs {
     key: String,
 }
 
-/// A report that passed verification.
-#[derive(Serialize)]
-pub(super) struct ReportView {
-    #[serde(skip)]
-    verb: &'static str,
-    dir: String,
-    cluster: String,
-    assess_time: String,
-    public_key: String,
-    files: Vec<FileView>,
-}
-
-#[derive(Serialize)]
-struct FileView {
-    name: &'static str,
-    sha256: String,
-}
-
-impl ReportView {
-    /// Describes the report in `dir`. The text starts with `verb`.
-    pub(super) fn new(verb: &'static str, dir: &Path, manifest: &Manifest, key: &NoteVerifier) -> Self {
-        Self {
-            verb,
-            dir: dir.display().to_string(),
-            cluster: manifest.cluster.to_string(),
-            assess_time: manifest.time.to_rfc3339(),
-            public_key: key.to_string(),
-            files: manifest.files().map(|(name, digest)| FileView { name, sha256: hex::encode(digest) }).collect(),
-        }
-    }
-}
-
-impl Show for ReportView {
-    fn text(&self) -> String {
-        let Self { verb, dir, cluster, assess_time, .. } = self;
-        format!("{verb} {dir}: {}\ncluster {cluster}, assessed at {assess_time}", FILE_NAMES.join(", "))
-    }
+/// Describes the verified report in `dir`. The text starts with `verb`.
+pub(super) fn print_report(
+    verb: &str,
+    dir: &Path,
+    manifest: &Manifest,
+    key: &NoteVerifier,
+    context: &Context,
+) -> Result<(), Failure> {
+    let (dir, cluster, time) = (dir.display().to_string(), manifest.cluster.to_string(), manifest.time.to_rfc3339());
+    let files = manifest.files().map(|(name, digest)| json!({ "name": name, "sha256": hex::encode(digest) }));
+    let (key, files) = (key.to_string(), files.collect::<Vec<_>>());
+    let view = json!({ "dir": dir, "cluster": cluster, "assess_time": time, "public_key": key, "files": files });
+    context.print_as(&view, &format!("{verb} {dir}: {}\ncluster {cluster}, assessed at {time}", FILE_NAMES.join(", ")))
 }
 
 /// Runs `security compliance verify`.
 pub(super) fn run(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
     let key = read_key(&args.key)?;
     let manifest = verify_dir(&args.dir, &key)?;
-    context.print(&ReportView::new("verified", &args.dir, &manifest, &key))
+    print_report("verified", &args.dir, &manifest, &key, context)
 }
 
 /// Checks that `dir` has exactly the files of a report that `key` signed, and returns its manifest.

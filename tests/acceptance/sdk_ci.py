@@ -7,13 +7,14 @@ import sys
 import unittest
 
 from harness import tools
-from suites import sdk
+from suites import sdk, sdk_python
 
 CLASSES = (sdk.GoPackage, sdk.PythonPackage, sdk.Compatibility, sdk.PythonClient)
-# These install or build more software. `make acceptance SUITE=sdk` runs them, and the class `Continuity`.
+# These install, build or analyze more code. `make acceptance SUITE=sdk` runs them, and the class `Continuity`.
 OMITTED = (
     sdk.GoPackage.test_generated_code_is_up_to_date,
     sdk.GoPackage.test_one_command_changes_the_module_path,
+    sdk.GoPackage.test_vet_finds_nothing,
     sdk.PythonPackage.test_installed_package_is_typed,
     sdk.PythonPackage.test_types_and_style_are_clean,
     sdk.PythonClient.test_oldest_libraries_work,
@@ -24,7 +25,7 @@ OMITTED = (
 
 def install():
     """Installs Go and the Python packages, and compiles the Go SDK's dependencies."""
-    sdk.python()
+    sdk_python.dependencies()
     tools.go_driver()
 
 

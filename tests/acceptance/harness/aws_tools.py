@@ -4,8 +4,7 @@ import functools
 import importlib
 import sys
 
-from .process import run
-from .tools import INSTALL_TIMEOUT, TARGET, WORKLOADS, _go, require
+from .tools import TARGET, WORKLOADS, _go, conda, create_venv, install, install_once, require
 
 # The system's OpenSSL may be too old for ML-DSA.
 PROGRAMS = {"awscli": "2.36.47", "go-sops": "3.13.1", "opentofu": "1.11.5", "openssl": "3.6.5"}
@@ -26,27 +25,22 @@ LIBRARIES = {
 @functools.cache
 def program(name):
     """`aws`, `sops`, `tofu` or `openssl`."""
-    directory = TARGET / f"awscli-{'-'.join(PROGRAMS.values())}"
-    if not (directory / "installed").exists():
-        packages = ["-c", "conda-forge", *(f"{name}={version}" for name, version in PROGRAMS.items())]
-        run(require("micromamba"), "create", "--yes", "--prefix", directory, *packages, timeout=INSTALL_TIMEOUT)
-        (directory / "installed").touch()
-    return directory / "bin" / name
+    packages = [f"{package}={version}" for package, version in PROGRAMS.items()]
+    return conda(f"awscli-{'-'.join(PROGRAMS.values())}", *packages) / "bin" / name
 
 
 @functools.cache
 def python():
     """A Python that has `LIBRARIES`, and the directory with the tests of the Encryption SDK's source distribution."""
-    directory = TARGET / f"boto3-{'-'.join(LIBRARIES.values())}-{sys.implementation.cache_tag}"
     source = f"aws_encryption_sdk-{ENCRYPTION_SDK_VERSION}"
-    if not (directory / "installed").exists():
-        run(sys.executable, "-m", "venv", directory)
-        pip = [directory / "bin/python", "-m", "pip"]
-        run(*pip, "install", *(f"{name}=={version}" for name, version in LIBRARIES.items()), timeout=INSTALL_TIMEOUT)
+
+    def create(directory):
+        create_venv(directory, *(f"{name}=={version}" for name, version in LIBRARIES.items()))
         package = ["--no-deps", "--no-binary", "aws-encryption-sdk", f"aws-encryption-sdk=={ENCRYPTION_SDK_VERSION}"]
-        run(*pip, "download", *package, "--dest", directory, timeout=INSTALL_TIMEOUT)
-        run("tar", "-xzf", f"{source}.tar.gz", f"{source}/test", cwd=directory)
-        (directory / "installed").touch()
+        install(directory / "bin/python", "-m", "pip", "download", *package, "--dest", directory)
+        install("tar", "-xzf", f"{source}.tar.gz", f"{source}/test", cwd=directory)
+
+    directory = install_once(f"boto3-{'-'.join(LIBRARIES.values())}-{sys.implementation.cache_tag}", create)
     return directory / "bin/python", directory / source
 
 
@@ -69,7 +63,7 @@ def java_client():
     directory = TARGET / "aws-java"
     options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-Dmdep.outputFile={directory / 'classpath'}"]
     goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
-    run(require("mvn"), "--batch-mode", "--quiet", *options, goal, cwd=WORKLOADS / "aws", timeout=INSTALL_TIMEOUT)
+    install(require("mvn"), "--batch-mode", "--quiet", *options, goal, cwd=WORKLOADS / "aws")
     classpath = f"{directory}:{(directory / 'classpath').read_text()}"
-    run(require("javac"), "-cp", classpath, "-d", directory, WORKLOADS / "aws/Client.java")
+    install(require("javac"), "-cp", classpath, "-d", directory, WORKLOADS / "aws/Client.java")
     return ["-XX:TieredStopAtLevel=1", "-cp", classpath, "Client"]

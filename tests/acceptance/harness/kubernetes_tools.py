@@ -3,7 +3,6 @@
 import functools
 
 from . import tools
-from .process import run
 
 KUBERNETES_VERSION = "1.34.3"
 HELM_VERSION = "3.19"
@@ -37,9 +36,4 @@ def runtime():
 
 
 def _conda(name, packages):
-    directory = tools.TARGET / name
-    if not (directory / "installed").exists():
-        command = [tools.require("micromamba"), "create", "--yes", "--prefix", directory, "-c", "conda-forge"]
-        run(*command, *packages, timeout=tools.INSTALL_TIMEOUT)
-        (directory / "installed").touch()
-    return directory / "bin"
+    return tools.conda(name, *packages) / "bin"

@@ -1,10 +1,8 @@
 """Installs Vault and its clients under target/acceptance."""
 
 import functools
-import sys
 
-from .process import run
-from .tools import INSTALL_TIMEOUT, TARGET, require
+from .tools import conda, create_venv, install, install_once
 
 PROGRAMS = {
     "vault": "2.0.1",
@@ -27,24 +25,18 @@ LIBRARIES = {
 @functools.cache
 def programs():
     """The prefix with `bin/vault`, `bin/sops`, `bin/cosign`, `bin/tofu`, and the provider in `plugins`."""
-    directory = TARGET / f"vault-{'-'.join(PROGRAMS.values())}"
-    if not (directory / "installed").exists():
-        packages = ["-c", "conda-forge", *(f"{name}={version}" for name, version in PROGRAMS.items())]
-        run(require("micromamba"), "create", "--yes", "--prefix", directory, *packages, timeout=INSTALL_TIMEOUT)
-        (directory / "installed").touch()
-    return directory
+    return conda(f"vault-{'-'.join(PROGRAMS.values())}", *(f"{name}={version}" for name, version in PROGRAMS.items()))
 
 
 @functools.cache
 def python():
     """A Python that has hvac and Tink, and the directory of hvac's source distribution, which has its tests."""
-    directory = TARGET / f"hvac-{'-'.join(LIBRARIES.values())}"
-    if not (directory / "installed").exists():
-        run(sys.executable, "-m", "venv", directory)
-        pip = [directory / "bin/python", "-m", "pip"]
-        run(*pip, "install", *(f"{name}=={version}" for name, version in LIBRARIES.items()), timeout=INSTALL_TIMEOUT)
+
+    def create(directory):
+        create_venv(directory, *(f"{name}=={version}" for name, version in LIBRARIES.items()))
         source = ["--no-deps", "--no-binary", "hvac", f"hvac=={HVAC_VERSION}"]
-        run(*pip, "download", *source, "--dest", directory, timeout=INSTALL_TIMEOUT)
-        run("tar", "-xzf", f"hvac-{HVAC_VERSION}.tar.gz", f"hvac-{HVAC_VERSION}/tests", cwd=directory)
-        (directory / "installed").touch()
+        install(directory / "bin/python", "-m", "pip", "download", *source, "--dest", directory)
+        install("tar", "-xzf", f"hvac-{HVAC_VERSION}.tar.gz", f"hvac-{HVAC_VERSION}/tests", cwd=directory)
+
+    directory = install_once(f"hvac-{'-'.join(LIBRARIES.values())}", create)
     return directory / "bin/python", directory / f"hvac-{HVAC_VERSION}"

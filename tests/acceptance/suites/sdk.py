@@ -32,8 +32,11 @@ class GoPackage(unittest.TestCase):
     """Checks that need no cluster."""
 
     def test_unit_tests_and_vectors_pass(self):
+        # Vet analyzes every dependency, so it has its own test.
+        tools.go_in_sdk("test", "-count=1", "-vet=off", "./...")
+
+    def test_vet_finds_nothing(self):
         tools.go_in_sdk("vet", "./...")
-        tools.go_in_sdk("test", "-count=1", "./...")
 
     def test_generated_code_is_up_to_date(self):
         with tempfile.TemporaryDirectory() as directory:

@@ -5,6 +5,7 @@ docs/sdk.md describes the same behavior for users.
 
 import contextlib
 import functools
+import hashlib
 import json
 import os
 import select
@@ -26,22 +27,28 @@ SDK = tools.REPOSITORY / "sdk/python"
 SCRIPTS = tools.WORKLOADS / "sdk"
 CARD = "4111 1111 1111 1111"
 CURRENT = (
-    "boto3==1.45.8 cryptography==51.0.1 google-crc32c==1.9.1 grpcio==1.86.1 grpcio-tools==1.86.0 mypy==2.5.0 "
-    "protobuf==7.37.1 ruff==0.17.8 spiffe==0.4.0 sqlalchemy==2.1.10 types-grpcio==1.85.0.20261028 "
-    "types-protobuf==7.37.0.20261223"
+    "cryptography==51.0.1 google-crc32c==1.9.1 grpcio==1.86.1 grpcio-tools==1.86.0 protobuf==7.37.1 spiffe==0.4.0 "
+    "sqlalchemy==2.1.10"
+)
+# Only for the tests that CI omits.
+WITH_TOOLS = (
+    f"{CURRENT} boto3==1.45.8 mypy==2.5.0 ruff==0.17.8 types-grpcio==1.85.0.20261028 types-protobuf==7.37.0.20261223"
 )
 # The minimum versions in pyproject.toml. They have no wheels for Python 3.12 or later.
 OLDEST = "cryptography==3.4.8 google-crc32c==1.5.0 grpcio==1.51.3 protobuf==4.22.0"
 
 
+def dependencies(packages=CURRENT):
+    """The directory of a virtual environment that has the packages."""
+    return tools.venv(f"python-sdk-{hashlib.sha256(packages.encode()).hexdigest()[:8]}", *packages.split())
+
+
 @functools.cache
 def python(packages=CURRENT):
     """The interpreter of a virtual environment that has the packages and a fresh installation of the SDK."""
-    directory = tools.TARGET / f"python-sdk-{'current' if packages == CURRENT else 'oldest'}"
-    if not (directory / "bin/pip").exists():
-        run(sys.executable, "-m", "venv", directory)
-    run(directory / "bin/pip", "install", *packages.split(), SDK, timeout=tools.INSTALL_TIMEOUT)
-    return directory / "bin/python"
+    interpreter = dependencies(packages) / "bin/python"
+    tools.install(interpreter, "-m", "pip", "install", *packages.split(), SDK)
+    return interpreter
 
 
 class PythonPackage(unittest.TestCase):
@@ -52,12 +59,12 @@ class PythonPackage(unittest.TestCase):
 
     def test_types_and_style_are_clean(self):
         for command in (["mypy"], ["ruff", "check"], ["ruff", "format", "--check"]):
-            run(python(), "-m", *command, cwd=SDK, timeout=tools.INSTALL_TIMEOUT)
+            run(python(WITH_TOOLS), "-m", *command, cwd=SDK, timeout=tools.INSTALL_TIMEOUT)
 
     def test_installed_package_is_typed(self):
         program = "import chancery; chancery.Client().crypto.sign(chancery.messages.SignRequest()).signature + 1"
         with self.assertRaisesRegex(CommandFailed, r'operand types for \+ \("bytes" and "int"\).*\nFound 1 error'):
-            run(python(), "-m", "mypy", "--strict", "--cache-dir", tools.TARGET / "mypy", "-c", program)
+            run(python(WITH_TOOLS), "-m", "mypy", "--strict", "--cache-dir", tools.TARGET / "mypy", "-c", program)
 
     def test_generated_code_is_up_to_date(self):
         run(python(), SDK / "codegen/generate.py", "--check")
@@ -115,12 +122,11 @@ class PythonClient(unittest.TestCase):
 
     def test_wheel_works_in_a_clean_environment(self):
         directory = self.cluster.directory / "clean"
-        run(python(), "-m", "pip", "wheel", "--no-deps", "--wheel-dir", directory, SDK, timeout=tools.INSTALL_TIMEOUT)
+        tools.install(python(), "-m", "pip", "wheel", "--no-deps", "--wheel-dir", directory, SDK)
         (wheel,) = directory.iterdir()
         version = run(tools.chancery(), "version").split()[1]
         self.assertEqual(wheel.name, f"chancery_client-{version}-py3-none-any.whl")
-        run(sys.executable, "-m", "venv", directory)
-        run(directory / "bin/pip", "install", wheel, timeout=tools.INSTALL_TIMEOUT)
+        tools.create_venv(directory, wheel)
         self.assertEqual(run(directory / "bin/python", SDK / "examples/encrypt_field.py", env=self.env), f"{CARD}\n")
         self.assertTrue(list(directory.glob("lib/*/site-packages/chancery_client-*/**/LICENSE")))
 
@@ -222,7 +228,8 @@ class PythonClient(unittest.TestCase):
         self.check("fork")
 
     def example(self, name, *arguments, **env):
-        return run(python(), SDK / "examples" / name, *arguments, env=self.env | env)
+        interpreter = python(WITH_TOOLS) if name == "s3_object.py" else python()
+        return run(interpreter, SDK / "examples" / name, *arguments, env=self.env | env)
 
     def check(self, name, interpreter=None, **env):
         run(interpreter or python(), SCRIPTS / "python_checks.py", name, env=self.env | env)

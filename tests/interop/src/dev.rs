@@ -22,13 +22,13 @@ pub struct DevCluster {
 }
 
 impl DevCluster {
-    /// Starts `chancery dev` and waits for its introductory tour to finish.
+    /// Starts `chancery dev` without its tour, and waits until it is ready.
     pub async fn start() -> Self {
         // There is no fallback, because any other copy of the binary might be outdated.
         let program = PathBuf::from(std::env::var_os("CHANCERY_BIN").expect("set CHANCERY_BIN, or run `make interop`"));
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mut child = launcher::command(&program)
-            .args(["dev", "--data-dir"])
+            .args(["dev", "--no-tour", "--data-dir"])
             .arg(dir.path())
             .stdout(Stdio::piped())
             .stdin(Stdio::null())

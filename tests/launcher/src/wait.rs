@@ -7,7 +7,8 @@ use crate::BoxError;
 /// The deadline of every wait, and of every call that is expected to succeed. It only ends a test that hangs, so it is
 /// far longer than anything takes on a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Polls until `poll` returns a value.
 ///
@@ -20,8 +21,8 @@ pub async fn wait_for<T>(description: &str, mut poll: impl AsyncFnMut() -> Optio
             return Ok(value);
         }
         check_deadline(started, description)?;
-        // A slow machine is polled less often, because the polls compete with the nodes for its CPU.
-        tokio::time::sleep(POLL_INTERVAL.max(started.elapsed() / 50)).await;
+        // A long wait polls less often, because the polls compete with the nodes for the CPU.
+        tokio::time::sleep((started.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
 }
 

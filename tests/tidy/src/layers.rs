@@ -241,7 +241,8 @@ pub fn check_unused_dependencies(member: &Member, code: &[TextFile]) -> Vec<Stri
     let dirs = ["src", "tests", "examples", "benches"].map(|dir| format!("{}/{dir}/", member.dir));
     let crate_files: Vec<_> = code.iter().filter(|p| dirs.iter().any(|dir| p.path.starts_with(dir))).collect();
     let is_mentioned = |name: &str| {
-        crate_files.iter().any(|p| p.text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == name))
+        let mut candidates = crate_files.iter().filter(|p| p.text.contains(name));
+        candidates.any(|p| p.text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == name))
     };
     let unused_names = member.import_names.iter().filter(|n| !is_mentioned(n));
     unused_names.map(|n| format!("{}/Cargo.toml: `{n}` is unused", member.dir)).collect()

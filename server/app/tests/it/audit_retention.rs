@@ -9,6 +9,7 @@ use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use server::config::{AuditConfig, SealKind, WhenFull};
+use tonic::transport::Channel;
 use types::{Millis, NodeId};
 
 use crate::support::{Cluster, ClusterOptions, WAIT_TIMEOUT, wait_until};
@@ -33,17 +34,17 @@ async fn form(size: usize, configure_audit: fn(&mut AuditConfig)) -> (Cluster, C
 
 /// Writes one record with many random context HMACs on the first node. Does not retry.
 async fn encrypt(cluster: &Cluster, name: &str, items: usize) -> Result<(), tonic::Status> {
-    encrypt_at(cluster, 0, name, items).await
+    encrypt_over(&cluster.channel(0), name, items).await
 }
 
-async fn encrypt_at(cluster: &Cluster, node: usize, name: &str, items: usize) -> Result<(), tonic::Status> {
+async fn encrypt_over(channel: &Channel, name: &str, items: usize) -> Result<(), tonic::Status> {
     let item = |_| {
         let context = [("id".to_owned(), hex::encode(crypto::entropy::array::<8>()))].into();
         kms::EncryptItem { plaintext: b"x".to_vec(), context, ..Default::default() }
     };
     let request =
         kms::BatchEncryptRequest { name: name.into(), items: (0..items).map(item).collect(), ..Default::default() };
-    cluster.channel(node).unary(request).await.map(drop)
+    channel.unary(request).await.map(drop)
 }
 
 async fn heads(client: &Client) -> wire::GetHeadsResponse {
@@ -52,9 +53,10 @@ async fn heads(client: &Client) -> wire::GetHeadsResponse {
 
 /// Floods until a call is refused, and returns the message.
 async fn flood_until_refused(cluster: &Cluster) -> String {
+    let channel = cluster.channel(0);
     let refusal = async {
         loop {
-            if let Err(status) = encrypt(cluster, FLOOD, 100).await {
+            if let Err(status) = encrypt_over(&channel, FLOOD, 100).await {
                 return status.message().to_owned();
             }
         }
@@ -114,10 +116,11 @@ async fn learner_throttles_a_flood_that_fills_the_voters_disks() {
     // The learner has the default budget, so its own log never fills it.
     let learner = cluster.add_learner().await;
     cluster.wait_caught_up(learner).await;
+    let channel = cluster.channel(learner);
     let is_throttled = |status: tonic::Status| status.message().contains("`namespaces/flood` is over its share");
-    let flood = async { while !encrypt_at(&cluster, learner, FLOOD, 100).await.is_err_and(is_throttled) {} };
+    let flood = async { while !encrypt_over(&channel, FLOOD, 100).await.is_err_and(is_throttled) {} };
     tokio::time::timeout(WAIT_TIMEOUT, flood).await.expect("the flood is throttled");
-    encrypt_at(&cluster, learner, QUIET, 1).await.expect("another namespace is not throttled");
+    encrypt_over(&channel, QUIET, 1).await.expect("another namespace is not throttled");
     cluster.stop_all().await;
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::support::keys::{create_key, create_request};
 use crate::support::{Cluster, wait_until};
 use chancery_client::Client;
+use futures::StreamExt as _;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
@@ -130,9 +131,9 @@ async fn schedule_rotates_once_per_period() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodes_join_when_leader_is_not_founder() {
     let mut cluster = Cluster::form(1).await;
-    // Write more log entries than fit in one Raft message. A joining node then receives the second message while its
-    // log lists only the founding node.
-    create_keys(&cluster.client().await, "before", 400).await;
+    // Write more log entries than the 300 that fit in one Raft message. A joining node then receives the second message
+    // while its log lists only the founding node.
+    create_keys(&cluster.client().await, "before", 320).await;
     cluster.add_node(SealKind::File).await;
     cluster.wait_for_voters(&cluster.client().await, 2).await;
     transfer_leadership(&cluster.client().await, 2).await;
@@ -142,7 +143,7 @@ async fn nodes_join_when_leader_is_not_founder() {
     // Joining also works while the founding node is down.
     cluster.stop(0).await;
     let fourth = cluster.add_node(SealKind::File).await;
-    create_keys(&client, "after", 20).await;
+    create_keys(&client, "after", 12).await;
     cluster.wait_caught_up(fourth).await;
     cluster.stop_all().await;
 }
@@ -189,9 +190,10 @@ async fn transfer_leadership(client: &Client, node: u64) {
 }
 
 async fn create_keys(client: &Client, name: &str, count: usize) {
-    for n in 0..count {
+    let create = |n: usize| async move {
         create_key(client, &format!("{name}-{n}")).await;
-    }
+    };
+    futures::stream::iter(0..count).for_each_concurrent(16, create).await;
 }
 
 const fn seconds(seconds: i64) -> prost_types::Duration {

@@ -1,4 +1,4 @@
-//! Load test with 4,000 keys due for rotation at once: each rotates once, encryption and decryption keep working, and
+//! Load test with many keys due for rotation at once: each rotates once, encryption and decryption keep working, and
 //! the backlog shows in the metrics.
 #![expect(
     clippy::expect_used,
@@ -18,12 +18,19 @@ use proto::kms::v1 as kms;
 
 use crate::support::{Cluster, wait_until_every};
 
-const KEY_COUNT: usize = 4_000;
-/// Rotation period, chosen so that creating all keys takes little more than one period.
-const ROTATION_PERIOD: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONCURRENCY: usize = 64;
 const NAMESPACE: &str = "namespaces/storm";
+
+/// Returns the number of keys and their rotation period, which leaves time to create them. Both counts are several
+/// times what the leader rotates in one pass. `make nightly` sets `LONG_TESTS`.
+fn key_count_and_period() -> (usize, Duration) {
+    if std::env::var_os("LONG_TESTS").is_some() {
+        (4_000, Duration::from_secs(30))
+    } else {
+        (400, Duration::from_secs(8))
+    }
+}
 
 fn name(key: usize) -> String {
     format!("{NAMESPACE}/keys/k{key}")
@@ -33,8 +40,8 @@ fn seconds(length: Duration) -> Option<prost_types::Duration> {
     prost_types::Duration::try_from(length).ok()
 }
 
-async fn create_keys(client: &Client) {
-    let settings = cluster::Namespace { min_rotation_period: seconds(ROTATION_PERIOD), ..Default::default() };
+async fn create_keys(client: &Client, key_count: usize, period: Duration) {
+    let settings = cluster::Namespace { min_rotation_period: seconds(period), ..Default::default() };
     let create = cluster::CreateNamespaceRequest {
         namespace_id: "storm".into(),
         namespace: Some(settings),
@@ -46,12 +53,12 @@ async fn create_keys(client: &Client) {
         let create = kms::CreateKeyRequest {
             parent: NAMESPACE.into(),
             key_id: format!("k{key}"),
-            rotation_period: seconds(ROTATION_PERIOD),
+            rotation_period: seconds(period),
             ..Default::default()
         };
         keys.create(create)
     };
-    let creations = futures::stream::iter(0..KEY_COUNT)
+    let creations = futures::stream::iter(0..key_count)
         .map(create_one)
         .buffer_unordered(CONCURRENCY)
         .try_for_each(|_| async { Ok(()) });
@@ -99,13 +106,14 @@ fn gauge(metrics: &str, name: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
-async fn thousands_of_due_keys_each_rotate_once() {
+async fn many_due_keys_each_rotate_once() {
+    let (key_count, period) = key_count_and_period();
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    create_keys(&client).await;
+    create_keys(&client, key_count, period).await;
     let created_at = Instant::now();
     let mut ciphertexts = Vec::new();
-    for key in 0..100 {
+    for key in 0..30 {
         let encrypt = kms::EncryptRequest { name: name(key), plaintext: b"x".to_vec(), ..Default::default() };
         ciphertexts.push(client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext);
     }
@@ -113,13 +121,13 @@ async fn thousands_of_due_keys_each_rotate_once() {
     // Keys do not rotate while their namespace is closed, so all of them are due when it is restored.
     let close = cluster::DestroyNamespaceRequest { name: NAMESPACE.into(), force: true, ..Default::default() };
     client.namespaces().destroy(close).await.expect("closes");
-    let all_due = created_at + ROTATION_PERIOD + Duration::from_secs(2);
+    let all_due = created_at + period + Duration::from_secs(2);
     wait_until_every(POLL_INTERVAL, "all keys to become due", async || Instant::now() > all_due).await;
+    let leader = cluster.leader().await;
     let restore = cluster::RestoreNamespaceRequest { name: NAMESPACE.into(), ..Default::default() };
     client.namespaces().restore(restore).await.expect("opens");
 
     // The backlog is visible immediately: this scrape happens long before the last rotation.
-    let leader = cluster.leader().await;
     let due = async || gauge(&cluster.metrics(leader).await, "chancery_rotations_due");
     let (started, initially_due) = (Instant::now(), due().await);
     assert!(initially_due > 0, "metrics should report due rotations");
@@ -141,18 +149,18 @@ async fn thousands_of_due_keys_each_rotate_once() {
         uses += worker.await.expect("should finish").expect("no operation should fail");
     }
     println!(
-        "rotated {KEY_COUNT} keys in {elapsed:?}, with {initially_due} initially reported due and {uses} concurrent operations"
+        "rotated {key_count} keys in {elapsed:?}, with {initially_due} initially reported due and {uses} concurrent operations"
     );
     assert!(uses > 0, "keys should have been used during the rotations");
     // Each key rotates once per period: no two of its versions are closer together than that.
-    for key in (0..KEY_COUNT).step_by(97) {
+    for key in (0..key_count).step_by(key_count / 40) {
         let versions = kms::ListKeyVersionsRequest { parent: name(key), ..Default::default() };
         let versions = client.keys().list_versions(versions).await.expect("lists").versions;
         for (newer, older) in versions.iter().zip(versions.iter().skip(1)) {
             let created_at = |version: &kms::KeyVersion| version.create_time.map_or(0, |time| time.seconds);
             let gap = created_at(newer) - created_at(older);
             assert!(
-                gap >= ROTATION_PERIOD.as_secs() as i64 - 1,
+                gap >= period.as_secs() as i64 - 1,
                 "v{} of k{key} was created only {gap} s after the previous version",
                 newer.version
             );

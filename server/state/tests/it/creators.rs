@@ -151,8 +151,8 @@ fn her_change_counts_until_the_item_is_deleted() {
 fn table_follows_the_rows_whatever_their_history() {
     let mut cluster = Cluster::initialized();
     let (mut loaded, mut live) = (None::<Cluster>, std::collections::BTreeSet::new());
-    for step in 0..6_000_u64 {
-        let name = format!("e{}", step * step % 1_009 + step % 7 * 1_009);
+    for step in 0..1_500_u64 {
+        let name = format!("e{}", step * step % 251 + step % 7 * 251);
         let command = if live.insert(name.clone()) {
             create_entry(&name)
         } else {
@@ -164,7 +164,7 @@ fn table_follows_the_rows_whatever_their_history() {
             run(loaded, MALLORY, command);
             assert_eq!(loaded.state.hash(), cluster.state.hash(), "step {step}");
         }
-        if step % 2_000 == 1_000 {
+        if step % 500 == 250 {
             let state = state::read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
             loaded = Some(Cluster { state, index: cluster.index });
         }

@@ -27,7 +27,8 @@ use crate::tools::run_command;
 use super::ScenarioConfig;
 use super::harness::{node_config, node_dir};
 
-/// Number of acknowledged writes between two power cuts. Six cuts add up to more than 10,000 writes.
+/// Number of acknowledged writes between two power cuts, unless `CHAOS_WRITES_PER_ROUND` sets it. Six cuts add up to
+/// more than 10,000 writes.
 const WRITES_PER_ROUND: usize = 1_800;
 const WRITERS: usize = 48;
 const IMAGE_BYTES: u64 = 512 << 20;
@@ -38,6 +39,7 @@ const PLAINTEXT: &[u8] = b"attack at dawn";
 const CIPHERTEXTS_MAX: usize = 200;
 
 pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let writes_per_round = std::env::var("CHAOS_WRITES_PER_ROUND").map_or(Ok(WRITES_PER_ROUND), |text| text.parse())?;
     std::fs::create_dir_all(&config.dir)?;
     let disks = (1..=config.nodes).map(|n| LoopDisk::create(&config.dir, n)).collect::<Result<Vec<_>, _>>()?;
     self_test_power_cut(&config.dir, disks.first().ok_or("no disk was created")?)?;
@@ -50,7 +52,7 @@ pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) ->
         (SeededRng::new(config.seed), Vec::new(), vec![0; config.nodes]);
     let mut ignored_acks = 0;
     for round in 0..usize::try_from(config.rounds)? {
-        let target_count = (round + 1) * WRITES_PER_ROUND;
+        let target_count = (round + 1) * writes_per_round;
         wait_for_writes(&writers, target_count).await?;
         let count = round % config.nodes + 1;
         // The cut starts at the leader in even rounds and at a follower in odd rounds.

@@ -11,10 +11,8 @@ use parking_lot::Mutex;
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 
-use crate::support::{Cluster, ClusterSpec, create_key, wait_until};
+use crate::support::{Cluster, ClusterSpec, create_key, short_or_long, wait_until};
 
-/// Number of kills in each test.
-const ROUNDS: u32 = 10;
 const WRITERS: usize = 3;
 const READERS: usize = 2;
 /// Number of keys that each writer creates. Its remaining writes are rotations.
@@ -70,7 +68,7 @@ async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
     let writers: Vec<_> = (0..WRITERS).map(|n| tokio::spawn(write(client.clone(), n, Arc::clone(&load)))).collect();
 
     let mut rng = SeededRng::new();
-    for round in 0..ROUNDS {
+    for round in 0..short_or_long(3, 10) {
         let leader = cluster.leader(&client).await;
         let victim = choose(leader, &mut rng);
         cluster.nodes[victim].kill();

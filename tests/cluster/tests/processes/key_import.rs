@@ -4,7 +4,7 @@
 use chancery_client::{Client, Error, key_wrap};
 use proto::kms::v1 as kms;
 
-use crate::leader_failover::{STEPS, kill_at_every_step, longest_duration};
+use crate::leader_failover::{kill_at_every_step, kill_steps, longest_duration};
 use crate::secret_leaks::assert_nodes_clean;
 use crate::support::{Cluster, ClusterSpec, Node, SecretScanner};
 
@@ -109,17 +109,18 @@ async fn import_applies_once_despite_leader_crashes() {
         );
     });
     let duration = longest_duration(baseline_imports).await;
-    let requests: Vec<_> = (7..7 + STEPS).map(|version| import_requests(&wrapping_public_key, version)).collect();
-    let imported = kill_at_every_step(&mut cluster, &client, (duration, STEPS), |client, step| {
+    let steps = kill_steps();
+    let requests: Vec<_> = (7..7 + steps).map(|version| import_requests(&wrapping_public_key, version)).collect();
+    let imported = kill_at_every_step(&mut cluster, &client, (duration, steps), |client, step| {
         let requests = requests[step as usize].clone();
         async move { import_both(&client, requests).await }
     });
-    assert_eq!(imported.await, (7..7 + STEPS).map(|version| (version, 1)).collect::<Vec<(u32, u32)>>());
-    let all_versions: Vec<u32> = (1..7 + STEPS).collect();
+    assert_eq!(imported.await, (7..7 + steps).map(|version| (version, 1)).collect::<Vec<(u32, u32)>>());
+    let all_versions: Vec<u32> = (1..7 + steps).collect();
     for node in 0..3 {
         let node_client = cluster.node_client(node).await;
         assert_imported_versions(&node_client, "brought", &all_versions).await;
-        for version in 2..7 + STEPS {
+        for version in 2..7 + steps {
             assert_imported_versions(&node_client, &format!("brought-{version}"), &[version]).await;
         }
     }

@@ -11,16 +11,16 @@ use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, ClusterSpec};
+use crate::support::{Cluster, ClusterSpec, short_or_long};
 
-/// Number of mutations to interrupt, each slightly later than the previous one.
-pub(crate) const STEPS: u32 = 12;
-/// Like `STEPS`, for mutations that revoke access. It is lower because each must wait until the killed node's lease has
-/// expired.
-const FENCED_STEPS: u32 = 4;
 /// Number of uninterrupted rotations used to measure how long a rotation takes.
 const BASELINE_ROTATIONS: u32 = 5;
 pub(crate) const PARENT: &str = "namespaces/default";
+
+/// Returns the number of mutations to interrupt, each slightly later than the previous one.
+pub(crate) fn kill_steps() -> u32 {
+    short_or_long(4, 12)
+}
 
 /// Runs `change` `steps` times and kills the leader during each run, with a delay that grows to slightly more than
 /// `max_duration`. Retries each request, checks that the retry returns the same result, and returns the results.
@@ -62,8 +62,8 @@ pub(crate) async fn longest_duration<C: Future<Output = ()>>(changes: impl Itera
     max_duration
 }
 
-fn request_ids() -> Vec<String> {
-    (0..STEPS).map(|_| chancery_client::api::request_id()).collect()
+fn request_ids(count: u32) -> Vec<String> {
+    (0..count).map(|_| chancery_client::api::request_id()).collect()
 }
 
 /// Sets the namespace's minimum waiting period before key destruction to zero.
@@ -126,14 +126,15 @@ async fn rotation_applies_once_despite_leader_crashes() {
     let name = create_destroyable_key(&client).await;
     let duration = measure_rotation(&client, &name).await;
     let rotate = |request_id: String| kms::RotateKeyRequest { name: name.clone(), request_id, ..Default::default() };
-    let requests: Vec<_> = request_ids().into_iter().map(rotate).collect();
-    let rotated = kill_at_every_step(&mut cluster, &client, (duration, STEPS), |client, step| {
+    let steps = kill_steps();
+    let requests: Vec<_> = request_ids(steps).into_iter().map(rotate).collect();
+    let rotated = kill_at_every_step(&mut cluster, &client, (duration, steps), |client, step| {
         let request = requests[step as usize].clone();
         async move { client.keys().rotate(request).await.map(|response| response.primary_version) }
     });
     let first = BASELINE_ROTATIONS + 2;
-    assert_eq!(rotated.await, (first..first + STEPS).collect::<Vec<_>>());
-    let all_versions: Vec<_> = (1..first + STEPS).map(|version| (version, kms::VersionState::Enabled)).collect();
+    assert_eq!(rotated.await, (first..first + steps).collect::<Vec<_>>());
+    let all_versions: Vec<_> = (1..first + steps).map(|version| (version, kms::VersionState::Enabled)).collect();
     assert_versions_on_all_nodes(&cluster, &name, &all_versions).await;
 }
 
@@ -144,11 +145,13 @@ async fn destruction_applies_once_despite_leader_crashes() {
     let client = cluster.client().await;
     let name = create_destroyable_key(&client).await;
     let duration = measure_rotation(&client, &name).await;
-    for version in 1..=FENCED_STEPS {
+    // Each step must wait until the killed node's lease has expired, so there are fewer than in the other tests.
+    let steps = short_or_long(2, 4);
+    for version in 1..=steps {
         let disable = kms::DisableKeyRequest { name: name.clone(), version, ..Default::default() };
         client.keys().disable(disable).await.expect("disables");
     }
-    let requests = request_ids().into_iter().zip(1..).map(|(request_id, version)| kms::DestroyKeyRequest {
+    let requests = request_ids(steps).into_iter().zip(1..).map(|(request_id, version)| kms::DestroyKeyRequest {
         name: name.clone(),
         version,
         request_id,
@@ -157,7 +160,7 @@ async fn destruction_applies_once_despite_leader_crashes() {
         ..Default::default()
     });
     let requests: Vec<_> = requests.collect();
-    let destroyed = kill_at_every_step(&mut cluster, &client, (duration, FENCED_STEPS), |client, step| {
+    let destroyed = kill_at_every_step(&mut cluster, &client, (duration, steps), |client, step| {
         let request = requests[step as usize].clone();
         async move {
             loop {
@@ -170,9 +173,8 @@ async fn destruction_applies_once_despite_leader_crashes() {
         }
     });
     destroyed.await;
-    let destroyed_versions = (1..=FENCED_STEPS).map(|version| (version, kms::VersionState::Destroyed));
-    let enabled_versions =
-        (FENCED_STEPS + 1..=BASELINE_ROTATIONS + 1).map(|version| (version, kms::VersionState::Enabled));
+    let destroyed_versions = (1..=steps).map(|version| (version, kms::VersionState::Destroyed));
+    let enabled_versions = (steps + 1..=BASELINE_ROTATIONS + 1).map(|version| (version, kms::VersionState::Enabled));
     assert_versions_on_all_nodes(&cluster, &name, &destroyed_versions.chain(enabled_versions).collect::<Vec<_>>())
         .await;
 }

@@ -147,9 +147,13 @@ async fn masking_job_keeps_nulls_and_can_redact_unmaskable_values() {
 
 async fn encrypt(client: &chancery_client::Client, key: &str, count: usize) {
     let request = kms::EncryptRequest { name: key.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
+    // Concurrent calls share the syncs of the audit log.
+    let mut calls = tokio::task::JoinSet::new();
     for _ in 0..count {
-        client.crypto().encrypt(request.clone()).await.expect("encrypts");
+        let (client, request) = (client.clone(), request.clone());
+        calls.spawn(async move { client.crypto().encrypt(request).await.expect("encrypts") });
     }
+    calls.join_all().await;
 }
 
 fn closed_segments(dir: &Path) -> Vec<PathBuf> {

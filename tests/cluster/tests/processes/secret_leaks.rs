@@ -37,7 +37,8 @@ const AAD: &[u8] = b"canary additional data e41b09";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_and_files_contain_no_secrets() {
-    let plan = ClusterSpec { log_level: "trace", passphrase: Some(PASSPHRASE), ..ClusterSpec::with_nodes(3) };
+    // Two nodes cover both roles, the join and the forwarded calls.
+    let plan = ClusterSpec { log_level: "trace", passphrase: Some(PASSPHRASE), ..ClusterSpec::with_nodes(2) };
     let mut cluster = Cluster::start(plan).await;
     let mut scanner = SecretScanner::default();
     scanner.add("the passphrase", PASSPHRASE.as_bytes());

@@ -11,20 +11,38 @@ use types::Reason;
 use crate::crash_under_load::SeededRng;
 use crate::support::{Cluster, ClusterSpec, wait_until};
 
-const USAGE_LIMIT: u64 = 10_000;
+const USAGE_LIMIT: u64 = 2_000;
 /// Number of concurrent callers per node.
 const CALLERS_PER_NODE: usize = 3;
 /// Number of successful encryptions between two kills.
-const USES_PER_KILL: u64 = 900;
+const USES_PER_KILL: u64 = 300;
 /// Delay before a caller retries after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
+/// The progress of the callers and of the kills.
+#[derive(Default)]
+struct Progress {
+    used: AtomicU64,
+    kills: AtomicU64,
+}
+
+impl Progress {
+    /// Returns whether the next kill has been due for at least `uses` uses.
+    fn is_kill_overdue_by(&self, uses: u64) -> bool {
+        self.used.load(Ordering::Relaxed) >= (self.kills.load(Ordering::Relaxed) + 1) * USES_PER_KILL + uses
+    }
+}
+
 /// Encrypts through one node until the key's usage limit is reached.
-async fn encrypt_until_exhausted(client: Client, name: String, used: Arc<AtomicU64>) {
+async fn encrypt_until_exhausted(client: Client, name: String, progress: Arc<Progress>) {
     loop {
+        // Otherwise the other nodes could use up the quota during one slow restart.
+        while progress.is_kill_overdue_by(USES_PER_KILL / 2) {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
         let (name, plaintext) = (name.clone(), b"x".to_vec());
         match client.crypto().encrypt(kms::EncryptRequest { name, plaintext, ..Default::default() }).await {
-            Ok(_) => drop(used.fetch_add(1, Ordering::Relaxed)),
+            Ok(_) => drop(progress.used.fetch_add(1, Ordering::Relaxed)),
             Err(error) if error.reason() == Some(Reason::UsageExhausted) => return,
             // The node is down, or there is currently no leader.
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -43,37 +61,35 @@ async fn usage_limit_holds_despite_node_crashes() {
         ..Default::default()
     };
     let name = client.keys().create(create).await.expect("creates").name;
-    let used = Arc::new(AtomicU64::new(0));
+    let progress = Arc::new(Progress::default());
     let mut callers = Vec::new();
     for node in 0..3 {
         for _ in 0..CALLERS_PER_NODE {
             callers.push(tokio::spawn(encrypt_until_exhausted(
                 cluster.short_timeout_client(node).await,
                 name.clone(),
-                Arc::clone(&used),
+                Arc::clone(&progress),
             )));
         }
     }
     let mut rng = SeededRng::new();
-    let (mut kills, mut next_kill_at) = (0, USES_PER_KILL);
     loop {
         wait_until("more uses, or the usage limit to be reached", async || {
-            used.load(Ordering::Relaxed) >= next_kill_at || callers.iter().all(tokio::task::JoinHandle::is_finished)
+            progress.is_kill_overdue_by(0) || callers.iter().all(tokio::task::JoinHandle::is_finished)
         })
         .await;
-        next_kill_at = used.load(Ordering::Relaxed) + USES_PER_KILL;
-        if callers.iter().all(tokio::task::JoinHandle::is_finished) {
+        if !progress.is_kill_overdue_by(0) {
             break;
         }
         let victim = rng.below(3);
         cluster.nodes[victim].kill();
         cluster.nodes[victim].start(&[]);
-        kills += 1;
+        progress.kills.fetch_add(1, Ordering::Relaxed);
     }
     for caller in callers {
         caller.await.expect("should finish");
     }
-    let used = used.load(Ordering::Relaxed);
+    let (used, kills) = (progress.used.load(Ordering::Relaxed), progress.kills.load(Ordering::Relaxed));
     let describe = kms::GetKeyRequest { name: name.clone() };
     wait_until("the cluster to respond", async || client.keys().get(describe.clone()).await.is_ok()).await;
     let leased = client.keys().get(describe).await.expect("describes").usage.expect("counted").uses;

@@ -1,4 +1,4 @@
-//! Tests third-party clients against `chancery dev`, which runs three server processes and an agent.
+//! Tests third-party clients against `chancery dev`, which runs a node and an agent.
 #![allow(clippy::expect_used, clippy::print_stderr, reason = "tests fail by panicking and print their progress")]
 
 use std::process::Command;
@@ -14,8 +14,9 @@ use interop::{
 async fn third_party_clients_work_with_real_cluster() {
     let dev = DevCluster::start().await;
     let id = dev.register_own_uid("/ns/default/interop");
-    workload::rust_spiffe(&dev.endpoint(), &id, async || ()).await;
-    workload::py_spiffe(&dev.endpoint(), &id, async || ()).await;
+    // Both clients watch at the same time, because the agent renews the SVID only after half of its lifetime.
+    let endpoint = dev.endpoint();
+    workload::rust_spiffe(&endpoint, &id, async || workload::py_spiffe(&endpoint, &id, async || ()).await).await;
     let files = tempfile::tempdir().expect("failed to create temp dir");
     dev.fetch_files(files.path());
     verifiers::check_jwt_relying_party(&dev, files.path(), &id);

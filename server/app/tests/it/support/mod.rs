@@ -651,8 +651,13 @@ async fn create_join_token(client: &Client) -> String {
 }
 
 /// Polls `condition` until it is true. Panics with `description` after [`WAIT_TIMEOUT`].
-pub(crate) async fn wait_until<F: Future<Output = bool>>(description: &str, condition: impl FnMut() -> F) {
-    wait_until_every(Duration::from_millis(20), description, condition).await;
+pub(crate) async fn wait_until<F: Future<Output = bool>>(description: &str, mut condition: impl FnMut() -> F) {
+    let started = Instant::now();
+    while !condition().await {
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting for {description}");
+        // A long wait polls less often, because the polls compete with the nodes for the CPU.
+        tokio::time::sleep((started.elapsed() / 10).clamp(Duration::from_millis(20), Duration::from_millis(200))).await;
+    }
 }
 
 /// Like [`wait_until`], but polls at the given interval.

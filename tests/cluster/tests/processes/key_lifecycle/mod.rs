@@ -11,6 +11,7 @@ mod model;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
+use crate::support::short_or_long;
 use harness::Harness;
 use leader_crash::CrashPoint;
 use model::KeyKind;
@@ -72,14 +73,17 @@ async fn run_case(first_kind: KeyKind, steps: Vec<(Operation, Option<CrashPoint>
 }
 
 proptest! {
-    // Elections make each case slow, so run few cases and do not shrink. Set `PROPTEST_CASES` to run more.
-    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(2) })]
+    // Elections make each case slow, so run few cases and do not shrink.
+    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(short_or_long(1, 4)) })]
 
     #[test]
     #[ignore = "slow: run by `make test-slow`"]
     fn key_versions_survive_crashes_and_retries(
         first in select(&KeyKind::ALL),
-        steps in prop::collection::vec((operation_strategy(), prop::option::weighted(0.25, select(&CrashPoint::ALL))), 30),
+        steps in prop::collection::vec(
+            (operation_strategy(), prop::option::weighted(0.25, select(&CrashPoint::ALL))),
+            short_or_long(12_usize, 30),
+        ),
     ) {
         tokio::runtime::Runtime::new().expect("starts").block_on(run_case(first, steps));
     }

@@ -16,12 +16,12 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::support::{
-    Cluster, ClusterSpec, Operator, WAIT_TIMEOUT, create_join_token, create_key, status, wait_until, write_private_file,
+    Cluster, ClusterSpec, Operator, WAIT_TIMEOUT, create_join_token, create_key, short_or_long, status, wait_until,
+    write_private_file,
 };
 use tls_client::TlsClient;
 
 const DEFAULT_SEED: u64 = 1;
-const DEFAULT_STEPS: u64 = 20;
 const PLAINTEXT: &[u8] = b"order 4711";
 /// With fewer voters, leadership cannot be transferred.
 const VOTERS_MIN: usize = 2;
@@ -57,8 +57,8 @@ const ROUND: [Action; 10] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn nodes_recover_and_serve_after_random_operations() {
-    let (seed, steps) =
-        (env_or_default("CHANCERY_TEST_SEED", DEFAULT_SEED), env_or_default("CHANCERY_TEST_STEPS", DEFAULT_STEPS));
+    let seed = env_or_default("CHANCERY_TEST_SEED", DEFAULT_SEED);
+    let steps = env_or_default("CHANCERY_TEST_STEPS", short_or_long(1, 4) * ROUND.len() as u64);
     log(&format!("CHANCERY_TEST_SEED={seed} CHANCERY_TEST_STEPS={steps}"));
     let mut scenario = Scenario::start(seed).await;
     scenario.check().await;

@@ -191,6 +191,11 @@ impl Cluster {
     }
 }
 
+/// Returns the size of a test that repeats random or timed steps: `long` if `LONG_TESTS` is set, as in `make nightly`.
+pub(crate) fn short_or_long<T>(short: T, long: T) -> T {
+    if std::env::var_os("LONG_TESTS").is_some() { long } else { short }
+}
+
 /// Runs a CLI command as the first operator, asserts that it succeeds, and returns its standard output.
 pub(crate) fn run_ok(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.cli(&cluster.root, arguments);

@@ -1,6 +1,6 @@
 //! Searches data for known secrets in all of their common encodings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -9,10 +9,21 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 /// Minimum length of a secret, so that it does not match by chance.
 const MIN_SECRET_BYTES: usize = 12;
 
+/// The name and the bytes of a secret in one encoding.
+type Pattern = (String, Vec<u8>);
+
 /// A set of secrets that must not appear in the scanned data.
-#[derive(Default)]
 pub(crate) struct SecretScanner {
-    patterns: Vec<(String, Vec<u8>)>,
+    /// The patterns, by their first two bytes.
+    by_prefix: BTreeMap<[u8; 2], Vec<Pattern>>,
+    /// For each pair of bytes, as a big-endian number, whether it is a key of `by_prefix`.
+    is_prefix: Vec<bool>,
+}
+
+impl Default for SecretScanner {
+    fn default() -> Self {
+        Self { by_prefix: BTreeMap::new(), is_prefix: vec![false; 1 << 16] }
+    }
 }
 
 impl SecretScanner {
@@ -33,24 +44,24 @@ impl SecretScanner {
     }
 
     fn add_pattern(&mut self, name: &str, encoding: &str, bytes: Vec<u8>) {
-        self.patterns.push((format!("{name} as {encoding}"), bytes));
+        let prefix = [bytes[0], bytes[1]];
+        self.is_prefix[usize::from(u16::from_be_bytes(prefix))] = true;
+        self.by_prefix.entry(prefix).or_default().push((format!("{name} as {encoding}"), bytes));
     }
 
     /// Returns the name and encoding of each secret that occurs in `haystack`.
     pub(crate) fn scan(&self, haystack: &[u8]) -> BTreeSet<&str> {
-        // Index the patterns by their first two bytes to skip most positions quickly. This searches megabytes of logs
-        // in a debug build.
-        let mut by_prefix = vec![Vec::new(); 1 << 16];
-        for (name, needle) in &self.patterns {
-            by_prefix[usize::from(needle[0]) << 8 | usize::from(needle[1])].push((name, needle));
-        }
-        let mut matches = BTreeSet::new();
-        for (offset, pair) in haystack.windows(2).enumerate() {
-            let candidates = &by_prefix[usize::from(pair[0]) << 8 | usize::from(pair[1])];
-            if !candidates.is_empty() {
+        // This searches hundreds of megabytes in a debug build, where an iterator costs several calls per byte. A plain
+        // loop skips the positions whose first two bytes start no pattern.
+        let (is_prefix, mut matches) = (self.is_prefix.as_slice(), BTreeSet::new());
+        let (mut offset, end) = (0, haystack.len());
+        while offset + 1 < end {
+            if is_prefix[(haystack[offset] as usize) << 8 | haystack[offset + 1] as usize] {
+                let candidates = &self.by_prefix[&[haystack[offset], haystack[offset + 1]]];
                 let matching = candidates.iter().filter(|(_, needle)| haystack[offset..].starts_with(needle));
                 matches.extend(matching.map(|(name, _)| name.as_str()));
             }
+            offset += 1;
         }
         matches
     }

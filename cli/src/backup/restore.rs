@@ -9,7 +9,7 @@ use cli_common::output::progress::Progress;
 use cli_common::output::{counted, note, with_fields};
 use cli_common::{Context, Failure};
 use serde_json::json;
-use server::config::{Config, Settings};
+use server::config::Config;
 use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
 use transport::credentials::CredentialsDir;
 use types::{Generation, Time};
@@ -68,7 +68,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     cli_common::process::private_memory::protect()?;
     let RestoreArgs { decryption, signer, node, shares, latest_generation, .. } = args;
     let pinned = signer.pinned_keys(context)?;
-    let config = node.load(Settings::default())?;
+    let config = node.load(|_| {})?;
     let passphrase = ask_for_passphrase(&config, true)?;
     let identities = decryption.require_identities().await?;
     let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, &pinned)))

@@ -9,7 +9,7 @@ use cli_common::output::{Columns, Show};
 use cli_common::process::private_memory;
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
-use server::config::{Config, SealKind, SealSettings, Settings};
+use server::config::{Config, SealKind, Settings, apply_flag};
 use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
 use types::{Generation, NodeId};
 
@@ -122,8 +122,11 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
 impl StoppedNodeArgs {
     fn load(self, passphrase_file: Option<PathBuf>) -> Result<Config, Failure> {
         let kind = passphrase_file.as_ref().map(|_| SealKind::Passphrase);
-        let seal = SealSettings { kind, passphrase_file, ..SealSettings::default() };
-        let flags = Settings { data_dir: self.data_dir, seal, ..Settings::default() };
+        let flags = |settings: &mut Settings| {
+            apply_flag(&mut settings.data_dir, self.data_dir);
+            apply_flag(&mut settings.seal.kind, kind);
+            apply_flag(&mut settings.seal.passphrase_file, passphrase_file);
+        };
         Config::load(self.config.as_deref(), flags).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
     }
 }

@@ -14,7 +14,6 @@ use cli_common::input::values::now;
 use cli_common::output::{Show, counted, printable};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
-use server::config::Settings;
 
 use self::metrics::Metrics;
 use crate::shared::node_args::NodeArgs;
@@ -31,7 +30,7 @@ pub(crate) struct DoctorArgs {
 
 /// Runs the checks and prints their results. Fails if a check fails, but not for a warning.
 pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failure> {
-    let config = args.node.or_config_file(Path::new(CONFIG_FILE_DEFAULT)).load(Settings::default())?;
+    let config = args.node.or_config_file(Path::new(CONFIG_FILE_DEFAULT)).load(|_| {})?;
     let pid = host::node_pid(&config).await?;
     // Another process may have the health port if this node is stopped.
     let metrics = match pid {

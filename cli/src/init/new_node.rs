@@ -272,8 +272,10 @@ impl Paths {
         private_file::write_new(&self.config_file, self.settings(hostname, &recipient).as_bytes())?;
         created.file(&self.config_file);
         // Environment variables may change the ports, but not the directories that a failure removes.
-        let mut fixed = Settings { data_dir: Some(self.data_dir.clone()), ..Settings::default() };
-        fixed.backup.dir = Some(self.backup_dir.clone());
+        let fixed = |settings: &mut Settings| {
+            settings.data_dir = Some(self.data_dir.clone());
+            settings.backup.dir = Some(self.backup_dir.clone());
+        };
         Config::load(Some(&self.config_file), fixed).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
     }
 

@@ -14,7 +14,7 @@ use cli_common::process::private_memory;
 use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use proto::rpc::RpcChannel as _;
-use server::config::{Config, LogFormat, LogSettings, Settings, TlsSettings};
+use server::config::{Config, LogFormat, Settings, apply_flag};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use transport::join_token::JoinToken;
@@ -68,10 +68,13 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     huge_pages::disable();
     let until_stdin_closes = args.until_stdin_closes;
     let format = args.log_format.map(LogFormat::from);
-    let log = LogSettings { level: args.log_level, format };
-    let tls = TlsSettings { certificate: args.tls_certificate, key: args.tls_key };
-    let (node, flags) = (args.node, Settings { log, tls, ..Settings::default() });
-    let load = move || node.clone().load(flags.clone());
+    let flags = move |settings: &mut Settings| {
+        apply_flag(&mut settings.log.level, args.log_level);
+        apply_flag(&mut settings.log.format, format);
+        apply_flag(&mut settings.tls.certificate, args.tls_certificate);
+        apply_flag(&mut settings.tls.key, args.tls_key);
+    };
+    let load = move || args.node.clone().load(flags.clone());
     let initial = load()?;
     let mut config = initial.clone();
     config.join_as_learner = args.learner;

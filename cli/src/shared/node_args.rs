@@ -8,10 +8,7 @@ use cli_common::context::named;
 use cli_common::input::passphrase;
 use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
-use server::config::{
-    CompatSettings, Config, ConfigError, ConsoleSettings, Listener, PkiSettings, SealKind, SealSettings, Settings,
-    WebSettings,
-};
+use server::config::{Config, ConfigError, SealKind, Settings, apply_flag};
 
 /// Options for a node's data directory, addresses and seal.
 #[derive(Args, Clone, Debug)]
@@ -126,9 +123,13 @@ impl NodeArgs {
 
     /// Loads the configuration. Later sources override earlier ones: the file, the environment, these flags, then
     /// `overrides`.
-    pub(crate) fn load(self, overrides: Settings) -> Result<Config, Failure> {
+    pub(crate) fn load(self, overrides: impl FnOnce(&mut Settings)) -> Result<Config, Failure> {
         let file = self.config_file();
-        Config::load(file.as_deref(), self.into_settings().overridden_by(overrides)).map_err(|error| {
+        let flags = |settings: &mut Settings| {
+            self.apply(settings);
+            overrides(settings);
+        };
+        Config::load(file.as_deref(), flags).map_err(|error| {
             let hint = match error {
                 ConfigError::NoDataDir => "`chancery init` creates a node for this user",
                 _ => "see deploy/conf for an example of every setting",
@@ -143,23 +144,8 @@ impl NodeArgs {
         self.config.clone().or_else(|| user_config_file().ok().filter(|file| !has_data_dir && file.exists()))
     }
 
-    /// Converts the flags to settings, which override the file and the environment.
-    fn into_settings(self) -> Settings {
-        let AddressArgs {
-            api_listen,
-            api_advertise,
-            peer_listen,
-            peer_advertise,
-            health_listen,
-            web_listen,
-            web_issuer,
-            console_enabled,
-            console_url,
-            console_listen,
-            pki_listen,
-            vault_listen,
-            aws_listen,
-        } = self.ports;
+    /// Overrides the settings whose flags were given.
+    fn apply(self, settings: &mut Settings) {
         let kind = self.seal.map(|seal| match seal {
             SealArg::File => SealKind::File,
             SealArg::Passphrase => SealKind::Passphrase,
@@ -167,18 +153,21 @@ impl NodeArgs {
             SealArg::Pkcs11 => SealKind::Pkcs11,
             SealArg::AwsKms => SealKind::AwsKms,
         });
-        Settings {
-            data_dir: self.data_dir,
-            api: Listener { listen: api_listen, advertise: api_advertise },
-            peer: Listener { listen: peer_listen, advertise: peer_advertise },
-            health: Listener { listen: health_listen, advertise: None },
-            web: WebSettings { listen: web_listen, issuer: web_issuer, ..WebSettings::default() },
-            console: ConsoleSettings { enabled: console_enabled, url: console_url, listen: console_listen },
-            pki: PkiSettings { listen: pki_listen },
-            vault: CompatSettings { listen: vault_listen },
-            aws: CompatSettings { listen: aws_listen },
-            seal: SealSettings { kind, passphrase_file: self.seal_passphrase_file, ..SealSettings::default() },
-            ..Settings::default()
-        }
+        apply_flag(&mut settings.data_dir, self.data_dir);
+        apply_flag(&mut settings.api.listen, self.ports.api_listen);
+        apply_flag(&mut settings.api.advertise, self.ports.api_advertise);
+        apply_flag(&mut settings.peer.listen, self.ports.peer_listen);
+        apply_flag(&mut settings.peer.advertise, self.ports.peer_advertise);
+        apply_flag(&mut settings.health.listen, self.ports.health_listen);
+        apply_flag(&mut settings.web.listen, self.ports.web_listen);
+        apply_flag(&mut settings.web.issuer, self.ports.web_issuer);
+        apply_flag(&mut settings.console.enabled, self.ports.console_enabled);
+        apply_flag(&mut settings.console.url, self.ports.console_url);
+        apply_flag(&mut settings.console.listen, self.ports.console_listen);
+        apply_flag(&mut settings.pki.listen, self.ports.pki_listen);
+        apply_flag(&mut settings.vault.listen, self.ports.vault_listen);
+        apply_flag(&mut settings.aws.listen, self.ports.aws_listen);
+        apply_flag(&mut settings.seal.kind, kind);
+        apply_flag(&mut settings.seal.passphrase_file, self.seal_passphrase_file);
     }
 }

@@ -9,7 +9,7 @@ const DNS_PORT: u16 = 53;
 const HTTP_PORT_DEFAULT: u16 = 80;
 const TLS_PORT_DEFAULT: u16 = 443;
 
-/// ACME settings from one source.
+/// ACME settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AcmeSettings {
@@ -37,15 +37,6 @@ pub struct AcmeConfig {
 }
 
 impl AcmeSettings {
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            dns_resolvers: overrides.dns_resolvers.or(self.dns_resolvers),
-            http_port: overrides.http_port.or(self.http_port),
-            tls_port: overrides.tls_port.or(self.tls_port),
-            allowed_networks: overrides.allowed_networks.or(self.allowed_networks),
-        }
-    }
-
     pub(crate) fn resolve(self) -> Result<AcmeConfig, String> {
         if self.http_port == Some(0) || self.tls_port == Some(0) {
             return Err("`http_port` and `tls_port` must be from 1 to 65535".to_owned());

@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use serde::Deserialize;
 use types::Millis;
 
-use crate::{ArchiveConfig, ArchiveSettings, ConfigError, SinkConfig, SinkSettings};
+use crate::{ArchiveConfig, ArchiveSettings, SinkConfig, SinkSettings};
 
 /// Default for `audit.max_age`: a year, and a month to spare for a yearly review.
 const MAX_AGE_DEFAULT: Millis = Millis::from_hours(400 * 24);
@@ -65,19 +65,14 @@ pub struct AuditConfig {
 }
 
 impl AuditSettings {
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        // Only the reserve can be set in more than one source.
-        Self { reserve_bytes: overrides.reserve_bytes.or(self.reserve_bytes), ..self }
-    }
-
-    pub(crate) fn resolve(self, data_dir: &Path) -> Result<AuditConfig, ConfigError> {
+    pub(crate) fn resolve(self, data_dir: &Path) -> Result<AuditConfig, String> {
         let max_age = parse_duration("max_age", self.max_age.as_deref())?.unwrap_or(MAX_AGE_DEFAULT);
         let min_age = parse_duration("min_age", self.min_age.as_deref())?.unwrap_or(MIN_AGE_DEFAULT.min(max_age));
         if min_age > max_age || min_age < Millis::from_secs(1) {
-            return Err(ConfigError::Audit(format!("`min_age` must be between 1s and `max_age` ({max_age})")));
+            return Err(format!("`min_age` must be between 1s and `max_age` ({max_age})"));
         }
         if self.max_size.is_some_and(|size| size < MAX_SIZE_MIN) {
-            return Err(ConfigError::Audit(format!("`max_size` must be at least {MAX_SIZE_MIN}")));
+            return Err(format!("`max_size` must be at least {MAX_SIZE_MIN}"));
         }
         let archive = self.archive.map(|archive| archive.resolve(data_dir)).transpose()?;
         let has_archive = archive.is_some();
@@ -93,6 +88,6 @@ impl AuditSettings {
     }
 }
 
-fn parse_duration(name: &str, text: Option<&str>) -> Result<Option<Millis>, ConfigError> {
-    text.map(str::parse).transpose().map_err(|error| ConfigError::Audit(format!("`{name}`: {error}")))
+fn parse_duration(name: &str, text: Option<&str>) -> Result<Option<Millis>, String> {
+    text.map(str::parse).transpose().map_err(|error| format!("`{name}`: {error}"))
 }

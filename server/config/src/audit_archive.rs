@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use types::Millis;
 
+use crate::S3Location;
 use crate::journal::{PATH_CHECK_TIMEOUT, resolve_path};
-use crate::{ConfigError, S3Location};
 
 /// Default for `audit.archive.interval`.
 const INTERVAL_DEFAULT: Millis = Millis::from_secs(600);
@@ -47,17 +47,17 @@ pub enum ArchiveLocation {
 
 impl ArchiveSettings {
     /// Validates the settings. Errors do not quote the URLs, which could contain credentials.
-    pub(crate) fn resolve(self, data_dir: &Path) -> Result<ArchiveConfig, ConfigError> {
+    pub(crate) fn resolve(self, data_dir: &Path) -> Result<ArchiveConfig, String> {
         let Self { url, endpoint, region, ca_file, interval } = self;
         let interval = interval.as_deref().map(str::parse::<Millis>).transpose();
-        let interval = interval.map_err(|error| invalid(&format!("`archive.interval`: {error}")))?;
+        let interval = interval.map_err(|error| format!("`archive.interval`: {error}"))?;
         let interval = interval.unwrap_or(INTERVAL_DEFAULT);
         if interval < Millis::from_secs(1) {
-            return Err(invalid("`archive.interval` must be at least 1s"));
+            return Err("`archive.interval` must be at least 1s".to_owned());
         }
         let s3_url = Some(url.as_str()).filter(|url| url.starts_with("s3://"));
         let bucket = S3Location::resolve(s3_url, endpoint, region, ca_file);
-        let location = match bucket.map_err(|reason| invalid(&format!("`archive`: {reason}")))? {
+        let location = match bucket.map_err(|reason| format!("`archive`: {reason}"))? {
             Some(bucket) => ArchiveLocation::S3(bucket),
             None => ArchiveLocation::Directory(parse_directory(&url, data_dir)?),
         };
@@ -65,22 +65,18 @@ impl ArchiveSettings {
     }
 }
 
-fn invalid(message: &str) -> ConfigError {
-    ConfigError::Audit(message.to_owned())
-}
-
 /// Rejects a directory inside the data directory, where the archive would be lost together with the logs.
-fn parse_directory(url: &str, data_dir: &Path) -> Result<PathBuf, ConfigError> {
+fn parse_directory(url: &str, data_dir: &Path) -> Result<PathBuf, String> {
     let dir = PathBuf::from(url.strip_prefix("file://").unwrap_or(url));
     if !dir.is_absolute() {
-        return Err(invalid("`archive.url` must be file:///path, an absolute path, or s3://bucket/prefix"));
+        return Err("`archive.url` must be file:///path, an absolute path, or s3://bucket/prefix".to_owned());
     }
     // Check on another thread: an unresponsive network mount must not block startup.
     let (path, data_dir) = (dir.clone(), data_dir.to_owned());
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || sender.send(resolve_path(&path).starts_with(resolve_path(&data_dir))));
     if receiver.recv_timeout(PATH_CHECK_TIMEOUT) == Ok(true) {
-        return Err(invalid("`archive.url` is inside the data directory: use a directory that all voters share"));
+        return Err("`archive.url` is inside the data directory: use a directory that all voters share".to_owned());
     }
     Ok(dir)
 }
@@ -91,7 +87,7 @@ mod tests {
 
     fn resolve(text: &str) -> Result<ArchiveConfig, String> {
         let settings: ArchiveSettings = toml::from_str(text).map_err(|error| error.to_string())?;
-        settings.resolve(Path::new("/data")).map_err(|error| error.to_string())
+        settings.resolve(Path::new("/data"))
     }
 
     #[test]

@@ -9,7 +9,6 @@ use types::detection::Severity;
 use types::limits::{AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
 use url::Url;
 
-use crate::ConfigError;
 use crate::loopback::is_loopback;
 
 /// Default for `max_size`.
@@ -150,13 +149,13 @@ pub struct SinkTls {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-pub(super) fn resolve(settings: Vec<SinkSettings>) -> Result<Vec<SinkConfig>, ConfigError> {
+pub(super) fn resolve(settings: Vec<SinkSettings>) -> Result<Vec<SinkConfig>, String> {
     if settings.len() > AUDIT_SINKS_MAX {
-        return Err(ConfigError::Audit(format!("at most {AUDIT_SINKS_MAX} sinks are allowed")));
+        return Err(format!("at most {AUDIT_SINKS_MAX} sinks are allowed"));
     }
     let mut sinks = Vec::new();
     for (position, sink) in settings.iter().enumerate() {
-        let error = |reason: &str| ConfigError::Audit(format!("sink `{}`: {reason}", sink.name));
+        let error = |reason: &str| format!("sink `{}`: {reason}", sink.name);
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=AUDIT_SINK_NAME_BYTES_MAX).contains(&sink.name.len()) || !sink.name.bytes().all(is_allowed) {
             return Err(error(&format!(
@@ -306,7 +305,7 @@ mod tests {
 
     fn check(sinks: &str) -> Result<Vec<SinkConfig>, String> {
         let settings: AuditSettings = toml::from_str(&format!("sinks = [{sinks}]")).unwrap();
-        resolve(settings.sinks).map_err(|error| error.to_string())
+        resolve(settings.sinks)
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use crate::loopback::is_loopback;
 use crate::s3::parse_endpoint;
 
-/// AWS KMS settings from one source. Credentials come from the environment, never from this file.
+/// AWS KMS settings. Credentials come from the environment, never from this file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AwsKmsSettings {
@@ -35,24 +35,6 @@ pub struct AwsKmsConfig {
 }
 
 impl AwsKmsSettings {
-    /// Reads the `CHANCERY_SEAL_AWSKMS_*` variables.
-    pub(super) fn from_variables(lookup: &impl Fn(&str) -> Option<String>) -> Self {
-        Self {
-            key_id: lookup("CHANCERY_SEAL_AWSKMS_KEY_ID"),
-            region: lookup("CHANCERY_SEAL_AWSKMS_REGION"),
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            key_id: overrides.key_id.or(self.key_id),
-            region: overrides.region.or(self.region),
-            endpoint: overrides.endpoint.or(self.endpoint),
-            ca_file: overrides.ca_file.or(self.ca_file),
-        }
-    }
-
     /// Validates the settings. Returns `None` if none of them is set.
     pub(crate) fn resolve(self, default_region: Option<String>) -> Result<Option<AwsKmsConfig>, String> {
         if self == Self::default() {

@@ -2,8 +2,6 @@
 
 use serde::Deserialize;
 
-use crate::ConfigError;
-
 /// The lowest value of either setting. A smaller cap could not protect any connection from eviction.
 const CONNECTIONS_MIN: usize = 8;
 
@@ -18,22 +16,10 @@ pub struct ConnectionSettings {
 }
 
 impl ConnectionSettings {
-    pub(super) fn from_variables(lookup: &dyn Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
-        let number = |name: &'static str| {
-            let parsed = lookup(name).map(|text| text.parse::<usize>()).transpose();
-            parsed.map_err(|_| ConfigError::Variable { name, reason: "expected a whole number".to_owned() })
-        };
-        Ok(Self { max: number("CHANCERY_CONNECTIONS_MAX")?, per_address: number("CHANCERY_CONNECTIONS_PER_ADDRESS")? })
-    }
-
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self { max: overrides.max.or(self.max), per_address: overrides.per_address.or(self.per_address) }
-    }
-
-    pub(crate) fn resolve(self) -> Result<Self, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<Self, String> {
         for (name, value) in [("max", self.max), ("per_address", self.per_address)] {
             if value.is_some_and(|value| value < CONNECTIONS_MIN) {
-                return Err(ConfigError::Connections(format!("`{name}` must be at least {CONNECTIONS_MIN}")));
+                return Err(format!("`{name}` must be at least {CONNECTIONS_MIN}"));
             }
         }
         Ok(self)
@@ -49,7 +35,9 @@ mod tests {
         let file = ConnectionSettings { max: Some(100), per_address: Some(50) };
         let resolve = |value: &str| {
             let lookup = |name: &str| (name == "CHANCERY_CONNECTIONS_MAX").then(|| value.to_owned());
-            file.overridden_by(ConnectionSettings::from_variables(&lookup)?).resolve()
+            let mut settings = crate::Settings { connections: file, ..Default::default() };
+            settings.apply_variables(&lookup).map_err(|error| error.to_string())?;
+            settings.connections.resolve()
         };
         assert_eq!(resolve("40000").expect("valid"), ConnectionSettings { max: Some(40_000), ..file });
         assert!(resolve("0").is_err() && resolve("many").is_err());

@@ -7,7 +7,7 @@ use url::Url;
 
 use crate::loopback::is_loopback;
 
-/// Console settings from one source.
+/// Console settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsoleSettings {
@@ -31,14 +31,6 @@ pub struct ConsoleConfig {
 }
 
 impl ConsoleSettings {
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            enabled: overrides.enabled.or(self.enabled),
-            url: overrides.url.or(self.url),
-            listen: overrides.listen.or(self.listen),
-        }
-    }
-
     pub(crate) fn resolve(self) -> Result<ConsoleConfig, String> {
         let Self { enabled, url, listen } = self;
         let enabled = enabled.unwrap_or(true);

@@ -29,23 +29,13 @@ pub struct JournalSettings {
 }
 
 impl JournalSettings {
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            file: overrides.file.or(self.file),
-            url: overrides.url.or(self.url),
-            endpoint: overrides.endpoint.or(self.endpoint),
-            region: overrides.region.or(self.region),
-            ca_file: overrides.ca_file.or(self.ca_file),
-        }
-    }
-
     /// Returns the bucket, if the journal is stored in one.
-    pub(super) fn resolve_bucket(&self) -> Result<Option<S3Location>, ConfigError> {
+    pub(super) fn resolve_bucket(&self) -> Result<Option<S3Location>, String> {
         let Self { file, url, endpoint, region, ca_file } = self.clone();
         if file.is_some() && url.is_some() {
-            return Err(ConfigError::JournalBucket("`file` and `url` are both set: remove one".to_owned()));
+            return Err("`file` and `url` are both set: remove one".to_owned());
         }
-        S3Location::resolve(url.as_deref(), endpoint, region, ca_file).map_err(ConfigError::JournalBucket)
+        S3Location::resolve(url.as_deref(), endpoint, region, ca_file)
     }
 
     /// Rejects a path inside the data directory, where the journal would be lost or rolled back together with the data.

@@ -7,7 +7,7 @@ use serde::Deserialize;
 /// Where Kubernetes mounts a pod's service account.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Kubernetes settings from one source. The defaults are those of a node that runs in a pod.
+/// Kubernetes settings. The defaults are those of a node that runs in a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct KubernetesSettings {
@@ -31,14 +31,6 @@ pub struct KubernetesConfig {
 }
 
 impl KubernetesSettings {
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            api_server: overrides.api_server.or(self.api_server),
-            ca_file: overrides.ca_file.or(self.ca_file),
-            token_file: overrides.token_file.or(self.token_file),
-        }
-    }
-
     pub(crate) fn resolve(self) -> Result<KubernetesConfig, String> {
         if let Some(url) = self.api_server.as_ref().filter(|url| !url.starts_with("https://")) {
             return Err(format!("`api_server`: `{url}` must look like https://kubernetes.example.org:6443"));

@@ -1,8 +1,8 @@
 //! Node configuration from a TOML file, `CHANCERY_*` environment variables and flags, in increasing order of
 //! precedence.
 //!
-//! Each source produces a [`Settings`] with optional fields. [`Config`] is the merged result with defaults applied. An
-//! unknown key is an error that reports the line and the expected keys.
+//! The file is parsed into [`Settings`], whose optional fields the variables and then the flags override. [`Config`] is
+//! the result with defaults applied. An unknown key is an error that reports the line and the expected keys.
 
 mod acme;
 mod audit;
@@ -25,6 +25,7 @@ mod s3;
 mod signals;
 mod tls;
 mod traces;
+mod variables;
 mod web;
 
 use std::net::SocketAddr;
@@ -66,7 +67,7 @@ const BACKUP_KEEP_DEFAULT: usize = 7;
 /// Minimum interval between scheduled backups.
 const BACKUP_INTERVAL_MIN: Millis = Millis::from_secs(60);
 
-/// Settings from one source: a file, the environment or flags. Unset fields fall back to another source or the default.
+/// The settings as the operator gave them. Unset fields fall back to the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
@@ -341,45 +342,14 @@ pub enum ConfigError {
         /// What is wrong with the file, including its path.
         reason: String,
     },
-    /// A connection limit is too low.
-    #[error("invalid `[connections]` settings: {0}")]
-    Connections(String),
-    /// A timeout is invalid.
-    #[error("invalid `[raft]` settings: {0}")]
-    Raft(String),
-    /// The PKCS#11 settings are incomplete or inconsistent.
-    #[error("invalid `[seal.pkcs11]` settings: {0}")]
-    Hsm(String),
-    /// The AWS KMS settings are incomplete or invalid.
-    #[error("invalid `[seal.awskms]` settings: {0}")]
-    AwsKms(String),
-    /// The audit settings are invalid.
-    #[error("invalid `[audit]` settings: {0}")]
-    Audit(String),
-    /// A rate limit is unknown or has an invalid value.
-    #[error("invalid `[limits]` settings: {0}")]
-    Limits(String),
-    /// A stream of security events is misconfigured.
-    #[error("invalid `[[signals.poll]]` settings: {0}")]
-    Signals(String),
-    /// The compliance settings are invalid.
-    #[error("invalid `[compliance]` settings: {0}")]
-    Compliance(String),
-    /// The tracing settings are invalid.
-    #[error("invalid `[tracing]` settings: {0}")]
-    Tracing(&'static str),
-    /// The ACME settings are invalid.
-    #[error("invalid `[acme]` settings: {0}")]
-    Acme(String),
-    /// The Kubernetes settings are invalid.
-    #[error("invalid `[kubernetes]` settings: {0}")]
-    Kubernetes(String),
-    /// The backup settings are invalid.
-    #[error("invalid `[backup]` settings: {0}")]
-    Backup(String),
-    /// The S3 settings of the revocation journal are invalid.
-    #[error("invalid `[journal]` settings: {0}")]
-    JournalBucket(String),
+    /// A section's settings are invalid, incomplete or inconsistent.
+    #[error("invalid `{section}` settings: {reason}")]
+    Section {
+        /// The section's header, such as `[raft]`.
+        section: &'static str,
+        /// The key at fault, and what was expected.
+        reason: String,
+    },
     /// The path of the revocation journal is unsuitable.
     #[error("the revocation journal `{}` {reason}", path.display())]
     Journal {
@@ -391,15 +361,19 @@ pub enum ConfigError {
     /// Only one of the API's certificate and key is set.
     #[error("set both `tls.certificate` and `tls.key` (--tls-certificate, --tls-key), or neither")]
     IncompleteTls,
-    /// The web port settings are invalid.
-    #[error("invalid `[web]` settings: {0}")]
-    Web(String),
-    /// The console settings are invalid.
-    #[error("invalid `[console]` settings: {0}")]
-    Console(String),
     /// No data directory is configured.
     #[error("no data directory: set `data_dir` in the configuration, CHANCERY_DATA_DIR, or --data-dir")]
     NoDataDir,
+}
+
+/// Returns a function that attributes an error to `section`.
+fn in_section<E: Into<String>>(section: &'static str) -> impl Fn(E) -> ConfigError {
+    move |reason| ConfigError::Section { section, reason: reason.into() }
+}
+
+/// Replaces a setting with the value of its flag, if the flag was given.
+pub fn apply_flag<T>(setting: &mut Option<T>, flag: Option<T>) {
+    *setting = flag.or(setting.take());
 }
 
 impl Settings {
@@ -416,208 +390,34 @@ impl Settings {
     fn from_toml(text: &str) -> Result<Self, String> {
         toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
     }
-
-    /// Reads the `CHANCERY_*` variables through `lookup`.
-    ///
-    /// # Errors
-    /// Fails if a variable has an invalid value.
-    pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
-        fn parse_variable<T: serde::de::DeserializeOwned>(
-            name: &'static str,
-            value: Option<String>,
-        ) -> Result<Option<T>, ConfigError> {
-            value
-                .map(|text| {
-                    toml::Value::String(text)
-                        .try_into()
-                        .map_err(|e: toml::de::Error| ConfigError::Variable { name, reason: e.message().to_owned() })
-                })
-                .transpose()
-        }
-        Ok(Self {
-            data_dir: lookup("CHANCERY_DATA_DIR").map(PathBuf::from),
-            api: Listener {
-                listen: parse_variable("CHANCERY_API_LISTEN", lookup("CHANCERY_API_LISTEN"))?,
-                advertise: lookup("CHANCERY_API_ADVERTISE"),
-            },
-            connections: ConnectionSettings::from_variables(&lookup)?,
-            tls: TlsSettings::from_variables(&lookup),
-            peer: Listener {
-                listen: parse_variable("CHANCERY_PEER_LISTEN", lookup("CHANCERY_PEER_LISTEN"))?,
-                advertise: lookup("CHANCERY_PEER_ADVERTISE"),
-            },
-            raft: RaftSettings::default(),
-            health: Listener {
-                listen: parse_variable("CHANCERY_HEALTH_LISTEN", lookup("CHANCERY_HEALTH_LISTEN"))?,
-                advertise: None,
-            },
-            web: WebSettings {
-                listen: parse_variable("CHANCERY_WEB_LISTEN", lookup("CHANCERY_WEB_LISTEN"))?,
-                ..WebSettings::from_variables(&lookup)
-            },
-            pki: PkiSettings { listen: parse_variable("CHANCERY_PKI_LISTEN", lookup("CHANCERY_PKI_LISTEN"))? },
-            vault: CompatSettings { listen: parse_variable("CHANCERY_VAULT_LISTEN", lookup("CHANCERY_VAULT_LISTEN"))? },
-            aws: CompatSettings { listen: parse_variable("CHANCERY_AWS_LISTEN", lookup("CHANCERY_AWS_LISTEN"))? },
-            console: ConsoleSettings {
-                enabled: lookup("CHANCERY_CONSOLE_ENABLED").map(|text| parse_console_enabled(&text)).transpose()?,
-                url: lookup("CHANCERY_CONSOLE_URL"),
-                listen: parse_variable("CHANCERY_CONSOLE_LISTEN", lookup("CHANCERY_CONSOLE_LISTEN"))?,
-            },
-            seal: SealSettings {
-                kind: parse_variable("CHANCERY_SEAL_TYPE", lookup("CHANCERY_SEAL_TYPE"))?,
-                passphrase_file: lookup("CHANCERY_SEAL_PASSPHRASE_FILE").map(PathBuf::from),
-                awskms: AwsKmsSettings::from_variables(&lookup),
-                pkcs11: Pkcs11Settings::from_variables(&lookup)
-                    .map_err(|reason| ConfigError::Variable { name: pkcs11::SLOT_VARIABLE, reason })?,
-            },
-            audit: AuditSettings {
-                reserve_bytes: lookup("CHANCERY_AUDIT_RESERVE_BYTES")
-                    .map(|text| parse_reserve_bytes(&text))
-                    .transpose()?,
-                ..AuditSettings::default()
-            },
-            backup: BackupSettings {
-                recipients: lookup("CHANCERY_BACKUP_RECIPIENTS")
-                    .map(|text| text.split(',').map(|one| one.trim().to_owned()).collect()),
-                dir: lookup("CHANCERY_BACKUP_DIR").map(PathBuf::from),
-                url: lookup("CHANCERY_BACKUP_URL"),
-                every: lookup("CHANCERY_BACKUP_EVERY"),
-                keep: lookup("CHANCERY_BACKUP_KEEP").map(|text| parse_backup_keep(&text)).transpose()?,
-                ..BackupSettings::default()
-            },
-            journal: JournalSettings {
-                file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from),
-                url: lookup("CHANCERY_JOURNAL_URL"),
-                ..JournalSettings::default()
-            },
-            signals: SignalSettings::default(),
-            compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
-            acme: AcmeSettings::default(),
-            kubernetes: KubernetesSettings::default(),
-            limits: LimitSettings::default(),
-            tracing: TracingSettings::default(),
-            log: LogSettings {
-                level: lookup("CHANCERY_LOG_LEVEL"),
-                format: parse_variable("CHANCERY_LOG_FORMAT", lookup("CHANCERY_LOG_FORMAT"))?,
-            },
-        })
-    }
-
-    /// Merges two sources. Fields that are set in `overrides` take precedence.
-    #[must_use]
-    pub fn overridden_by(self, overrides: Self) -> Self {
-        let Self {
-            data_dir,
-            api,
-            connections,
-            tls,
-            peer,
-            raft,
-            health,
-            web,
-            console,
-            pki,
-            vault,
-            aws,
-            seal,
-            audit,
-            backup,
-            journal,
-            signals,
-            compliance,
-            acme,
-            kubernetes,
-            limits,
-            tracing,
-            log,
-        } = self;
-        Self {
-            data_dir: overrides.data_dir.or(data_dir),
-            api: api.overridden_by(overrides.api),
-            connections: connections.overridden_by(overrides.connections),
-            tls: tls.overridden_by(overrides.tls),
-            peer: peer.overridden_by(overrides.peer),
-            raft: raft.overridden_by(overrides.raft),
-            health: health.overridden_by(overrides.health),
-            web: web.overridden_by(overrides.web),
-            console: console.overridden_by(overrides.console),
-            pki: PkiSettings { listen: overrides.pki.listen.or(pki.listen) },
-            vault: CompatSettings { listen: overrides.vault.listen.or(vault.listen) },
-            aws: CompatSettings { listen: overrides.aws.listen.or(aws.listen) },
-            seal: SealSettings {
-                kind: overrides.seal.kind.or(seal.kind),
-                passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
-                pkcs11: seal.pkcs11.overridden_by(overrides.seal.pkcs11),
-                awskms: seal.awskms.overridden_by(overrides.seal.awskms),
-            },
-            audit: audit.overridden_by(overrides.audit),
-            backup: BackupSettings {
-                recipients: overrides.backup.recipients.or(backup.recipients),
-                dir: overrides.backup.dir.or(backup.dir),
-                url: overrides.backup.url.or(backup.url),
-                endpoint: overrides.backup.endpoint.or(backup.endpoint),
-                region: overrides.backup.region.or(backup.region),
-                ca_file: overrides.backup.ca_file.or(backup.ca_file),
-                every: overrides.backup.every.or(backup.every),
-                keep: overrides.backup.keep.or(backup.keep),
-            },
-            journal: journal.overridden_by(overrides.journal),
-            signals: signals.overridden_by(overrides.signals),
-            compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
-            acme: acme.overridden_by(overrides.acme),
-            kubernetes: kubernetes.overridden_by(overrides.kubernetes),
-            limits: limits.overridden_by(overrides.limits),
-            tracing: tracing.overridden_by(overrides.tracing),
-            log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
-        }
-    }
-}
-
-fn parse_reserve_bytes(text: &str) -> Result<u64, ConfigError> {
-    let reason = |_| "expected a whole number of bytes".to_owned();
-    text.parse()
-        .map_err(reason)
-        .map_err(|reason| ConfigError::Variable { name: "CHANCERY_AUDIT_RESERVE_BYTES", reason })
-}
-
-fn parse_backup_keep(text: &str) -> Result<usize, ConfigError> {
-    let invalid = |_| "expected a whole number".to_owned();
-    text.parse().map_err(invalid).map_err(|reason| ConfigError::Variable { name: "CHANCERY_BACKUP_KEEP", reason })
-}
-
-fn parse_console_enabled(text: &str) -> Result<bool, ConfigError> {
-    let invalid = |_| "expected `true` or `false`".to_owned();
-    text.parse().map_err(invalid).map_err(|reason| ConfigError::Variable { name: "CHANCERY_CONSOLE_ENABLED", reason })
 }
 
 impl BackupSettings {
-    fn resolve(self) -> Result<BackupConfig, ConfigError> {
+    fn resolve(self) -> Result<BackupConfig, String> {
         let parse =
             |text: &String| Recipient::parse(text).map_err(|reason| format!("`recipients`: `{text}` is {reason}"));
         let recipients = self.recipients.unwrap_or_default();
         if recipients.len() > RECIPIENTS_MAX {
-            return Err(ConfigError::Backup(format!("`recipients` may have at most {RECIPIENTS_MAX} entries")));
+            return Err(format!("`recipients` may have at most {RECIPIENTS_MAX} entries"));
         }
-        let recipients: Result<Vec<_>, _> = recipients.iter().map(parse).collect();
-        let recipients = recipients.map_err(ConfigError::Backup)?;
-        let every = self.every.as_deref().map(parse_interval).transpose().map_err(ConfigError::Backup)?;
-        let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file);
-        let bucket = bucket.map_err(ConfigError::Backup)?;
+        let recipients = recipients.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        let every = self.every.as_deref().map(parse_interval).transpose()?;
+        let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file)?;
         if bucket.is_some() && self.dir.is_some() {
-            return Err(ConfigError::Backup("`dir` and `url` are both set: remove one".to_owned()));
+            return Err("`dir` and `url` are both set: remove one".to_owned());
         }
         if every.is_some() && (recipients.is_empty() || (self.dir.is_none() && bucket.is_none())) {
             let text =
                 "`every` requires `recipients`, and `dir` or `url`: generate a recipient with `chancery backup keygen`";
-            return Err(ConfigError::Backup(text.to_owned()));
+            return Err(text.to_owned());
         }
         if every.is_none() && (self.dir.is_some() || bucket.is_some() || self.keep.is_some()) {
             let text = "`dir`, `url` and `keep` apply only to scheduled backups: set `every`, or remove them";
-            return Err(ConfigError::Backup(text.to_owned()));
+            return Err(text.to_owned());
         }
         let keep = self.keep.unwrap_or(BACKUP_KEEP_DEFAULT);
         if keep == 0 {
-            return Err(ConfigError::Backup("`keep` must be at least 1".to_owned()));
+            return Err("`keep` must be at least 1".to_owned());
         }
         Ok(BackupConfig { recipients, dir: self.dir, bucket, interval: every, keep })
     }
@@ -643,10 +443,6 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl Listener {
-    fn overridden_by(self, overrides: Self) -> Self {
-        Self { listen: overrides.listen.or(self.listen), advertise: overrides.advertise.or(self.advertise) }
-    }
-
     fn check_advertise(&self, port: &'static str) -> Result<(), ConfigError> {
         match &self.advertise {
             Some(text) if !is_host_and_port(text) => Err(ConfigError::Advertise { port, text: text.clone() }),
@@ -664,10 +460,11 @@ impl Config {
     ///
     /// # Errors
     /// Fails if a source is invalid or no data directory is set.
-    pub fn load(file: Option<&Path>, flags: Settings) -> Result<Self, ConfigError> {
-        let from_file = file.map(Settings::from_file).transpose()?.unwrap_or_default();
-        let from_variables = Settings::from_variables(|name| std::env::var(name).ok())?;
-        Self::resolve(from_file.overridden_by(from_variables).overridden_by(flags))
+    pub fn load(file: Option<&Path>, apply_flags: impl FnOnce(&mut Settings)) -> Result<Self, ConfigError> {
+        let mut settings = file.map(Settings::from_file).transpose()?.unwrap_or_default();
+        settings.apply_variables(&|name| std::env::var(name).ok())?;
+        apply_flags(&mut settings);
+        Self::resolve(settings)
     }
 
     /// Validates the settings and applies the defaults.
@@ -675,31 +472,7 @@ impl Config {
     /// # Errors
     /// Fails if the settings are inconsistent or no data directory is set.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
-        let Settings {
-            data_dir,
-            api,
-            connections,
-            tls,
-            peer,
-            raft,
-            health,
-            web,
-            console,
-            pki,
-            vault,
-            aws,
-            seal,
-            audit,
-            backup,
-            journal,
-            signals,
-            compliance,
-            acme,
-            kubernetes,
-            limits,
-            tracing,
-            log,
-        } = settings;
+        let Settings { data_dir, api, peer, health, seal, .. } = settings;
         let kind = match (seal.kind, &seal.passphrase_file) {
             (None | Some(SealKind::Passphrase), Some(_)) => Some(SealKind::Passphrase),
             (Some(other), Some(_)) => return Err(ConfigError::PassphraseWithoutSeal(other)),
@@ -710,44 +483,44 @@ impl Config {
         if health.advertise.is_some() {
             return Err(ConfigError::HealthAdvertise);
         }
-        let hsm = seal.pkcs11.resolve().map_err(ConfigError::Hsm)?;
+        let hsm = seal.pkcs11.resolve().map_err(in_section("[seal.pkcs11]"))?;
         if kind == Some(SealKind::Pkcs11) && hsm.is_none() {
-            return Err(ConfigError::Hsm("the seal type is `pkcs11`, but no HSM is configured".to_owned()));
+            return Err(in_section("[seal.pkcs11]")("the seal type is `pkcs11`, but no HSM is configured"));
         }
-        let aws_kms = seal.awskms.resolve(std::env::var("AWS_REGION").ok()).map_err(ConfigError::AwsKms)?;
+        let aws_kms = seal.awskms.resolve(std::env::var("AWS_REGION").ok()).map_err(in_section("[seal.awskms]"))?;
         if kind == Some(SealKind::AwsKms) && aws_kms.is_none() {
-            return Err(ConfigError::AwsKms("the seal type is `awskms`, but `key_id` is not set".to_owned()));
+            return Err(in_section("[seal.awskms]")("the seal type is `awskms`, but `key_id` is not set"));
         }
         let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
         Ok(Self {
-            journal_bucket: journal.resolve_bucket()?,
-            journal: journal.resolve(&data_dir)?,
-            audit: audit.resolve(&data_dir)?,
+            journal_bucket: settings.journal.resolve_bucket().map_err(in_section("[journal]"))?,
+            journal: settings.journal.resolve(&data_dir)?,
+            audit: settings.audit.resolve(&data_dir).map_err(in_section("[audit]"))?,
             data_dir,
             api: api.resolve(SocketAddr::from(([0, 0, 0, 0], 7443))),
-            connections: connections.resolve()?,
-            api_certificate: tls.resolve()?,
+            connections: settings.connections.resolve().map_err(in_section("[connections]"))?,
+            api_certificate: settings.tls.resolve()?,
             peer: peer.resolve(SocketAddr::from(([0, 0, 0, 0], 7444))),
-            raft: raft.resolve().map_err(ConfigError::Raft)?,
+            raft: settings.raft.resolve().map_err(in_section("[raft]"))?,
             health: health.resolve(SocketAddr::from(([127, 0, 0, 1], 7445))),
-            web: web.resolve().map_err(ConfigError::Web)?,
-            console: console.resolve().map_err(ConfigError::Console)?,
-            pki_listen: pki.listen,
-            vault_listen: vault.listen,
-            aws_listen: aws.listen,
+            web: settings.web.resolve().map_err(in_section("[web]"))?,
+            console: settings.console.resolve().map_err(in_section("[console]"))?,
+            pki_listen: settings.pki.listen,
+            vault_listen: settings.vault.listen,
+            aws_listen: settings.aws.listen,
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
             aws_kms,
-            backup: backup.resolve()?,
-            signal_polls: signals.resolve()?,
-            compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
-            acme: acme.resolve().map_err(ConfigError::Acme)?,
-            kubernetes: kubernetes.resolve().map_err(ConfigError::Kubernetes)?,
-            limits: limits.resolve()?,
-            tracing: tracing.resolve().map_err(ConfigError::Tracing)?,
-            log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
-            log_format: log.format.unwrap_or_default(),
+            backup: settings.backup.resolve().map_err(in_section("[backup]"))?,
+            signal_polls: settings.signals.resolve().map_err(in_section("[[signals.poll]]"))?,
+            compliance_interval: settings.compliance.resolve().map_err(in_section("[compliance]"))?,
+            acme: settings.acme.resolve().map_err(in_section("[acme]"))?,
+            kubernetes: settings.kubernetes.resolve().map_err(in_section("[kubernetes]"))?,
+            limits: settings.limits.resolve().map_err(in_section("[limits]"))?,
+            tracing: settings.tracing.resolve().map_err(in_section("[tracing]"))?,
+            log_level: settings.log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
+            log_format: settings.log.format.unwrap_or_default(),
             join_as_learner: false,
             waits_for_token: false,
             versions: state::SupportedVersions::CURRENT,
@@ -770,17 +543,17 @@ mod tests {
 
     #[test]
     fn flags_override_variables_which_override_file() {
-        let file =
-            Settings::from_toml("data_dir = \"/file\"\n[log]\nlevel = \"warn\"\n[seal]\ntype = \"passphrase\"\n");
-        let variables = Settings::from_variables(|name| match name {
+        let file = "data_dir = \"/file\"\n[log]\nlevel = \"warn\"\n[seal]\ntype = \"passphrase\"\n";
+        let mut settings = Settings::from_toml(file).expect("valid");
+        let lookup = |name: &str| match name {
             "CHANCERY_DATA_DIR" => Some("/variable".to_owned()),
             "CHANCERY_LOG_LEVEL" => Some("debug".to_owned()),
             _ => None,
-        });
-        let flags = Settings { data_dir: Some("/flag".into()), ..Settings::default() };
-        let config =
-            Config::resolve(file.expect("valid").overridden_by(variables.expect("valid")).overridden_by(flags))
-                .expect("resolves");
+        };
+        settings.apply_variables(&lookup).expect("valid");
+        apply_flag(&mut settings.data_dir, Some("/flag".into()));
+        apply_flag(&mut settings.log.level, None);
+        let config = Config::resolve(settings).expect("resolves");
         assert_eq!(config.data_dir, PathBuf::from("/flag"));
         assert_eq!(config.log_level, "debug");
         assert_eq!(config.seal, Some(SealKind::Passphrase));
@@ -814,7 +587,8 @@ mod tests {
 
     #[test]
     fn error_names_invalid_variable() {
-        let error = Settings::from_variables(|name| (name == "CHANCERY_API_LISTEN").then(|| "here".to_owned()));
+        let error =
+            Settings::default().apply_variables(&|name| (name == "CHANCERY_API_LISTEN").then(|| "here".to_owned()));
         let text = error.unwrap_err().to_string();
         assert!(text.contains("CHANCERY_API_LISTEN"), "{text}");
     }
@@ -903,7 +677,7 @@ mod tests {
             "recipients = [\"age1nobody\"]\n".to_owned(),
             "keep = 0\n".to_owned(),
         ] {
-            assert!(matches!(resolved(&invalid), Err(ConfigError::Backup(_))), "{invalid}");
+            assert!(matches!(resolved(&invalid), Err(ConfigError::Section { section: "[backup]", .. })), "{invalid}");
         }
     }
 
@@ -958,7 +732,7 @@ mod tests {
     fn pkcs11_seal_requires_hsm_settings() {
         let settings = |text: &str| Settings::from_toml(&format!("data_dir = \"/d\"\n{text}")).expect("valid");
         let bare = Config::resolve(settings("[seal]\ntype = \"pkcs11\"\n"));
-        assert!(matches!(bare, Err(ConfigError::Hsm(_))));
+        assert!(matches!(bare, Err(ConfigError::Section { section: "[seal.pkcs11]", .. })));
         let complete = "[seal.pkcs11]\nmodule = \"/lib/token.so\"\ntoken = \"kms\"\npin_file = \"/run/pin\"\n";
         let config = Config::resolve(settings(complete)).expect("resolves");
         assert!(config.seal.is_none() && config.hsm.is_some(), "an HSM may be configured without being the seal type");
@@ -981,7 +755,7 @@ mod tests {
             "issuer = \"https://\"\n",
             "certificate = \"/c.pem\"\n",
         ] {
-            assert!(matches!(resolved(invalid), Err(ConfigError::Web(_))), "{invalid}");
+            assert!(matches!(resolved(invalid), Err(ConfigError::Section { section: "[web]", .. })), "{invalid}");
         }
     }
 

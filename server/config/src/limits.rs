@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use types::{Limit, LimitValues, Refusal};
 
-use crate::ConfigError;
-
 /// Limits by name. They can be set only in the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
@@ -20,14 +18,9 @@ enum LimitValue {
 }
 
 impl LimitSettings {
-    pub(super) fn overridden_by(mut self, overrides: Self) -> Self {
-        self.0.extend(overrides.0);
-        self
-    }
-
-    pub(crate) fn resolve(self) -> Result<LimitValues, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<LimitValues, String> {
         let parse = |(name, value): (String, LimitValue)| -> Result<(Limit, u64), Refusal> {
-            let limit = Limit::parse(&name)?;
+            let limit = Limit::parse_name(&name)?;
             match value {
                 LimitValue::Number(number) => Ok((limit, number)),
                 LimitValue::Text(text) => {
@@ -36,7 +29,7 @@ impl LimitSettings {
             }
         };
         let values: Result<LimitValues, Refusal> = self.0.into_iter().map(parse).collect();
-        values.map_err(|refusal| ConfigError::Limits(refusal.message))
+        values.map_err(|refusal| refusal.message)
     }
 }
 
@@ -45,7 +38,7 @@ mod tests {
     use super::*;
     use crate::Settings;
 
-    fn resolve(text: &str) -> Result<LimitValues, ConfigError> {
+    fn resolve(text: &str) -> Result<LimitValues, String> {
         Settings::from_toml(text).expect("valid TOML").limits.resolve()
     }
 
@@ -57,7 +50,7 @@ mod tests {
 
     #[test]
     fn unknown_name_is_refused() {
-        let error = resolve("[limits]\ncalls = 1\n").expect_err("unknown name").to_string();
+        let error = resolve("[limits]\ncalls = 1\n").expect_err("unknown name");
         assert!(error.contains("`calls`") && error.contains("principal_calls_per_second"), "{error}");
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-/// PKCS#11 settings from one source. Unset fields fall back to another source.
+/// PKCS#11 settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Pkcs11Settings {
@@ -45,28 +45,6 @@ pub enum TokenSelector {
 const KEY_LABEL_DEFAULT: &str = "chancery-seal";
 
 impl Pkcs11Settings {
-    /// Reads the `CHANCERY_SEAL_PKCS11_*` variables.
-    pub(super) fn from_variables(lookup: &impl Fn(&str) -> Option<String>) -> Result<Self, String> {
-        let number = |text: String| text.parse().map_err(|_| "expected a whole number".to_owned());
-        Ok(Self {
-            module: lookup("CHANCERY_SEAL_PKCS11_MODULE").map(PathBuf::from),
-            token: lookup("CHANCERY_SEAL_PKCS11_TOKEN"),
-            slot: lookup(SLOT_VARIABLE).map(number).transpose()?,
-            key: lookup("CHANCERY_SEAL_PKCS11_KEY"),
-            pin_file: lookup("CHANCERY_SEAL_PKCS11_PIN_FILE").map(PathBuf::from),
-        })
-    }
-
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            module: overrides.module.or(self.module),
-            token: overrides.token.or(self.token),
-            slot: overrides.slot.or(self.slot),
-            key: overrides.key.or(self.key),
-            pin_file: overrides.pin_file.or(self.pin_file),
-        }
-    }
-
     /// Validates the settings. Returns `None` if none of them is set.
     pub(crate) fn resolve(self) -> Result<Option<Pkcs11Config>, String> {
         if self == Self::default() {
@@ -89,12 +67,11 @@ impl Pkcs11Settings {
     }
 }
 
-/// The only numeric PKCS#11 variable, and so the only one that can fail to parse.
-pub(super) const SLOT_VARIABLE: &str = "CHANCERY_SEAL_PKCS11_SLOT";
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const SLOT_VARIABLE: &str = "CHANCERY_SEAL_PKCS11_SLOT";
 
     fn complete_settings() -> Pkcs11Settings {
         Pkcs11Settings {
@@ -128,10 +105,11 @@ mod tests {
             "CHANCERY_SEAL_PKCS11_KEY" => Some("other".to_owned()),
             _ => None,
         };
-        let variables = Pkcs11Settings::from_variables(&lookup).expect("reads");
-        let merged = Pkcs11Settings { token: None, ..complete_settings() }.overridden_by(variables);
-        let config = merged.resolve().expect("resolves").expect("HSM is configured");
+        let mut settings = crate::Settings::default();
+        settings.seal.pkcs11 = Pkcs11Settings { token: None, ..complete_settings() };
+        settings.apply_variables(&lookup).expect("reads");
+        let config = settings.seal.pkcs11.clone().resolve().expect("resolves").expect("HSM is configured");
         assert_eq!((config.selector, config.key.as_str()), (TokenSelector::Slot(7), "other"));
-        assert!(Pkcs11Settings::from_variables(&|name| (name == SLOT_VARIABLE).then(|| "x".to_owned())).is_err());
+        assert!(settings.apply_variables(&|name| (name == SLOT_VARIABLE).then(|| "x".to_owned())).is_err());
     }
 }

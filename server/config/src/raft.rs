@@ -27,14 +27,6 @@ pub struct RaftConfig {
 }
 
 impl RaftSettings {
-    pub(crate) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            heartbeat_interval: overrides.heartbeat_interval.or(self.heartbeat_interval),
-            election_timeout: overrides.election_timeout.or(self.election_timeout),
-            disk_timeout: overrides.disk_timeout.or(self.disk_timeout),
-        }
-    }
-
     pub(crate) fn resolve(self) -> Result<RaftConfig, String> {
         let config = RaftConfig {
             heartbeat_interval: parse("heartbeat_interval", self.heartbeat_interval, [50, 150, 3_000])?,

@@ -7,7 +7,6 @@ use serde::Deserialize;
 use types::{IdentityProviderName, Millis};
 use url::Url;
 
-use crate::ConfigError;
 use crate::loopback::is_loopback;
 
 const INTERVAL_DEFAULT: Millis = Millis::from_secs(5);
@@ -80,16 +79,12 @@ pub enum PollCredentials {
 }
 
 impl SignalSettings {
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        if overrides.poll.is_empty() { self } else { overrides }
-    }
-
-    pub(crate) fn resolve(self) -> Result<Vec<PollConfig>, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<Vec<PollConfig>, String> {
         let mut streams: Vec<PollConfig> = Vec::new();
         for settings in self.poll {
-            let stream = settings.resolve().map_err(ConfigError::Signals)?;
+            let stream = settings.resolve()?;
             if streams.iter().any(|other| other.url == stream.url) {
-                return Err(ConfigError::Signals("two streams have the same `url`: remove one".to_owned()));
+                return Err("two streams have the same `url`: remove one".to_owned());
             }
             streams.push(stream);
         }

@@ -17,17 +17,6 @@ pub struct TlsSettings {
 }
 
 impl TlsSettings {
-    pub(super) fn from_variables(lookup: &impl Fn(&str) -> Option<String>) -> Self {
-        Self {
-            certificate: lookup("CHANCERY_TLS_CERTIFICATE").map(PathBuf::from),
-            key: lookup("CHANCERY_TLS_KEY").map(PathBuf::from),
-        }
-    }
-
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self { certificate: overrides.certificate.or(self.certificate), key: overrides.key.or(self.key) }
-    }
-
     /// Returns the paths of the certificate and the key, if they are set.
     pub(crate) fn resolve(self) -> Result<Option<(PathBuf, PathBuf)>, ConfigError> {
         match (self.certificate, self.key) {

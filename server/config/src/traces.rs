@@ -49,11 +49,6 @@ pub struct TracingConfig {
 pub struct SampleRatio(u64);
 
 impl TracingSettings {
-    /// Merges two sources. The table is replaced as a whole, so that one receiver never gets another's credentials.
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        if overrides == Self::default() { self } else { overrides }
-    }
-
     pub(crate) fn resolve(self) -> Result<Option<TracingConfig>, &'static str> {
         if self == Self::default() {
             return Ok(None);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-/// Web port settings from one source.
+/// Web port settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WebSettings {
@@ -36,27 +36,6 @@ pub struct WebConfig {
 }
 
 impl WebSettings {
-    /// Reads the `CHANCERY_WEB_*` variables, except for the listen address.
-    pub(super) fn from_variables(lookup: &impl Fn(&str) -> Option<String>) -> Self {
-        Self {
-            listen: None,
-            issuer: lookup("CHANCERY_WEB_ISSUER"),
-            certificate: lookup("CHANCERY_WEB_CERTIFICATE").map(PathBuf::from),
-            key: lookup("CHANCERY_WEB_KEY").map(PathBuf::from),
-            authorities: lookup("CHANCERY_WEB_AUTHORITIES").map(PathBuf::from),
-        }
-    }
-
-    pub(super) fn overridden_by(self, overrides: Self) -> Self {
-        Self {
-            listen: overrides.listen.or(self.listen),
-            issuer: overrides.issuer.or(self.issuer),
-            certificate: overrides.certificate.or(self.certificate),
-            key: overrides.key.or(self.key),
-            authorities: overrides.authorities.or(self.authorities),
-        }
-    }
-
     pub(crate) fn resolve(self) -> Result<WebConfig, String> {
         let Self { listen, issuer, certificate, key, authorities } = self;
         let certificate = match (certificate, key) {

@@ -35,8 +35,10 @@ pub(super) const PROGRESS: u8 = 2;
 ///
 /// - `plain(put, remove)`, which defines `put(key, row)` and `remove(&key)`. The second name is optional.
 /// - `single(put, remove)`, the same without the key, for a table of at most one row.
-/// - `custom(function)`, for a table that is written in `write.rs`, usually because it has an index. The snapshot
-///   reader passes each key and row to the function.
+/// - `indexed(put, remove, update)`, which also calls `indexes.update(&key, &row, is_present)` for each row that is
+///   added or removed. Replacing a row does both.
+/// - `custom(function)`, for any other table. Its writers are in `write.rs`. The snapshot reader passes each key and
+///   row to the function.
 macro_rules! tables {
     ($(
         $(#[$doc:meta])*
@@ -89,6 +91,7 @@ macro_rules! tables {
     };
     (@put plain($put:ident $(, $remove:ident)?)) => { State::$put };
     (@put single($put:ident $(, $remove:ident)?)) => { |state, (), row| state.$put(row) };
+    (@put indexed($put:ident, $remove:ident, $($update:ident).+)) => { State::$put };
     (@put custom($put:expr)) => { $put };
     (@writers $table:ident, $key:ty, $row:ty, plain($put:ident $(, $remove:ident)?)) => {
         pub(crate) fn $put(&mut self, key: $key, row: $row) {
@@ -111,6 +114,19 @@ macro_rules! tables {
             self.$table.remove(&());
         })?
     };
+    (@writers $table:ident, $key:ty, $row:ty, indexed($put:ident, $remove:ident, $($update:ident).+)) => {
+        pub(crate) fn $put(&mut self, key: $key, row: $row) {
+            self.$remove(&key);
+            self.indexes.$($update).+(&key, &row, true);
+            self.$table.put(key, row);
+        }
+
+        pub(crate) fn $remove(&mut self, key: &$key) {
+            if let Some(old) = self.$table.remove(key) {
+                self.indexes.$($update).+(key, &old, false);
+            }
+        }
+    };
     (@writers $table:ident, $key:ty, $row:ty, custom($put:expr)) => {};
 }
 
@@ -125,7 +141,7 @@ tables! {
     6 agent_table: HotTable<AgentName, Agent>, custom(State::put_agent);
     7 node_table: Table<NodeId, Node>, custom(State::put_node);
     8 report_table: Table<NodeId, Report>, plain(put_report);
-    9 token_table: HotTable<TokenId, Token>, custom(State::put_token);
+    9 token_table: HotTable<TokenId, Token>, indexed(put_token, remove_token, set_token);
     /// Public keys that were revoked or replaced, and can never authenticate again (invariant 9).
     10 revoked_spki_table: HotTable<SpkiHash, Principal>, plain(put_revoked_spki);
     11 key_table: HotTable<(NamespaceName, KeyName), kms::Key>,
@@ -139,7 +155,7 @@ tables! {
     15 idempotency_table: HotTable<(RequestId, Principal), IdempotencyRecord>, custom(State::put_idempotency_record);
     /// Each principal's horizon: its highest request ID that was evicted from the idempotency table. An ID at or below
     /// the horizon is refused, unless it still has an idempotency record.
-    16 horizon_table: HotTable<Principal, RequestId>, custom(State::put_horizon);
+    16 horizon_table: HotTable<Principal, RequestId>, indexed(put_horizon, remove_horizon, set_horizon);
     17 version_row: HotTable<(), Version>, single(put_version_number);
     18 settings_table: HotTable<(), Settings>, single(put_settings);
     19 quarantine_table: HotTable<NamespaceName, Quarantine>, plain(put_quarantine, remove_quarantine);
@@ -184,16 +200,19 @@ tables! {
     41 audit_sink_table: Table<String, AuditSink>, plain(put_audit_sink, remove_audit_sink);
     /// Keyed by the cluster or a namespace. A row is kept when its last policy is deleted, so its revision only grows.
     42 policy_set_table: Table<Scope, PolicySet>, plain(put_policy_set, remove_policy_set);
-    43 group_table: Table<GroupName, Group>, custom(State::put_group);
+    43 group_table: Table<GroupName, Group>, indexed(put_group, remove_group, set_group);
     44 identity_provider_table: Table<IdentityProviderName, IdentityProvider>,
         plain(put_identity_provider, remove_identity_provider);
     /// Logins, and the tokens that principals and identity providers use as bearer credentials.
-    45 access_token_table: HotTable<TokenId, AccessToken>, custom(State::put_access_token);
+    45 access_token_table: HotTable<TokenId, AccessToken>,
+        indexed(put_access_token, remove_access_token, access_tokens.set);
     /// Keyed by identity provider and SCIM ID.
-    46 scim_user_table: Table<(IdentityProviderName, String), ScimUser>, custom(State::put_scim_user);
+    46 scim_user_table: Table<(IdentityProviderName, String), ScimUser>,
+        indexed(put_scim_user, remove_scim_user, scim.set_user);
     /// Keyed by identity provider and SCIM ID.
-    47 scim_group_table: Table<(IdentityProviderName, String), ScimGroup>, custom(State::put_scim_group);
-    48 signals_table: HotTable<Principal, Signals>, custom(State::put_signals);
+    47 scim_group_table: Table<(IdentityProviderName, String), ScimGroup>,
+        indexed(put_scim_group, remove_scim_group, scim.set_group);
+    48 signals_table: HotTable<Principal, Signals>, indexed(put_signals, remove_signals, scim.set_signals);
     49 posture_table: HotTable<AgentName, PostureReport>, plain(put_posture, remove_posture);
     50 rule_table: Table<RuleName, Authored<String>>, plain(put_rule, remove_rule);
     51 indicator_list_table: Table<IndicatorListName, Authored<Vec<String>>>,
@@ -201,10 +220,10 @@ tables! {
     52 canary_table: HotTable<(NamespaceName, KeyName), Authored<()>>, plain(put_canary, remove_canary);
     53 window_table: Table<WindowName, Authored<Window>>, plain(put_window, remove_window);
     54 security_settings_table: HotTable<(), Authored<SecuritySettings>>, single(put_security_settings);
-    55 finding_table: Table<FindingId, Finding>, custom(State::put_finding);
-    56 response_table: Table<FindingId, Response>, custom(State::put_response);
+    55 finding_table: Table<FindingId, Finding>, indexed(put_finding, remove_finding, findings.set);
+    56 response_table: Table<FindingId, Response>, indexed(put_response, remove_response, set_response);
     /// Data subjects, keyed by the ID of their namespace.
-    57 subject_table: HotTable<(KeyId, SubjectHash), Subject>, custom(State::put_subject);
+    57 subject_table: HotTable<(KeyId, SubjectHash), Subject>, indexed(put_subject, remove_subject, subjects.set);
     58 hold_table: Table<(NamespaceName, HoldName), Hold>, plain(put_hold, remove_hold);
     59 exception_table: Table<ExceptionName, Authored<ComplianceException>>, plain(put_exception, remove_exception);
     /// Empty until the first assessment.
@@ -213,17 +232,18 @@ tables! {
         plain(put_certificate_issuer, remove_certificate_issuer);
     62 certificate_profile_table: Table<(NamespaceName, CertificateProfileName), CertificateProfile>,
         plain(put_certificate_profile, remove_certificate_profile);
-    63 certificate_table: HotTable<Serial, Certificate>, custom(State::put_certificate);
+    63 certificate_table: HotTable<Serial, Certificate>, indexed(put_certificate, remove_certificate, certificates.set);
     64 acme_key_table: Table<(NamespaceName, AcmeKeyId), AcmeKey>, plain(put_acme_key, remove_acme_key);
     65 acme_account_table: Table<(NamespaceName, AcmeAccountId), AcmeAccount>,
         plain(put_acme_account, remove_acme_account);
-    66 acme_order_table: Table<(NamespaceName, AcmeOrderId), AcmeOrder>, custom(State::put_acme_order);
+    66 acme_order_table: Table<(NamespaceName, AcmeOrderId), AcmeOrder>,
+        indexed(put_acme_order, remove_acme_order, acme.set);
     /// Empty until the first compromise recovery.
     67 compromise_row: HotTable<(), CompromiseRecovery>, single(put_compromise);
     68 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
     /// Keyed by path.
     69 mount_table: HotTable<String, Mount>, plain(put_mount, remove_mount);
-    70 login_role_table: Table<LoginRoleName, LoginRole>, custom(State::put_login_role);
+    70 login_role_table: Table<LoginRoleName, LoginRole>, indexed(put_login_role, remove_login_role, set_login_role);
     /// Keyed by the ID of the issuer key.
     71 imported_crl_table: Table<SpkiHash, crate::model::ImportedCrl>, plain(put_imported_crl, remove_imported_crl);
     72 external_authorities_row: Table<(), ExternalAuthorities>,
@@ -231,7 +251,8 @@ tables! {
     /// The AWS credentials that were created before this entry are revoked.
     73 aws_revocation_table: Table<Principal, Revision>, plain(put_aws_revocation, remove_aws_revocation);
     /// The latest period of each caller that has used a plaintext budget.
-    74 budget_period_table: Table<BudgetAccount, BudgetPeriod>, custom(State::put_budget_period);
+    74 budget_period_table: Table<BudgetAccount, BudgetPeriod>,
+        indexed(put_budget_period, remove_budget_period, budgets.set_period);
 }
 
 const _: () = {

@@ -3,20 +3,17 @@
 
 use std::sync::Arc;
 
-use ca::Serial;
 use kms::key::ChangeStamp;
 use types::{
-    AcmeOrderId, AgentName, AliasName, Binding, EntryName, GroupName, IdentityProviderName, KeyId, KeyName,
-    LoginRoleName, NamespaceName, NodeId, OperatorName, Principal, RequestId, Revision, SpkiHash, SubjectHash, TokenId,
+    AgentName, AliasName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal, RequestId,
+    Revision, SpkiHash,
 };
 
 use super::State;
-use super::indexes::edit::{decrement, increment, set_item};
+use super::indexes::edit::{decrement, increment};
 use super::indexes::memory::key_bytes;
 use crate::model::{
-    AccessToken, AcmeOrder, Agent, Alias, BudgetAccount, BudgetPeriod, Certificate, Destruction, Finding, FindingId,
-    Group, IdempotencyRecord, LastUse, LoginRole, Namespace, Node, Operator, Progress, Response, RoleGrant, ScimGroup,
-    ScimUser, Signals, Subject, Token, VersionKey,
+    Agent, Alias, Destruction, IdempotencyRecord, LastUse, Namespace, Node, Operator, Progress, RoleGrant, VersionKey,
 };
 
 impl State {
@@ -58,18 +55,6 @@ impl State {
         true
     }
 
-    pub(crate) fn put_budget_period(&mut self, account: BudgetAccount, row: BudgetPeriod) {
-        self.remove_budget_period(&account);
-        self.indexes.budgets.set_period(&account, &row, true);
-        self.budget_period_table.put(account, row);
-    }
-
-    pub(crate) fn remove_budget_period(&mut self, account: &BudgetAccount) {
-        if let Some(old) = self.budget_period_table.remove(account) {
-            self.indexes.budgets.set_period(account, &old, false);
-        }
-    }
-
     pub(crate) fn put_agent(&mut self, name: AgentName, row: Agent) {
         let spki = row.spki;
         if let Some(old) = self.agent_table.get(&name) {
@@ -98,44 +83,6 @@ impl State {
         self.activity_cursor_table.remove(&id);
         if let Some(old) = self.node_table.remove(&id) {
             self.indexes.spkis.remove(&old.info.spki);
-        }
-    }
-
-    pub(crate) fn put_token(&mut self, id: TokenId, row: Token) {
-        self.remove_token(&id);
-        self.indexes.token_expiries.insert((row.expires, id));
-        self.token_table.put(id, row);
-    }
-
-    pub(crate) fn remove_token(&mut self, id: &TokenId) {
-        if let Some(old) = self.token_table.remove(id) {
-            self.indexes.token_expiries.remove(&(old.expires, *id));
-        }
-    }
-
-    pub(crate) fn put_access_token(&mut self, id: TokenId, row: AccessToken) {
-        self.remove_access_token(&id);
-        self.indexes.access_tokens.set(id, &row, true);
-        self.access_token_table.put(id, row);
-    }
-
-    pub(crate) fn remove_access_token(&mut self, id: &TokenId) {
-        if let Some(old) = self.access_token_table.remove(id) {
-            self.indexes.access_tokens.set(*id, &old, false);
-        }
-    }
-
-    pub(crate) fn put_login_role(&mut self, name: LoginRoleName, row: LoginRole) {
-        self.remove_login_role(&name);
-        for selector in row.settings.selectors() {
-            self.indexes.login_role_selectors.insert(selector, name.clone());
-        }
-        self.login_role_table.put(name, row);
-    }
-
-    pub(crate) fn remove_login_role(&mut self, name: &LoginRoleName) {
-        for selector in self.login_role_table.remove(name).map(|old| old.settings.selectors()).unwrap_or_default() {
-            self.indexes.login_role_selectors.remove(&selector);
         }
     }
 
@@ -281,134 +228,6 @@ impl State {
     pub(crate) fn remove_alias(&mut self, namespace: &NamespaceName, name: &AliasName) {
         if self.alias_table.remove(&(namespace.clone(), name.clone())).is_some() {
             decrement(&mut self.indexes.alias_counts, namespace);
-        }
-    }
-
-    pub(crate) fn put_group(&mut self, key: GroupName, row: Group) {
-        self.remove_group(&key);
-        self.indexes.set_group(&key, &row, true);
-        self.group_table.put(key, row);
-    }
-
-    pub(crate) fn remove_group(&mut self, key: &GroupName) {
-        if let Some(old) = self.group_table.remove(key) {
-            self.indexes.set_group(key, &old, false);
-        }
-    }
-
-    pub(crate) fn put_scim_user(&mut self, key: (IdentityProviderName, String), row: ScimUser) {
-        self.remove_scim_user(&key);
-        self.indexes.scim.set_user(&key, &row, true);
-        self.scim_user_table.put(key, row);
-    }
-
-    pub(crate) fn remove_scim_user(&mut self, key: &(IdentityProviderName, String)) {
-        if let Some(old) = self.scim_user_table.remove(key) {
-            self.indexes.scim.set_user(key, &old, false);
-        }
-    }
-
-    pub(crate) fn put_scim_group(&mut self, key: (IdentityProviderName, String), row: ScimGroup) {
-        self.remove_scim_group(&key);
-        self.indexes.scim.set_group(&key, &row, true);
-        self.scim_group_table.put(key, row);
-    }
-
-    pub(crate) fn remove_scim_group(&mut self, key: &(IdentityProviderName, String)) {
-        if let Some(old) = self.scim_group_table.remove(key) {
-            self.indexes.scim.set_group(key, &old, false);
-        }
-    }
-
-    pub(crate) fn put_signals(&mut self, key: Principal, row: Signals) {
-        if !self.signals_table.contains(&key) {
-            self.indexes.scim.set_signals(&key, true);
-        }
-        self.signals_table.put(key, row);
-    }
-
-    pub(crate) fn remove_signals(&mut self, key: &Principal) {
-        if self.signals_table.remove(key).is_some() {
-            self.indexes.scim.set_signals(key, false);
-        }
-    }
-
-    pub(crate) fn put_finding(&mut self, key: FindingId, row: Finding) {
-        self.remove_finding(&key);
-        self.indexes.findings.set(key, &row, true);
-        self.finding_table.put(key, row);
-    }
-
-    pub(crate) fn remove_finding(&mut self, key: &FindingId) {
-        if let Some(old) = self.finding_table.remove(key) {
-            self.indexes.findings.set(*key, &old, false);
-        }
-    }
-
-    pub(crate) fn put_response(&mut self, key: FindingId, row: Response) {
-        self.remove_response(&key);
-        self.indexes.set_response(key, &row, true);
-        self.response_table.put(key, row);
-    }
-
-    pub(crate) fn remove_response(&mut self, key: &FindingId) {
-        if let Some(old) = self.response_table.remove(key) {
-            self.indexes.set_response(*key, &old, false);
-        }
-    }
-
-    pub(crate) fn put_subject(&mut self, key: (KeyId, SubjectHash), row: Subject) {
-        if let Some(old) = self.subject_table.get(&key) {
-            self.indexes.subjects.set(key, old, false);
-        }
-        self.indexes.subjects.set(key, &row, true);
-        self.subject_table.put(key, row);
-    }
-
-    pub(crate) fn remove_subject(&mut self, key: &(KeyId, SubjectHash)) {
-        if let Some(old) = self.subject_table.remove(key) {
-            self.indexes.subjects.set(*key, &old, false);
-        }
-    }
-
-    pub(crate) fn put_certificate(&mut self, serial: Serial, row: Certificate) {
-        self.remove_certificate(&serial);
-        self.indexes.certificates.set(serial, &row, true);
-        self.certificate_table.put(serial, row);
-    }
-
-    pub(crate) fn remove_certificate(&mut self, serial: &Serial) {
-        if let Some(old) = self.certificate_table.remove(serial) {
-            self.indexes.certificates.set(*serial, &old, false);
-        }
-    }
-
-    pub(crate) fn put_horizon(&mut self, principal: Principal, id: RequestId) {
-        self.remove_horizon(&principal);
-        self.indexes.horizons.insert((id, principal.clone()));
-        self.horizon_table.put(principal, id);
-    }
-
-    pub(crate) fn remove_horizon(&mut self, principal: &Principal) {
-        if let Some(old) = self.horizon_table.remove(principal) {
-            self.indexes.horizons.remove(&(*old, principal.clone()));
-        }
-    }
-
-    pub(crate) fn put_acme_order(&mut self, key: (NamespaceName, AcmeOrderId), row: AcmeOrder) {
-        self.remove_acme_order(&key);
-        let index = &mut self.indexes.acme;
-        let is_processing = row.authorizations.iter().any(|authorization| authorization.processing().is_some());
-        set_item(&mut index.processing, key.clone(), is_processing);
-        index.count(&key.0, row.authorizations.len(), true);
-        self.acme_order_table.put(key, row);
-    }
-
-    pub(crate) fn remove_acme_order(&mut self, key: &(NamespaceName, AcmeOrderId)) {
-        if let Some(old) = self.acme_order_table.remove(key) {
-            let index = &mut self.indexes.acme;
-            index.processing.remove(key);
-            index.count(&key.0, old.authorizations.len(), false);
         }
     }
 }

@@ -26,7 +26,7 @@ impl AccessTokenIndex {
     }
 
     /// Adds or removes a row.
-    pub(in crate::store) fn set(&mut self, id: TokenId, row: &AccessToken, is_present: bool) {
+    pub(in crate::store) fn set(&mut self, &id: &TokenId, row: &AccessToken, is_present: bool) {
         set_item(&mut self.prune_times, (row.prune_time(), id), is_present);
         if let Some(parent) = row.grant.origin.parent() {
             set_item(&mut self.children, (parent, id), is_present);

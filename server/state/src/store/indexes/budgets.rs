@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 use types::{Binding, NamespaceName, Time};
 
-use super::edit::{decrement, increment, set_item};
+use super::edit::{count, decrement, increment, set_item};
 use super::memory::{MemoryIndex, budget_period_bytes};
 use crate::model::{BudgetAccount, BudgetPeriod};
 
@@ -43,8 +43,7 @@ impl BudgetIndex {
 
     /// Adds or removes a role binding that has a budget.
     pub(super) fn set_grant(&mut self, binding: &Binding, is_present: bool) {
-        let edit = if is_present { increment } else { decrement };
-        edit(&mut self.grants, &binding.scope.namespace().cloned());
+        count(&mut self.grants, &binding.scope.namespace().cloned(), is_present);
     }
 
     /// Adds or removes a period's row.

@@ -29,7 +29,7 @@ pub(crate) struct CertificateIndex {
 
 impl CertificateIndex {
     /// Adds or removes a certificate's row.
-    pub(in crate::store) fn set(&mut self, serial: Serial, row: &Certificate, is_present: bool) {
+    pub(in crate::store) fn set(&mut self, &serial: &Serial, row: &Certificate, is_present: bool) {
         let change = |set: &mut ExpirySet| set_item(set, (row.not_after, serial), is_present);
         change(&mut self.all);
         edit_set(&mut self.by_namespace, &row.namespace, change);

@@ -26,6 +26,15 @@ pub(in crate::store) fn set_item<T: Ord + Clone>(set: &mut OrdSet<T>, item: T, i
     }
 }
 
+/// Counts a row that is added or removed under `key`.
+pub(in crate::store) fn count<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K, is_present: bool) {
+    if is_present {
+        increment(counts, key);
+    } else {
+        decrement(counts, key);
+    }
+}
+
 /// Increments the count for `key`.
 pub(in crate::store) fn increment<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
     let count = counts.get(key).copied().unwrap_or_default();

@@ -39,7 +39,7 @@ pub(crate) enum FindingOwner {
 
 impl FindingIndex {
     /// Adds or removes a finding's row.
-    pub(crate) fn set(&mut self, id: FindingId, row: &Finding, is_present: bool) {
+    pub(crate) fn set(&mut self, &id: &FindingId, row: &Finding, is_present: bool) {
         edit_set(&mut self.by_subject, &(row.rule.clone(), row.subject.clone()), |set| set_item(set, id, is_present));
         edit_set(&mut self.by_owner, &FindingOwner::of(row), |set| set_item(set, id, is_present));
     }

@@ -26,13 +26,13 @@ use self::access_tokens::AccessTokenIndex;
 use self::budgets::BudgetIndex;
 use self::certificates::CertificateIndex;
 use self::dns_suffixes::SuffixIndex;
-use self::edit::{decrement, edit_set, increment, set_item};
+use self::edit::{count, decrement, edit_set, increment, set_item};
 use self::findings::FindingIndex;
 use self::memory::MemoryIndex;
 use self::request_shares::RequestShares;
 use self::scim::ScimIndex;
 use self::subjects::SubjectIndex;
-use crate::model::{Agent, FindingId, Group, NamespaceLifecycle, Response, RoleGrant};
+use crate::model::{AcmeOrder, Agent, FindingId, Group, LoginRole, NamespaceLifecycle, Response, RoleGrant, Token};
 
 /// The registration entries that have the same parent. The rows are shared with the table.
 pub(crate) type ParentEntries = OrdMap<(NamespaceName, EntryName), Arc<ca::Entry>>;
@@ -166,8 +166,12 @@ impl AcmeIndex {
         self.by_namespace.get(namespace).copied().unwrap_or(0)
     }
 
-    /// Counts the authorizations of an order that is added or removed.
-    pub(in crate::store) fn count(&mut self, namespace: &NamespaceName, authorizations: usize, is_present: bool) {
+    /// Adds or removes an order's row.
+    pub(in crate::store) fn set(&mut self, key: &(NamespaceName, AcmeOrderId), row: &AcmeOrder, is_present: bool) {
+        if row.authorizations.iter().any(|authorization| authorization.processing().is_some()) {
+            set_item(&mut self.processing, key.clone(), is_present);
+        }
+        let (namespace, authorizations) = (&key.0, row.authorizations.len());
         let resize = if is_present { usize::saturating_add } else { usize::saturating_sub };
         self.authorization_count = resize(self.authorization_count, authorizations);
         match resize(self.count_of(namespace), authorizations) {
@@ -347,10 +351,29 @@ impl Indexes {
         }
         let Some(namespace) = binding.scope.namespace() else { return };
         edit_set(&mut self.namespace_bindings, namespace, |set| set_item(set, binding.clone(), is_present));
-        match (binding.role, is_present) {
-            (Role::Deliverer, _) => {}
-            (_, true) => increment(&mut self.binding_counts, namespace),
-            (_, false) => decrement(&mut self.binding_counts, namespace),
+        if binding.role != Role::Deliverer {
+            count(&mut self.binding_counts, namespace, is_present);
+        }
+    }
+
+    /// Adds or removes a join token's row.
+    pub(crate) fn set_token(&mut self, id: &TokenId, row: &Token, is_present: bool) {
+        set_item(&mut self.token_expiries, (row.expires, *id), is_present);
+    }
+
+    /// Adds or removes a principal's horizon.
+    pub(crate) fn set_horizon(&mut self, principal: &Principal, id: &RequestId, is_present: bool) {
+        set_item(&mut self.horizons, (*id, principal.clone()), is_present);
+    }
+
+    /// Adds or removes a login role's row.
+    pub(crate) fn set_login_role(&mut self, name: &LoginRoleName, row: &LoginRole, is_present: bool) {
+        for selector in row.settings.selectors() {
+            if is_present {
+                self.login_role_selectors.insert(selector, name.clone());
+            } else {
+                self.login_role_selectors.remove(&selector);
+            }
         }
     }
 
@@ -362,7 +385,7 @@ impl Indexes {
     }
 
     /// Adds or removes a response's row.
-    pub(crate) fn set_response(&mut self, id: FindingId, row: &Response, is_present: bool) {
+    pub(crate) fn set_response(&mut self, &id: &FindingId, row: &Response, is_present: bool) {
         if row.is_active() {
             edit_set(&mut self.active_responses, &row.subject.lowercase(), |set| set_item(set, id, is_present));
         }

@@ -3,8 +3,8 @@
 use imbl::{OrdMap, OrdSet};
 use types::{IdentityProviderName, Principal};
 
-use super::edit::{decrement, increment};
-use crate::model::{ScimAttribute, ScimGroup, ScimUser};
+use super::edit::count;
+use crate::model::{ScimAttribute, ScimGroup, ScimUser, Signals};
 
 /// Finds provisioned users and groups by the value of an attribute.
 #[derive(Clone, Default, PartialEq)]
@@ -69,7 +69,7 @@ impl ScimIndex {
     }
 
     /// Adds or removes a row of signals.
-    pub(in crate::store) fn set_signals(&mut self, key: &Principal, is_present: bool) {
+    pub(in crate::store) fn set_signals(&mut self, key: &Principal, _row: &Signals, is_present: bool) {
         count(&mut self.signal_counts, &provider_of(key).cloned(), is_present);
     }
 
@@ -94,13 +94,5 @@ pub(crate) const fn provider_of(principal: &Principal) -> Option<&IdentityProvid
     match principal {
         Principal::User(user) => Some(user.provider()),
         _ => None,
-    }
-}
-
-fn count<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K, is_present: bool) {
-    if is_present {
-        increment(counts, key);
-    } else {
-        decrement(counts, key);
     }
 }

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 use types::{KeyId, Revision, SubjectHash};
 
-use super::edit::{decrement, increment, set_item};
+use super::edit::{count, set_item};
 use crate::model::{Destruction, Subject};
 
 /// The subjects of each namespace, by namespace ID.
@@ -23,7 +23,7 @@ impl SubjectIndex {
     /// Adds or removes a subject's row.
     pub(in crate::store) fn set(
         &mut self,
-        (namespace, subject): (KeyId, SubjectHash),
+        &(namespace, subject): &(KeyId, SubjectHash),
         row: &Subject,
         is_present: bool,
     ) {
@@ -34,19 +34,13 @@ impl SubjectIndex {
                 &mut self.erased_counts
             }
         };
-        if is_present {
-            increment(counts, &namespace);
-        } else {
-            decrement(counts, &namespace);
-        }
+        count(counts, &namespace, is_present);
     }
 
     /// Adds or removes an erasure receipt.
     pub(in crate::store) fn set_receipt(&mut self, row: &Destruction, is_present: bool) {
-        match (row.versions.is_empty(), is_present) {
-            (true, true) => increment(&mut self.receipt_counts, &row.key),
-            (true, false) => decrement(&mut self.receipt_counts, &row.key),
-            (false, _) => {}
+        if row.versions.is_empty() {
+            count(&mut self.receipt_counts, &row.key, is_present);
         }
     }
 }

@@ -4,8 +4,9 @@
 //! learn about the replicated state in only these ways:
 //!
 //! - [`Client::invoke`] calls a native operation. The type of the request selects the action and the response type.
-//! - [`Client::invoke_on`] first resolves one of the other product's names. It withholds what it found until the
-//!   pipeline has authorized the caller for that resource. A [`Key`] is the proof of that, and opens a [`KeyView`].
+//! - [`Client::invoke_on`] first resolves one of the other product's names. It withholds what it found until a
+//!   call's result shows that the caller is authorized for that resource. A [`Key`] stands for that, and opens a
+//!   [`KeyView`].
 //! - The other `async` methods in [`vault`] and [`aws`] make a native call, and complete its response.
 //! - The node's status, CA certificates, CRLs and the paths and engines of mounts need no authorization.
 //!

@@ -11,11 +11,12 @@ use types::{Action, Reason, Refusal};
 use crate::client::Client;
 use crate::request::Request;
 
-/// The refusals that depend on a key or its material, so that only an authorized call gets them (invariant 10).
+/// The refusals that depend on a key or its material, so that only an authorized call gets them (invariant 10). A
+/// refusal does not say which stage it is from, so no `target` method or earlier stage may use these reasons.
 const AFTER_AUTHORIZATION: [Reason; 4] =
     [Reason::KeyDisabled, Reason::KeyDestroyed, Reason::InvalidCiphertext, Reason::InvalidSignature];
-/// The refusals that a probe gets only if it is authorized. Its target is well-formed, and on a compatible API a denial
-/// is never `NOT_FOUND`.
+/// The refusals that a probe gets only if it is authorized. This relies on two things that no type checks: the probe's
+/// `target` method succeeds, and on a compatible API a denial is never `NOT_FOUND`.
 const AFTER_AUTHORIZED_PROBE: [Reason; 4] =
     [Reason::NotFound, Reason::InvalidArgument, Reason::InvalidCiphertext, Reason::WrongPurpose];
 
@@ -45,7 +46,7 @@ pub(crate) type Probe<'a> = BoxFuture<'a, Result<(), Refusal>>;
 
 /// Why [`Client::invoke_on`] failed. `T` and `E` are the results of its `prepare`.
 pub enum Failure<T, E> {
-    /// The caller is authorized, but `prepare` rejected the resource.
+    /// The caller passed the probe, but `prepare` rejected the resource.
     Rejected(E),
     /// The pipeline refused the call. `T` is present if the refusal shows that the caller was authorized.
     Refused(Refusal, Option<T>),
@@ -64,9 +65,13 @@ impl<T, E: From<Refusal>> Failure<T, E> {
 impl Client<'_> {
     /// Calls a native operation on the resource that `lookup` names, and sets the request's target to it.
     ///
-    /// `prepare` sees what the state has under that name. It can adapt the request to it, or reject it. The caller is
-    /// not authorized yet, so `prepare` cannot change what it captures, and its result is returned only after the
-    /// pipeline has authorized the caller for the resource. After an error, it runs again on a newer state.
+    /// `prepare` sees what the state has under that name, before the caller is authorized. It can adapt the request to
+    /// it, or reject it. After an error, it runs again on a newer state. It cannot assign to what it captures, but must
+    /// also not pass on what it sees in another way, such as through a mutex or a log.
+    ///
+    /// Its value is returned if the call succeeds, or fails for a reason that only an authorized caller gets. Its error
+    /// is returned if the same holds for a probe: a request without effect, whose action can be a read of the resource
+    /// instead of that of `request`. In both cases, authorization is inferred from the reason of a refusal.
     pub async fn invoke_on<L: Lookup, Q: Request<L::Address> + 'static, T, E>(
         &self,
         lookup: &L,

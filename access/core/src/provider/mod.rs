@@ -442,6 +442,10 @@ impl ProviderConfig {
         if token.claims.contains_key("events") {
             return Err("the token reports an event and is not a credential".into());
         }
+        // Only a provider that a development build stored can lack these rules, and neither guess is safe.
+        if self.ignores_username_case.is_none() || self.requires_verified_email.is_none() {
+            return Err("the identity provider has no rules for user names: an admin must update it".into());
+        }
         let unusable = |reason: String| JwtRejection { cause: UNUSABLE_CLAIM, reason };
         let mut claims = claims::values(&token.claims);
         if let Some(condition) = self.required_claims.iter().find(|condition| !is_met(condition, &claims)) {

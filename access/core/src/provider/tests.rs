@@ -26,10 +26,13 @@ impl Fixture {
         let key =
             |id, usage| json!({"kty": "EC", "crv": "P-256", "kid": id, "use": usage, "x": x, "y": y, "x5c": ["AA"]});
         let keys = json!({"keys": [key("enc", "enc"), key("k1", "sig")]}).to_string();
-        Self {
-            signer,
-            provider: ProviderConfig { login: Some(LoginSettings::new("cli")), ..ProviderConfig::new(URL, &keys) },
-        }
+        let provider = ProviderConfig {
+            login: Some(LoginSettings::new("cli")),
+            ignores_username_case: Some(false),
+            requires_verified_email: Some(false),
+            ..ProviderConfig::new(URL, &keys)
+        };
+        Self { signer, provider }
     }
 
     /// Signs a valid token whose header and claims have the given changes.
@@ -190,7 +193,7 @@ fn names_follow_the_case_rule_of_their_provider() {
         (Some(true), "ZOË", None),
         (Some(true), "\u{212a}evin", None),
         (Some(false), "Eve", Some("Eve")),
-        (None, "Eve", Some("Eve")),
+        (None, "eve", None),
     ] {
         fixture.provider.ignores_username_case = ignores_case;
         let verified = fixture.user(&json!({"sub": name})).ok();
@@ -224,7 +227,21 @@ fn an_email_address_must_be_verified() {
                 fixture.user(&claims).is_ok()
             });
             assert_eq!(accepted, expected, "{claims}");
+            fixture.provider.requires_verified_email = None;
+            assert!(fixture.user(&claims).is_err(), "{claims}");
         }
+    }
+}
+
+#[test]
+fn login_role_accepts_an_unconfirmed_email_address_only_if_its_provider_opts_out() {
+    let mut fixture = Fixture::new();
+    let (audiences, required_claims) = (vec!["cli".to_owned()], vec!["email=a@corp".to_owned()]);
+    let conditions = JwtConditions { audiences, required_claims, ..JwtConditions::default() };
+    let token = fixture.sign(&json!({}), &json!({"email": "a@corp"}));
+    for (is_required, expected) in [(Some(false), true), (Some(true), false), (None, false)] {
+        fixture.provider.requires_verified_email = is_required;
+        assert_eq!(conditions.verify(&name(), &fixture.provider, &token, NOW).is_ok(), expected, "{is_required:?}");
     }
 }
 

@@ -149,12 +149,10 @@ fn from_wire(provider: wire::IdentityProvider) -> Result<ProviderConfig, Refusal
 /// Fills in the rules for names that a request leaves unset. A provider keeps its rules while its username claim stays
 /// the same, so that an unrelated update locks no user out. Only `sub` is case-sensitive by definition.
 fn fill_in_name_rules(provider: &mut ProviderConfig, old: Option<&ProviderConfig>) {
-    let (ignores_case, requires_verified) = match old.filter(|old| old.username_claim == provider.username_claim) {
-        Some(old) => (old.ignores_username_case, old.requires_verified_email),
-        None => (Some(provider.username_claim != "sub"), Some(true)),
-    };
-    provider.ignores_username_case = provider.ignores_username_case.or(ignores_case);
-    provider.requires_verified_email = provider.requires_verified_email.or(requires_verified);
+    let old = old.filter(|old| old.username_claim == provider.username_claim);
+    let ignores_case = old.and_then(|old| old.ignores_username_case).unwrap_or(provider.username_claim != "sub");
+    provider.ignores_username_case.get_or_insert(ignores_case);
+    provider.requires_verified_email.get_or_insert(old.and_then(|old| old.requires_verified_email).unwrap_or(true));
 }
 
 fn to_wire(state: &State, name: &IdentityProviderName, row: &rows::IdentityProvider) -> wire::IdentityProvider {
@@ -203,5 +201,23 @@ fn status(row: &rows::IdentityProvider) -> wire::IdentityProviderStatus {
         (false, Some(_)) => wire::IdentityProviderStatus::FetchFailed,
         (false, None) if row.config.keys.is_empty() => wire::IdentityProviderStatus::Pending,
         (false, None) => wire::IdentityProviderStatus::NoUsableKey,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn update_keeps_name_rules_and_fills_in_missing_ones() {
+        let requested =
+            ProviderConfig { username_claim: "email".to_owned(), ..ProviderConfig::new("https://corp", "") };
+        for (stored, expected) in [(Some(false), Some(false)), (None, Some(true))] {
+            let old =
+                ProviderConfig { ignores_username_case: stored, requires_verified_email: stored, ..requested.clone() };
+            let mut provider = requested.clone();
+            fill_in_name_rules(&mut provider, Some(&old));
+            assert_eq!((provider.ignores_username_case, provider.requires_verified_email), (expected, expected));
+        }
     }
 }

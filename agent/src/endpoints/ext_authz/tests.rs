@@ -169,6 +169,7 @@ impl World {
     fn set_policy(&mut self, changes: Vec<MeshChange>) {
         let mut provider = ProviderConfig::new(ISSUER_URL, &self.ca.bundle().oidc_jwks_json());
         provider.mesh_audiences = vec!["shop".to_owned()];
+        (provider.ignores_username_case, provider.requires_verified_email) = (Some(false), Some(false));
         let report = PostureReport { posture: Posture { secure_boot: true, ..Posture::default() }, reported_at: START };
         let mut all = vec![
             MeshChange::IdentityProvider(corp(), Some(Box::new(provider))),
@@ -380,6 +381,7 @@ fn end_user_belongs_to_the_provider_whose_key_signed_and_follows_its_rules() {
         mesh_audiences: vec!["Shop".to_owned()],
         username_claim: "aud".to_owned(),
         ignores_username_case: Some(true),
+        requires_verified_email: Some(false),
         ..ProviderConfig::new(ISSUER_URL, &staging.bundle().oidc_jwks_json())
     };
     let name = IdentityProviderName::parse("staging").expect("valid name");

@@ -172,6 +172,7 @@ fn user_claims(input: &[u8]) {
     let (token, name) = (sign(input), ::types::IdentityProviderName::parse("k8s").unwrap());
     let mut provider = access::provider::ProviderConfig::new(ISSUER, &issuer_fixture().keys);
     provider.required_claims = vec!["sub=agent".to_owned()];
+    (provider.ignores_username_case, provider.requires_verified_email) = (Some(false), Some(true));
     assert!(provider.verify_event(&token, AUDIENCE).is_err(), "accepted a user's JWT as a security event");
     let Ok(verified) = provider.verify_user(&name, &token, &[AUDIENCE], NOW) else { return };
     let json: Value = serde_json::from_slice(input).unwrap();

@@ -22,7 +22,7 @@ pub struct RemainingAccess {
 pub struct RemainingItem {
     /// What gives access.
     pub item: AccessItem,
-    /// The principal that created it.
+    /// The principal that created it. Empty if that is not known.
     pub creator: String,
     /// Whether the operator created or changed it itself, and not through another principal.
     pub is_direct: bool,
@@ -42,7 +42,8 @@ impl State {
         for item in live_items(self, self.time()) {
             let row = self.creators(&item);
             let is_direct = row.direct.contains(operator);
-            if !is_direct && !row.indirect.contains(operator) {
+            // Any operator may be behind an item from before creators were recorded.
+            if !is_direct && !row.indirect.contains(operator) && !row.creator.is_empty() {
                 continue;
             }
             if count(&mut listed, &item) > REMAINING_ACCESS_PER_KIND_MAX as u64 {
@@ -102,4 +103,24 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
         Box::new(certificates.map(|(serial, _)| Item::Certificate(*serial))),
     ];
     kinds.into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use access::provider::ProviderConfig;
+    use types::{IdentityProviderName, Revision};
+
+    use super::*;
+    use crate::model::IdentityProvider;
+
+    #[test]
+    fn item_without_a_creator_is_listed_for_every_operator() {
+        let (mut state, name) = (State::new(), IdentityProviderName::parse("corp").expect("valid name"));
+        let (config, revision) = (ProviderConfig::new("https://corp.example", ""), Revision(1));
+        let row = IdentityProvider { config, revision, set_revision: revision, updated: Time(1), fetch_error: None };
+        state.put_identity_provider(name.clone(), row);
+        let expected =
+            RemainingItem { item: AccessItem::IdentityProvider(name), creator: String::new(), is_direct: false };
+        assert_eq!(state.remaining_access(&OperatorName::parse("anyone").expect("valid name")).items, [expected]);
+    }
 }

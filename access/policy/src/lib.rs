@@ -19,7 +19,6 @@ mod conditions;
 mod decision;
 mod document;
 mod entities;
-mod former_names;
 pub mod hypothetical;
 mod names;
 mod policy_set;

@@ -12,7 +12,7 @@ use crate::entities::{Input, Outcome, Parties};
 use crate::request::Request;
 use crate::rule::Rule;
 use crate::schema::Uid;
-use crate::{former_names, source, stack};
+use crate::{source, stack};
 
 /// The actions on a namespace that its own policies cannot affect.
 pub(crate) const NAMESPACE_LIFECYCLE: &[Action] = &[
@@ -48,18 +48,25 @@ pub struct PolicySet {
     by_action: BTreeMap<Action, Vec<usize>>,
     /// The context attributes that any rule reads.
     pub(crate) reads: Attributes,
-    /// If the policies did not parse, the decision for every request that they could affect.
+    /// If the policies cannot be evaluated, the decision for every request that they could affect.
     pub(crate) failure: Option<Decision>,
 }
 
 impl PolicySet {
-    /// Parses the policies of `namespace`, or of the cluster, without validating them. If they do not parse, the set
-    /// denies every request that it could apply to.
+    /// Parses the policies of `namespace`, or of the cluster, without validating them. If they do not parse, or a
+    /// `forbid` has a name that the schema lacks, the set denies every request that it could apply to. A `permit` with
+    /// such a name has no effect.
     #[must_use]
     pub fn compile(namespace: Option<&NamespaceName>, documents: &[Document]) -> Self {
-        let documents: Vec<Document> = documents.iter().map(former_names::update).collect();
-        let set = match document::parse_all(namespace, &documents) {
-            Ok(parsed) => Self::index(parsed.into_iter().map(|(_, _, rule)| rule)),
+        let set = match document::parse_all(namespace, documents) {
+            Ok(parsed) => {
+                let (known, unknown): (Vec<_>, Vec<_>) =
+                    parsed.into_iter().partition(|(_, outline, _)| outline.unknown_name.is_none());
+                match unknown.iter().find(|(_, _, rule)| rule.is_forbid) {
+                    Some((_, _, rule)) => Self::failed(&rule.id),
+                    None => Self::index(known.into_iter().map(|(_, _, rule)| rule)),
+                }
+            }
             Err(errors) => {
                 let name = errors.first().map(|error| document::resource_name(namespace, &error.policy));
                 Self::failed(&name.unwrap_or_default())
@@ -124,7 +131,7 @@ impl PolicySet {
     }
 
     fn failed(policy: &str) -> Self {
-        let message = "the policy does not parse, so apply a corrected version".into();
+        let message = "the policy is invalid, and `chancery policy list` says why".into();
         Self { failure: Some(Decision::Error { policy: policy.into(), message }), ..Self::default() }
     }
 

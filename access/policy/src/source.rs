@@ -1,13 +1,17 @@
 //! Scans policy text before Cedar parses it: splits it into statements, enforces the limits that keep Cedar's work
 //! bounded, and finds what each statement reads.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use cedar_policy::ffi::DetailedError;
+use types::Role;
 use types::limits::{POLICY_BYTES_MAX, POLICY_NESTING_MAX, POLICY_STATEMENT_BYTES_MAX};
 
 use crate::attributes::{Attribute, Attributes};
 use crate::names::{self, Pattern};
+use crate::schema::schema;
 
 /// An error or warning at a byte offset in a policy.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -54,6 +58,9 @@ pub(crate) struct Outline {
     pub(crate) reads_tags: bool,
     /// If it may read `context.settings.names`, its strings that are host names or IP addresses.
     pub(crate) names: Vec<String>,
+    /// The first action, role, type or `has` operand that the schema lacks, such as after a rename. Cedar evaluates
+    /// these to false without an error, so a restriction would silently stop applying.
+    pub(crate) unknown_name: Option<String>,
 }
 
 /// Splits a policy into statements, and checks the limits on the size and nesting of each.
@@ -81,7 +88,24 @@ fn outline_statement(tokens: &[(usize, &str)]) -> Result<Outline, Problem> {
         reads: attributes_read(&words),
         reads_tags: words.iter().any(|word| matches!(*word, "hasTag" | "getTag")),
         names: names_mentioned(&words),
+        unknown_name: unknown_name(&words).map(str::to_owned),
     })
+}
+
+/// Finds [`Outline::unknown_name`]. A name that is written with an escape counts as unknown.
+fn unknown_name<'a>(words: &[&'a str]) -> Option<&'a str> {
+    static KNOWN: LazyLock<BTreeSet<&str>> =
+        LazyLock::new(|| tokenize(schema()).map(|(_, word)| word.trim_matches('"')).collect());
+    let is_unknown = |position: usize, name: &str| match words.split_at(position) {
+        // An annotation can be named like a keyword.
+        ([.., "@", _], _) => false,
+        ([.., "Role", ":", ":"], _) => Role::parse(name).is_none(),
+        ([.., "Action", ":", ":"] | [.., "is" | "has"] | [.., "has", _, "."] | [.., "has", _, ".", _, "."], _)
+        | (_, [_, ":", ":", ..]) => !KNOWN.contains(name),
+        _ => false,
+    };
+    let mut names = words.iter().map(|word| word.trim_matches('"')).enumerate();
+    names.find_map(|(position, name)| is_unknown(position, name).then_some(name))
 }
 
 fn names_mentioned(words: &[&str]) -> Vec<String> {

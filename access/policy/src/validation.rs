@@ -96,10 +96,12 @@ impl Check<'_> {
             return Err(distinct(result.validation_errors().map(DetailedError::from), start));
         }
         self.check_scope(namespace, prefixes).map_err(|message| vec![Problem::new(start, message)])?;
-        conditions::check(self.rule, &self.request_types()).map_err(|defect| {
-            let statement = self.text.get(self.outline.span.clone()).unwrap_or_default();
-            vec![Problem::new(start + statement.find(&defect.text).unwrap_or(0), defect.message)]
-        })?;
+        let statement = self.text.get(self.outline.span.clone()).unwrap_or_default();
+        let error_at = |text: &str, message| vec![Problem::new(start + statement.find(text).unwrap_or(0), message)];
+        conditions::check(self.rule, &self.request_types()).map_err(|defect| error_at(&defect.text, defect.message))?;
+        if let Some(name) = &self.outline.unknown_name {
+            return Err(error_at(name, format!("the schema has no `{name}`: see `chancery policy schema`")));
+        }
         let mut warnings = distinct(result.validation_warnings().map(DetailedError::from), start);
         let is_for_agents = self.request_types().iter().all(|(principal, ..)| *principal == Kind::Agent)
             || self.rule.principal.entity == Some(Uid::new(Kind::Role, Role::Deliverer.as_str()));

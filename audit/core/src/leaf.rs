@@ -5,8 +5,9 @@ use std::fmt::Write as _;
 
 use serde::Deserialize;
 use types::limits::AUDIT_LEAF_BYTES_MAX;
-use types::{Action, FrontEnd, Principal, Reason, RequestId, Time, former_names};
+use types::{Action, FrontEnd, Principal, Reason, RequestId, Time};
 
+use crate::former_names::{current_action, current_principal, former_action};
 use crate::{Detail, DetailValue, Event, LogName, Outcome, Record, Text};
 
 /// The version of the encoding, which is the first field of every leaf. Adding information needs no new version,
@@ -50,15 +51,18 @@ impl Record {
     /// Encodes the record as a leaf. This cannot fail, because every field has a size limit.
     #[must_use]
     pub fn to_leaf(&self) -> Vec<u8> {
-        let Self { log, index, event } = self;
+        let Self { log, index, event, has_former_names } = self;
         let Event { at, principal, action, resource, outcome, request_id, source, front_end, credential, detail } =
             event;
         let mut leaf = String::with_capacity(448);
-        let principal = LeafPrincipal(principal);
+        let action = if *has_former_names { former_action(*action) } else { action.as_str() };
         // Writing to a String cannot fail. `Text` never needs JSON escaping.
         let _ = write!(leaf, r#"{{"v":{VERSION},"log":"{log}","index":{index},"at_ms":{}"#, at.0);
-        let _ = write!(leaf, r#","principal":"{principal}","action":"{}""#, action.as_str());
-        let _ = write!(leaf, r#","resource":"{resource}","outcome":"{}""#, outcome.as_str());
+        let _ = match principal {
+            Principal::IdentityProvider(name) if *has_former_names => write!(leaf, r#","principal":"issuers/{name}""#),
+            _ => write!(leaf, r#","principal":"{}""#, LeafPrincipal(principal)),
+        };
+        let _ = write!(leaf, r#","action":"{action}","resource":"{resource}","outcome":"{}""#, outcome.as_str());
         if let Some(reason) = outcome.reason() {
             let _ = write!(leaf, r#","reason":"{}""#, reason.as_str());
         }
@@ -88,8 +92,7 @@ impl Record {
         leaf.into_bytes()
     }
 
-    /// Decodes a leaf. If it has a [former name](former_names) of its principal or action, the record has the current
-    /// one, and so does not encode to the same leaf.
+    /// Decodes a leaf. [`Self::to_leaf`] then returns the same bytes.
     ///
     /// # Errors
     /// Fails if the bytes are not the canonical encoding of a record.
@@ -97,27 +100,10 @@ impl Record {
         if leaf.len() > AUDIT_LEAF_BYTES_MAX {
             return Err(LeafError::TooLong(leaf.len()));
         }
-        Self::from_canonical(leaf).or_else(|error| match with_current_names(leaf) {
-            Some(updated) => Self::from_canonical(updated.as_bytes()),
-            None => Err(error),
-        })
-    }
-
-    fn from_canonical(leaf: &[u8]) -> Result<Self, LeafError> {
         let wire: WireRecord = serde_json::from_slice(leaf).map_err(|e| LeafError::Malformed(e.to_string()))?;
         let record = wire.into_record()?;
         if record.to_leaf() == leaf { Ok(record) } else { Err(LeafError::NotCanonical) }
     }
-}
-
-/// Returns a leaf with the current names of its principal and action, or `None` if it is malformed.
-fn with_current_names(leaf: &[u8]) -> Option<String> {
-    // The fields are in a fixed order, and no value contains a quote.
-    let (start, rest) = str::from_utf8(leaf).ok()?.split_once(r#","principal":""#)?;
-    let (principal, rest) = rest.split_once(r#"","action":""#)?;
-    let (action, end) = rest.split_once('"')?;
-    let (principal, action) = (former_names::current(principal), former_names::update_words(action));
-    Some(format!(r#"{start},"principal":"{principal}","action":"{action}"{end}"#))
 }
 
 /// The JSON representation of a record, before validation.
@@ -154,10 +140,12 @@ impl WireRecord {
         if self.v != VERSION {
             return Err(LeafError::Malformed(format!("version {}", self.v)));
         }
+        let (principal, action) = (current_principal(&self.principal), current_action(&self.action));
+        let has_former_names = principal != self.principal || action != self.action;
         let event = Event {
             at: Time(self.at_ms),
-            principal: Principal::parse(&self.principal).ok_or(LeafError::Field("principal"))?,
-            action: Action::parse(&self.action).ok_or(LeafError::Field("action"))?,
+            principal: Principal::parse(&principal).ok_or(LeafError::Field("principal"))?,
+            action: Action::parse(action).ok_or(LeafError::Field("action"))?,
             resource: Text::parse(&self.resource).map_err(|_| LeafError::Field("resource"))?,
             outcome: outcome(&self.outcome, self.reason.as_deref())?,
             request_id: self.request_id.as_deref().map(request_id).transpose()?,
@@ -167,7 +155,7 @@ impl WireRecord {
             detail: detail(self.detail)?,
         };
         let log = LogName::parse(&self.log).ok_or(LeafError::Field("log"))?;
-        Ok(event.into_record(log, self.index))
+        Ok(Record { log, index: self.index, event, has_former_names })
     }
 }
 
@@ -222,17 +210,20 @@ mod tests {
     );
 
     #[test]
-    fn former_names_decode_as_current_ones() {
+    fn former_names_decode_as_current_ones_and_keep_their_leaf() {
         let decode = |principal: &str, action: &str| {
             let leaf = EXAMPLE.replace("operators/root", principal).replace("KeyService.RotateKey", action);
-            let event = Record::from_leaf(leaf.as_bytes()).expect("valid leaf").event;
-            (event.principal.to_string(), event.action)
+            let record = Record::from_leaf(leaf.as_bytes()).expect("valid leaf");
+            assert_eq!(record.to_leaf(), leaf.as_bytes());
+            (record.event.principal.to_string(), record.event.action)
         };
         assert_eq!(decode("issuers/a", "ScimService.PutUser"), ("identityProviders/a".to_owned(), Action::PutUser));
         let user = decode(r"users/a/issuers/\u00e9", "IssuerService.SetIssuer");
         assert_eq!(user, ("users/a/issuers/\u{e9}".to_owned(), Action::SetIdentityProvider));
-        let spaced = EXAMPLE.replace("operators/root", "issuers/a").replace(r#""v":"#, r#""v": "#);
-        assert_eq!(Record::from_leaf(spaced.as_bytes()), Err(LeafError::NotCanonical));
+        assert_eq!(decode("seal", "IssuerService.CreateScimToken").1, Action::CreateScimToken);
+        let mixed = EXAMPLE.replace("operators/root", "issuers/a");
+        let mixed = mixed.replace("KeyService.RotateKey", Action::SetIdentityProvider.as_str());
+        assert_eq!(Record::from_leaf(mixed.as_bytes()), Err(LeafError::NotCanonical));
     }
 
     #[test]

@@ -16,6 +16,7 @@ pub mod archive;
 pub mod batch;
 pub mod chunk;
 pub mod detail;
+pub mod former_names;
 pub mod frontier;
 pub mod gap;
 pub mod hash;

@@ -62,6 +62,8 @@ pub struct Record {
     pub index: u64,
     /// The audited event.
     pub event: Event,
+    /// Whether its leaf has [former names](crate::former_names), which encoding it must then repeat.
+    pub(crate) has_former_names: bool,
 }
 
 impl LogName {
@@ -128,7 +130,7 @@ impl Event {
     /// Converts the event into record `index` of `log`.
     #[must_use]
     pub fn into_record(self, log: LogName, index: u64) -> Record {
-        Record { log, index, event: self }
+        Record { log, index, event: self, has_former_names: false }
     }
 }
 

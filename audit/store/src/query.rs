@@ -1,5 +1,8 @@
 //! The conditions of a search, and the fields of a leaf that they can be checked against without decoding it.
 
+use std::borrow::Cow;
+
+use audit::former_names::{current_action, current_principal};
 use audit::{LogName, Record, has_context, has_subject};
 use types::{Action, Principal, SubjectHash, Time};
 
@@ -59,10 +62,10 @@ impl OutcomeKind {
 impl Query {
     /// Returns whether `record` meets all criteria.
     pub fn matches(&self, record: &Record) -> bool {
-        let (event, principal) = (&record.event, audit::LeafPrincipal(&record.event.principal).to_string());
+        let event = &record.event;
         let fields = LeafFields {
             at: event.at,
-            principal: &principal,
+            principal: audit::LeafPrincipal(&event.principal).to_string().into(),
             action: event.action.as_str(),
             resource: event.resource.as_str(),
             outcome: event.outcome.as_str(),
@@ -85,7 +88,7 @@ impl Query {
     /// Returns whether a leaf matches all criteria except the log and the details. `principal` is
     /// [`Self::leaf_principal`].
     pub(super) fn matches_fields(&self, principal: Option<&str>, fields: &LeafFields<'_>) -> bool {
-        principal.is_none_or(|principal| principal == fields.principal)
+        principal.is_none_or(|principal| fields.principal == principal)
             && self.action.is_none_or(|action| action.as_str() == fields.action)
             && self.resource_prefix.as_ref().is_none_or(|prefix| is_under(fields.resource, prefix))
             && self.from.is_none_or(|from| fields.at >= from)
@@ -104,10 +107,10 @@ impl Query {
     }
 }
 
-/// The fields of a leaf that a search filters on.
+/// The fields of a leaf that a search filters on, with the names that the decoded record has.
 pub(super) struct LeafFields<'a> {
     pub(super) at: Time,
-    pub(super) principal: &'a str,
+    pub(super) principal: Cow<'a, str>,
     pub(super) action: &'a str,
     pub(super) resource: &'a str,
     pub(super) outcome: &'a str,
@@ -120,7 +123,7 @@ impl<'a> LeafFields<'a> {
         let mut parts = leaf.split(|byte| *byte == b'"');
         let mut skip_and_read = |skipped| std::str::from_utf8(parts.nth(skipped)?).ok();
         let at = Time(skip_and_read(10)?.strip_prefix(':')?.strip_suffix(',')?.parse().ok()?);
-        let (principal, action) = (skip_and_read(2)?, skip_and_read(3)?);
+        let (principal, action) = (current_principal(skip_and_read(2)?), current_action(skip_and_read(3)?));
         Some(Self { at, principal, action, resource: skip_and_read(3)?, outcome: skip_and_read(3)? })
     }
 }

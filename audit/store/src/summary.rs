@@ -24,11 +24,12 @@ impl Summary {
     pub(super) fn push(&mut self, block: &Chunk) {
         let (mut earliest, mut latest, mut values) = (Time::NEVER, Time::EPOCH, Vec::new());
         let mut previous = [""; 4];
-        for fields in block.leaves.iter().filter_map(|leaf| LeafFields::scan(leaf)) {
+        let leaves: Vec<_> = block.leaves.iter().filter_map(|leaf| LeafFields::scan(leaf)).collect();
+        for fields in &leaves {
             (earliest, latest) = (earliest.min(fields.at), latest.max(fields.at));
-            let current = [fields.principal, fields.action, fields.outcome, fields.resource];
+            let current = [&*fields.principal, fields.action, fields.outcome, fields.resource];
             if current != previous {
-                values.extend([fields.principal, fields.action, fields.outcome]);
+                values.extend([&*fields.principal, fields.action, fields.outcome]);
                 values.extend(resource_prefixes(fields.resource));
                 previous = current;
             }
@@ -76,7 +77,7 @@ pub(super) fn with_checksum(key: &[u8], body: &[u8]) -> Vec<u8> {
 
 fn checksum(key: &[u8], body: &[u8]) -> [u8; 32] {
     let mut hash = crypto::hash::Sha256::new();
-    hash.update(b"chancery audit index v2");
+    hash.update(b"chancery audit index v3");
     hash.update(key);
     hash.update(body);
     hash.finish()

@@ -13,7 +13,6 @@ pub mod authentication;
 pub mod budget;
 mod cause;
 pub mod detection;
-pub mod former_names;
 pub mod front_end;
 pub mod host_name;
 pub mod id;

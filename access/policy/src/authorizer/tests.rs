@@ -27,7 +27,7 @@ const PRINCIPAL_SCOPES: &[&str] = &[
     r#"principal is Workload in Group::"dev""#,
     "principal is User",
     "principal is Agent",
-    r#"principal == Other::Operator::"root""#,
+    r#"principal == Operator::"other""#,
 ];
 
 const ACTION_SCOPES: &[&str] = &[
@@ -36,7 +36,7 @@ const ACTION_SCOPES: &[&str] = &[
     r#"action in Action::"use-keys""#,
     r#"action == Action::"use-keys""#,
     r#"action in [Action::"mesh", Action::"manage-keys", Action::"UpdateNamespace"]"#,
-    r#"action in [Action::"BatchDecrypt", Action::"GrantRole"]"#,
+    r#"action in [Action::"Sign", Action::"GrantRole"]"#,
 ];
 
 const RESOURCE_SCOPES: &[&str] = &[

@@ -134,22 +134,34 @@ fn outdated_policy_only_forbids() {
 }
 
 #[test]
-fn stored_policy_with_former_names_still_forbids() {
-    for (statement, is_forbidden) in [
-        (r#"(principal, action == Action::"SetIssuer", resource)"#, true),
-        (r#"(principal, action, resource) when { action in [Action::"SetIssuer"] }"#, true),
-        (r#"(principal, action == Action::"DeleteIssuer", resource)"#, false),
-        (r#"(principal, action, resource) when { principal has issuer && principal.issuer == "corp" }"#, true),
-        (r#"(principal, action, resource) when { principal has "issuer" && principal["issuer"] == "corp" }"#, true),
-        (r#"(principal, action, resource) when { { "issuer": principal.issuer }.issuer == "other" }"#, false),
-        (r#"(principal, action, resource) when { ["issuer"].contains(principal.name) }"#, true),
-        (r#"(principal, action, resource) unless { principal.name == "issuer" }"#, false),
+fn stored_statement_with_an_unknown_name_fails_closed() {
+    let admin = request("users/corp/ann", &[Role::Admin], Action::Decrypt, key("pay"));
+    let other = Request { roles: BTreeSet::new(), ..admin.clone() };
+    for condition in [
+        r#"action == Action::"SetIssuer""#,
+        r#"action in [Action::"Set\u{49}ssuer"]"#,
+        r#"action == Action::"BatchDecrypt""#,
+        r#"principal in Role::"renamed""#,
+        r#"principal == Renamed::"ann""#,
+        "principal is Renamed",
+        r#"principal has issuer && principal.issuer == "corp""#,
+        r#"principal has "\u{69}ssuer""#,
+        "context has user.issuer",
     ] {
-        let authorizer = authorizer(&format!("forbid {statement};"), "");
-        let request = request("users/corp/issuer", &[Role::Admin], Action::SetIdentityProvider, Resource::Cluster);
-        let decision = authorizer.decide(&request).to_string();
-        assert!(decision.starts_with(if is_forbidden { "forbidden" } else { "permitted" }), "{statement}: {decision}");
+        let forbid = format!("forbid (principal, action, resource) when {{ {condition} }};");
+        check(&authorizer(&forbid, ""), &admin, "policies/p#1 could not be evaluated: the policy is invalid");
+        let permit = authorizer(&format!("permit (principal, action, resource) unless {{ {condition} }};"), "");
+        check(&permit, &other, "no role");
+        check(&permit, &admin, "permitted by roles/admin");
     }
+    for scope in [r#"principal, action == Action::"SetIssuer", resource"#, "principal is Renamed, action, resource"] {
+        let tenant = authorizer("", &format!("forbid ({scope});"));
+        check(&tenant, &admin, "namespaces/pay/policies/p#1 could not be evaluated");
+        check(&tenant, &Request { resource: key("web"), ..admin.clone() }, "permitted by roles/admin");
+    }
+    let known = r#"@has("a") permit (principal is User, action in Action::"use-keys", resource)
+        when { principal has "identity_provider" && principal.name != "issuer" && !(context has posture.os) };"#;
+    check(&authorizer(known, ""), &other, "permitted by policies/p#1");
 }
 
 #[test]

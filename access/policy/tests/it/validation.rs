@@ -40,6 +40,7 @@ fn invalid_policy_is_rejected_with_position_and_reason() {
         ("true &&", "p:2:16:", "unexpected token"),
         ("context.mfaa", "p:2:8:", "mfaa"),
         ("context.device_compliant", "p:2:8:", "optional attribute"),
+        ("principal has issuer", "p:2:22:", "the schema has no `issuer`"),
         ("context.risk == 3", "p:2:", "not compatible"),
         (r#"action == Action::"BatchDecrypt""#, "p:2:18:", r#"name `Action::"Decrypt"`"#),
         (r#"action == Action::"BatchWriteEntries""#, "p:2:", "CreateEntry"),
@@ -146,6 +147,13 @@ fn stored_policy_that_is_no_longer_valid_works_and_blocks_no_other() {
     let documents = [document("stored", &stored), document("new", &when("true"))];
     assert!(is_allowed(&stored) && validate(None, &documents).is_err());
     assert_eq!(validate_change(None, &documents, None, &|name| name.as_str() == "new"), Ok(Vec::new()));
+}
+
+#[test]
+fn stored_policies_with_unknown_names_can_be_corrected_one_at_a_time() {
+    let stored = document("stored", &forbid("SetIssuer", "true"));
+    let documents = [stored, document("corrected", &forbid("SetIdentityProvider", "true"))];
+    assert_eq!(validate_change(None, &documents, None, &|name| name.as_str() == "corrected"), Ok(Vec::new()));
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl OcsfEvent {
     /// # Errors
     /// Fails if the leaf is not a valid record.
     pub fn from_leaf(cluster: ClusterId, leaf: &[u8]) -> Result<Self, OcsfError> {
-        let Record { log, index, event } = Record::from_leaf(leaf)?;
+        let Record { log, index, event, .. } = Record::from_leaf(leaf)?;
         let (service, method) = event.action.as_str().split_once('.').unwrap_or_default();
         let severity = match event.outcome {
             Outcome::Allow => Severity::Informational,

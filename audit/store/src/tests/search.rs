@@ -6,6 +6,7 @@ use types::limits::AUDIT_BLOCK_RECORDS;
 
 use super::*;
 use crate::files::Segment;
+use crate::summary::Summary;
 use crate::{OutcomeKind, Query};
 
 const COUNT: u64 = 2 * AUDIT_BLOCK_RECORDS + 100;
@@ -124,6 +125,23 @@ async fn assert_search_results(store: &AuditStore, label: &str) {
         assert_eq!(actual.len(), expected.len(), "{label}: {query:?}");
         assert!(actual == expected, "{label}: {query:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn record_with_former_names_is_found_by_the_current_ones() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = open(dir.path(), &[]).expect("opens");
+    let leaf = String::from_utf8(cluster_leaf(0)).expect("valid UTF-8").replace("operators/root", "issuers/corp");
+    let leaf = leaf.replace("KeyService.RotateKey", "IssuerService.SetIssuer").into_bytes();
+    store.append_cluster(0, vec![leaf.clone()]).await.expect("queued").recorded().await.expect("recorded");
+    let mut summary = Summary::default();
+    summary.push(&audit::Chunk { start: audit::Frontier::new(), leaves: vec![leaf.clone()] });
+
+    let principal = Principal::parse("identityProviders/corp").expect("valid principal");
+    let query = Query { principal: Some(principal), action: Some(Action::SetIdentityProvider), ..Query::default() };
+    assert_eq!(summary.candidates(&query), [true]);
+    let found = search_all(&store, &query, 10).await;
+    assert_eq!(found.iter().map(Record::to_leaf).collect::<Vec<_>>(), [leaf]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

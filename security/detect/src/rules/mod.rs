@@ -113,8 +113,6 @@ impl Rules {
         let mut files: BTreeMap<_, _> = SHIPPED.iter().map(|file| (file.info.name.clone(), Arc::clone(file))).collect();
         let mut errors = Vec::new();
         for (name, text) in &config.rules {
-            // A stored rule must keep matching the calls that it named when it was written.
-            let text = &types::former_names::update_words(text);
             let unchanged = self.files.remove(name).filter(|file| file.info.text == *text && !files.contains_key(name));
             match unchanged.map_or_else(|| compile_user_rule(name, text).map(Arc::new), Ok) {
                 Ok(file) => drop(files.insert(name.clone(), file)),

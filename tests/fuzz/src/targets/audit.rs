@@ -22,7 +22,7 @@ pub(super) const LEAF: Target = Target::new("audit-leaf", leaf, || {
     let full_record = br#"{"v":1,"log":"node-1","index":0,"at_ms":1,"principal":"seal","action":"key.create","resource":"namespaces/a","outcome":"deny","reason":"PERMISSION_DENIED","request_id":"0192d3c4-5e6f-7a8b-9c0d-1e2f3a4b5c6d","source":"[::1]:1","front_end":"grpc","credential":"key:0123456789abcdef","detail":{"a":{"count":1},"b":{"text":"c"}}}"#;
     vec![record("operators/root", LogName::Cluster), record("spiffe://example.org/ns/a/b", LogName::Node(NodeId(1))), full_record.to_vec()]
 })
-.tokens(&[b"\"reason\":\"", b"\"source\":\"", b"\"credential\":\"", b"\"request_id\":\"", b"{\"count\":", b"{\"sha256\":\"", b"{\"hmac\":\"", b"{\"text\":\"", b"\"fail\"", b"\\u0061", b"null"]);
+.tokens(&[b"\"reason\":\"", b"\"source\":\"", b"\"credential\":\"", b"\"request_id\":\"", b"{\"count\":", b"{\"sha256\":\"", b"{\"hmac\":\"", b"{\"text\":\"", b"\"fail\"", b"\\u0061", b"null", b"issuers/a", b"IssuerService.SetIssuer"]);
 
 /// The body of a signed tree head.
 pub(super) const CHECKPOINT: Target = Target::new("audit-checkpoint", checkpoint, || {
@@ -114,8 +114,7 @@ fn archive(input: &[u8]) {
 
 fn leaf(input: &[u8]) {
     if let Ok(record) = Record::from_leaf(input) {
-        let current = |leaf: &[u8]| types::former_names::update_words(&String::from_utf8_lossy(leaf));
-        assert_eq!(current(&record.to_leaf()), current(input), "accepted a non-canonical record encoding");
+        assert_eq!(record.to_leaf(), input, "accepted a non-canonical record encoding");
         let head = [(record.log, input)].map(|(log, leaf)| {
             let mut frontier = Frontier::new();
             frontier.push(leaf);

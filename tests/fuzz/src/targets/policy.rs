@@ -40,9 +40,8 @@ fn check_document(input: &[u8]) {
     let Some(text) = text(input) else { return };
     let pay = NamespaceName::parse("pay").unwrap();
     let documents = [Document { name: "p".parse().unwrap(), text: text.to_owned(), forbid_only: false }];
-    if let Err(errors) = validate(Some(&pay), &documents) {
-        assert!(!errors.is_empty());
-    }
+    let validation = validate(Some(&pay), &documents);
+    assert_ne!(validation, Err(Vec::new()));
     let policies = Arc::new(PolicySet::compile(Some(&pay), &documents));
     let authorizer = Authorizer::new(Arc::new(PolicySet::compile(None, &[])), Some(policies));
     for (namespace, mfa) in [("pay", false), ("pay", true), ("web", true)] {
@@ -61,6 +60,8 @@ fn check_document(input: &[u8]) {
         };
         let decision = authorizer.decide(&request);
         assert_eq!(decision, authorizer.decide_uncached(&request));
+        let has_failed = decision.to_string().contains("the policy is invalid");
+        assert!(validation.is_err() || !has_failed, "accepted a policy that denies every request");
         assert!(namespace == "pay" || decision == Decision::NoPermit);
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn encode(cluster: ClusterId, leaf: &[u8], min_severity: Severity) ->
     if std::str::from_utf8(leaf).is_ok_and(|text| !MARKERS.iter().any(|marker| text.contains(marker))) {
         return Ok(None);
     }
-    let Record { log, index, event } = Record::from_leaf(leaf)?;
+    let Record { log, index, event, .. } = Record::from_leaf(leaf)?;
     let Some(kind) = event_type(&event) else { return Ok(None) };
     if text(&event, "severity").and_then(Severity::parse).is_some_and(|severity| severity < min_severity) {
         return Ok(None);

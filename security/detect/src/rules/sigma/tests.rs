@@ -48,12 +48,20 @@ fn run(text: &str, calls: &[(u64, &str)]) -> Vec<Alert> {
 }
 
 #[test]
-fn stored_rule_with_former_names_still_matches() {
+fn rule_runs_as_written() {
     let rule = "title: Test\nlogsource: {product: chancery}\ndetection:\n  \
-                call: {api.operation: IssuerService.DeleteIssuer, resources.uid: issuers/corp}\n  condition: call\n";
-    let action = "IdentityProviderService.DeleteIdentityProvider";
-    let found = alerts(config(rule), [record(0, WEB, action, "identityProviders/corp", "", json!({}))]);
+                call: {resources.uid|contains: issuers/corp}\n  condition: call\n";
+    let action = "PkiService.DeleteCertificateIssuer";
+    let found = alerts(config(rule), [record(0, WEB, action, "certificateIssuers/corp", "", json!({}))]);
     assert!(found.iter().any(|alert| alert.title == "Test"), "{found:?}");
+}
+
+#[test]
+fn rule_for_a_renamed_operation_gets_a_warning() {
+    let rule = "title: Test\nlogsource: {product: chancery}\ndetection:\n  \
+                call: {api.operation: IssuerService.DeleteIssuer}\n  condition: call\n";
+    let warnings = validate(&"test".parse().unwrap(), rule).unwrap().warnings;
+    assert!(warnings.iter().any(|warning| warning.to_string().contains("no event in a cluster has")), "{warnings:?}");
 }
 
 #[test]

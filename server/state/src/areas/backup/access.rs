@@ -98,7 +98,6 @@ pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
 
 /// Returns whether the state changed, or `None` if the event is about something that the backup does not have.
 fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
-    let parse_principal = |text: &str| Principal::parse(&types::former_names::current(text));
     match event {
         AccessEvent::OperatorSuspended { name, until_ms } => {
             let suspended_until = Some(Time(*until_ms));
@@ -153,16 +152,16 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
             return Some(remove_scim_members(ctx, provider, id, users));
         }
         AccessEvent::UserDeactivated { principal, time_ms } => {
-            return replay_deactivation(ctx, parse_principal(principal)?, Time(*time_ms));
+            return replay_deactivation(ctx, Principal::parse(principal)?, Time(*time_ms));
         }
         AccessEvent::SessionsRevoked { principal, time_ms } => {
-            return update_signals(ctx, parse_principal(principal)?, |row| {
+            return update_signals(ctx, Principal::parse(principal)?, |row| {
                 row.sessions_revoked_at = row.sessions_revoked_at.max(Some(Time(*time_ms)));
             });
         }
         AccessEvent::RiskRaised { principal, risk, time_ms } => {
             let (time, revision) = (Time(*time_ms), ctx.revision);
-            return update_signals(ctx, parse_principal(principal)?, |row| {
+            return update_signals(ctx, Principal::parse(principal)?, |row| {
                 if row.risk < *risk || row.risk_changed_at < time {
                     (row.risk, row.risk_revision) = (row.risk.max(*risk), revision);
                     row.risk_changed_at = row.risk_changed_at.max(time);
@@ -170,7 +169,7 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
             });
         }
         AccessEvent::DeviceNoncompliant { principal, time_ms } => {
-            return update_signals(ctx, parse_principal(principal)?, |row| {
+            return update_signals(ctx, Principal::parse(principal)?, |row| {
                 row.device_compliant = Some(false);
                 row.device_changed_at = row.device_changed_at.max(Time(*time_ms));
             });

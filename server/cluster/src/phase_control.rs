@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -13,13 +12,14 @@ use crate::seal::ShareCollector;
 use crate::unseal_queue::UnsealQueue;
 
 /// Local state that outlives sealing.
+#[derive(Default)]
 pub(crate) struct PhaseControl {
     /// Serializes phase changes such as initializing, unsealing and sealing.
     pub(crate) phase_lock: tokio::sync::Mutex<()>,
     /// Orders the unseal attempts from the network.
     pub(crate) remote_unseal: UnsealQueue,
     /// Limits attempts on the local socket to one at a time.
-    pub(crate) local_unseal: Arc<Semaphore>,
+    pub(crate) local_unseal: Arc<tokio::sync::Mutex<()>>,
     /// Calls with a wrong passphrase or share since the node was last unsealed, without its own retries. Reported in
     /// the audit record of the next unseal.
     pub(crate) failed_unseals: AtomicU64,
@@ -36,23 +36,6 @@ pub(crate) struct PhaseControl {
     pub(crate) peer_unseal_allowed: AtomicBool,
     /// The peers to which this node is currently sending the root key.
     pub(crate) key_transfers: KeyTransfers,
-}
-
-impl Default for PhaseControl {
-    fn default() -> Self {
-        Self {
-            phase_lock: tokio::sync::Mutex::default(),
-            remote_unseal: UnsealQueue::default(),
-            local_unseal: Arc::new(Semaphore::new(1)),
-            failed_unseals: AtomicU64::new(0),
-            auto_unseal_error: Mutex::default(),
-            shares: Mutex::default(),
-            sealed_port: tokio::sync::Mutex::default(),
-            retired: AtomicBool::new(false),
-            peer_unseal_allowed: AtomicBool::new(false),
-            key_transfers: KeyTransfers::default(),
-        }
-    }
 }
 
 impl PhaseControl {

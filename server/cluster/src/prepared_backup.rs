@@ -10,11 +10,12 @@ use crypto::LockedSecret;
 use crypto::recipients::Recipient;
 use crypto::sign::P256Signer;
 use kernel::common::clock;
+use kernel::common::errors::internal;
 use kernel::node::Node;
 use kernel::node::journal::MarkPolicy;
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use types::{Reason, Refusal, limits};
 
 use crate::backup::manifest::BackupOrigin;
@@ -27,7 +28,7 @@ const AUDIT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The immutable contents of a backup, ready to be written.
 pub(crate) struct PreparedBackup {
-    core: Arc<UnsealedNode>,
+    unsealed: Arc<UnsealedNode>,
     state: StateView,
     manifest: Manifest,
     recipients: Vec<Recipient>,
@@ -35,7 +36,7 @@ pub(crate) struct PreparedBackup {
     roots: Vec<RootKey>,
     probes: Vec<Probe>,
     /// Limits the node to one backup at a time.
-    _permit: OwnedSemaphorePermit,
+    _permit: OwnedMutexGuard<()>,
 }
 
 impl PreparedBackup {
@@ -52,14 +53,9 @@ impl PreparedBackup {
                         `chancery backup keygen`, and restart it";
             return Err(Refusal::new(Reason::PreconditionFailed, text));
         }
-        let permit =
-            Arc::clone(&node.local::<RunningBackups>().0).try_acquire_owned().map_err(|error| match error {
-                TryAcquireError::NoPermits => Refusal::new(
-                    Reason::PreconditionFailed,
-                    "another backup is in progress on this node: try again later",
-                ),
-                TryAcquireError::Closed => kernel::node::unsealed::no_leader(),
-            })?;
+        let permit = Arc::clone(&node.local::<RunningBackups>().0).try_lock_owned().map_err(|_| {
+            Refusal::new(Reason::PreconditionFailed, "another backup is in progress on this node: try again later")
+        })?;
         let state = match unsealed.fresh_state().await {
             Ok(state) => state,
             Err(refusal) => {
@@ -68,16 +64,14 @@ impl PreparedBackup {
             }
         };
         wait_for_audit_log(unsealed, &state).await?;
-        let task_core = Arc::clone(unsealed);
-        let task = tokio::task::spawn_blocking(move || BackupInputs::collect(&task_core, &state, &recipients, permit));
+        let task_node = Arc::clone(unsealed);
+        let task = tokio::task::spawn_blocking(move || Self::collect(task_node, state, recipients, permit));
         // A journal that ends before the backup cannot show what was revoked after the backup. Write a mark now, to
         // record that the journal is complete up to this point.
         if let Err(refusal) = unsealed.sync_journal(MarkPolicy::Always).await {
             tracing::warn!(%refusal, "the revocation journal may end before this backup");
         }
-        let BackupInputs { state, manifest, recipients, signer, roots, probes, permit } =
-            task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
-        Ok(Self { core: Arc::clone(unsealed), state, manifest, recipients, signer, roots, probes, _permit: permit })
+        task.await.map_err(internal)?
     }
 
     /// Returns the backup's manifest.
@@ -91,7 +85,7 @@ impl PreparedBackup {
     /// Fails if writing to `out` fails or the audit log cannot be read, for example because it was pruned meanwhile.
     pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<WrittenBackup> {
         let (handle, end) = (Handle::current(), self.state.cluster_audit_head().size);
-        let Self { core: unsealed, state, manifest, recipients, signer, roots, probes, .. } = self;
+        let Self { unsealed, state, manifest, recipients, signer, roots, probes, .. } = self;
         let content = BackupContent { manifest, recipients, signer, roots, probes, state };
         write(out, &content, &mut |write_leaf| {
             let mut next = state.audit_log(LogName::Cluster).pruned.size();
@@ -115,42 +109,25 @@ impl PreparedBackup {
             Ok(())
         })
     }
-}
 
-/// The keys and probes of a backup, prepared on a blocking thread.
-struct BackupInputs {
-    state: StateView,
-    manifest: Manifest,
-    recipients: Vec<Recipient>,
-    signer: P256Signer,
-    roots: Vec<RootKey>,
-    probes: Vec<Probe>,
-    permit: OwnedSemaphorePermit,
-}
-
-impl BackupInputs {
+    /// Unwraps the keys and creates the probes. Blocks.
     fn collect(
-        unsealed: &UnsealedNode,
-        state: &StateView,
-        recipients: &[Recipient],
-        permit: OwnedSemaphorePermit,
+        unsealed: Arc<UnsealedNode>,
+        state: StateView,
+        recipients: Vec<Recipient>,
+        permit: OwnedMutexGuard<()>,
     ) -> Result<Self, Refusal> {
-        let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
-        let row =
-            state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
-        let pkcs8 = unsealed.keyring.cluster_key(state.root_epoch(), &row.key_wrapped)?;
-        let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(|error| internal(&error))?;
+        let pkcs8 = unsealed.keyring.cluster_key(state.root_epoch(), &state.require_cluster()?.key_wrapped)?;
+        let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(internal)?;
         // All keys in the state are wrapped under the active root key.
         let root = unsealed.keyring.root(state.root_epoch())?;
-        let key = LockedSecret::new(root.dangerous_bytes()).map_err(|error| internal(&error))?;
+        let key = LockedSecret::new(root.dangerous_bytes()).map_err(internal)?;
         let roots = vec![RootKey { epoch: root.epoch, key }];
-        let probes = probe::create_all(state, &unsealed.keyring)?;
+        let probes = probe::create_all(&state, &unsealed.keyring)?;
         let origin = BackupOrigin { node: unsealed.node, term: unsealed.raft.status().term, now: clock::now() };
-        let epochs = roots.iter().map(|root| root.epoch).collect();
-        let manifest = Manifest::from_state(state, origin, epochs, recipients);
-        let manifest = manifest.ok_or_else(|| internal(&"the cluster is not initialized"))?;
-        let recipients = recipients.to_vec();
-        Ok(Self { state: state.clone(), manifest, recipients, signer, roots, probes, permit })
+        let manifest = Manifest::from_state(&state, origin, vec![root.epoch], &recipients);
+        let manifest = manifest.ok_or_else(|| internal("the cluster is not initialized"))?;
+        Ok(Self { unsealed, state, manifest, recipients, signer, roots, probes, _permit: permit })
     }
 }
 
@@ -171,10 +148,5 @@ async fn wait_for_audit_log(unsealed: &UnsealedNode, state: &StateView) -> Resul
 }
 
 /// Limits backups to one at a time.
-struct RunningBackups(Arc<Semaphore>);
-
-impl Default for RunningBackups {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(1)))
-    }
-}
+#[derive(Default)]
+struct RunningBackups(Arc<Mutex<()>>);

@@ -51,7 +51,7 @@ pub(crate) fn document(unsealed: &UnsealedNode, pin: Option<SpkiHash>) -> Result
 /// # Errors
 /// Fails if the cluster is not initialized or the cluster key cannot be decrypted.
 pub(crate) fn sign(state: &State, keyring: &Keyring, key_set: u32) -> Result<TrustDocument, Refusal> {
-    let row = state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let row = state.require_cluster()?;
     let pkcs8 = keyring.cluster_key_of(ClusterKeys::of(state)?, key_set)?;
     let signer = P256Signer::from_pkcs8(pkcs8.expose())
         .map_err(|_| Refusal::new(Reason::Internal, "the cluster key cannot be parsed"))?;

@@ -114,8 +114,7 @@ impl Backend for NodeBackend {
         let unsealed = self.node.accept_request(Action::RedeemLoginLink)?;
         unsealed.lease.check(ClockReading::now())?;
         let state = unsealed.state();
-        let cluster =
-            state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        let cluster = state.require_cluster()?;
         Ok(ClusterInfo { key_hash: ca::spki_hash(&cluster.spki), providers: login_options(&state) })
     }
 

@@ -23,7 +23,7 @@ pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
         cluster_id: "01".repeat(16),
         trust_domain: types::TrustDomain::parse("example.org").expect("valid name"),
         generation: 1,
-        cluster_spki: super::hex(&key.spki_der()),
+        cluster_spki: hex::encode(key.spki_der()),
         index: 7,
         term: 1,
         state_time_ms: 1,

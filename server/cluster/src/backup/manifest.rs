@@ -64,7 +64,7 @@ impl Manifest {
             cluster_id: row.id.to_hex(),
             trust_domain: row.trust_domain.clone(),
             generation: row.generation.get(),
-            cluster_spki: hex(&row.spki),
+            cluster_spki: hex::encode(&row.spki),
             index: state.index(),
             term: origin.term,
             state_time_ms: state.time().0,
@@ -113,22 +113,8 @@ impl Manifest {
 
     /// Returns the cluster's public key as a DER SubjectPublicKeyInfo.
     pub fn spki(&self) -> Option<Vec<u8>> {
-        let text = self.cluster_spki.as_bytes();
-        if !text.len().is_multiple_of(2) {
-            return None;
-        }
-        let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-        let pair = |pair: &[u8]| match pair {
-            [high, low] => Some(digit(high)? << 4 | digit(low)?),
-            _ => None,
-        };
-        text.chunks(2).map(pair).collect()
+        hex::decode(&self.cluster_spki).ok()
     }
-}
-
-/// Encodes bytes as lowercase hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the number of records of the cluster audit log that are not pruned.

@@ -28,7 +28,6 @@ pub use error::BackupError;
 pub use kernel::revocation_journal::replay::{JournalReport, Reconciliation};
 pub use kernel::revocation_journal::{OldestBackup, compact_journal, read_journal};
 pub use manifest::Manifest;
-pub(crate) use manifest::hex;
 pub use read::{InspectedBackup, inspect};
 pub use state::PendingReview;
 pub use state::rows::QuarantineReason;

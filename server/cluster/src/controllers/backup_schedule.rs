@@ -12,8 +12,8 @@ use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 use types::{Action, Principal, Reason, Refusal, Time};
 
+use crate::backup::BackupError;
 use crate::backup::destination::Destination;
-use crate::backup::{BackupError, hex};
 use crate::metrics::BackupMetrics;
 use crate::prepared_backup::PreparedBackup;
 
@@ -88,7 +88,7 @@ impl BackupScheduler {
                     .count("generation", generation)
                     .count("index", index)
                     .count("bytes", bytes)
-                    .text("body_sha256", &hex(&body_sha256))
+                    .text("body_sha256", &hex::encode(body_sha256))
                     .count("removed", removed as u64);
                 Ok(())
             }

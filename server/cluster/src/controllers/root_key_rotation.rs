@@ -310,8 +310,7 @@ fn build_activation(unsealed: &UnsealedNode, state: &State, epoch: u32, id: Root
         Ok((name.clone(), unsealed.keyring.rewrap_namespace_key(namespace_kek(state, row), name, epoch)?))
     });
     let keks_wrapped = keks_wrapped.collect::<Result<Vec<_>, Refusal>>()?;
-    let cluster =
-        state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let cluster = state.require_cluster()?;
     let cluster_key = unsealed.keyring.cluster_key(active, &cluster.key_wrapped)?;
     let cluster_key_wrapped = unsealed.keyring.wrap_cluster_key(epoch, &cluster_key)?;
     Ok(Command::RootKey(RootKeyCommand::Activate { epoch, id, keks_wrapped, cluster_key_wrapped }))

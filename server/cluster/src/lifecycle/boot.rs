@@ -105,11 +105,12 @@ impl UnsealMode {
     /// Determines the mode from the node's seals or, if it has none yet, from the seal type that it will use.
     fn detect(config: &Config, data_dir: &DataDir) -> Self {
         let record = seal::read(data_dir).ok().flatten();
-        let has = |kind: &str| record.as_ref().is_some_and(|record| record.has_kind(kind));
+        let has = |kind: SealKind| record.as_ref().is_some_and(|record| record.has_kind(kind));
         let (automatic, passphrase) = match (&record, pending_seal(config, data_dir)) {
             (Some(_), _) => {
-                let has_hsm = has("pkcs11") && config.hsm.is_some();
-                (has("file") || has_hsm || (has("awskms") && config.aws_kms.is_some()), has("passphrase"))
+                let has_hsm = has(SealKind::Pkcs11) && config.hsm.is_some();
+                let has_kms = has(SealKind::AwsKms) && config.aws_kms.is_some();
+                (has(SealKind::File) || has_hsm || has_kms, has(SealKind::Passphrase))
             }
             // A newly admitted node can create its Shamir seal without the shares.
             (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11 | SealKind::AwsKms)) => {
@@ -128,7 +129,7 @@ impl UnsealMode {
 fn is_hsm_failure(node: &Node, refusal: &Refusal) -> bool {
     let record = seal::read(&node.data_dir).ok().flatten();
     let uses_hsm = record.map_or(pending_seal(&node.config, &node.data_dir) == Some(SealKind::Pkcs11), |record| {
-        record.has_kind("pkcs11")
+        record.has_kind(SealKind::Pkcs11)
     });
     uses_hsm && refusal.reason == Reason::UnsealFailed
 }

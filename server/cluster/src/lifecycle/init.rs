@@ -187,14 +187,7 @@ async fn start_first_node(
             return Ok(Err(refusal));
         }
     };
-    let proposal = Proposal {
-        actor: Principal::LocalAdmin,
-        at: clock::now(),
-        request: None,
-        preconditions: None,
-        command,
-        origin: state::RequestOrigin::default(),
-    };
+    let proposal = Proposal::new(Principal::LocalAdmin, clock::now(), command);
     if let Err(refusal) = commit_first_entry(&started.raft, own_member, &proposal).await {
         started.raft.shutdown().await;
         return Ok(Err(refusal));

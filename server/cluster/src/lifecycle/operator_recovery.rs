@@ -17,7 +17,7 @@ use kernel::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNod
 use kernel::wire::principals;
 use prost::Message as _;
 use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse};
-use state::{Command, IdempotencyKey, OperatorCommand, SealKind, SealProof};
+use state::{Command, IdempotencyKey, OperatorCommand, SealProof};
 use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
 
 use crate::seal;
@@ -138,8 +138,7 @@ async fn verify_seal_secret(
     if matches_active.next() != Some(true) {
         return Err(seal_refusal(&SealError::UnsealFailed));
     }
-    let kind = SealKind::parse(decrypted.kind).ok_or_else(|| seal_refusal(&SealError::UnsealFailed))?;
-    Ok(SealProof { node: unsealed.node, slot: decrypted.slot, kind, description })
+    Ok(SealProof { node: unsealed.node, slot: decrypted.slot, kind: decrypted.kind, description })
 }
 
 /// Decrypts a seal with `secret`. Also returns a description of the seal for the audit record.
@@ -237,8 +236,7 @@ async fn propose(unsealed: &UnsealedNode, command: &Command, key: IdempotencyKey
 
 fn build_response(state: &StateView, name: &OperatorName) -> Result<RecoverOperatorResponse, Refusal> {
     let row = state.operator(name).ok_or_else(|| Refusal::not_found(ResourceKind::Operator, name))?;
-    let cluster_row =
-        state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let cluster_row = state.require_cluster()?;
     Ok(RecoverOperatorResponse {
         operator: Some(principals::operator(state, name, row)),
         cluster_id: cluster_row.id.to_hex(),

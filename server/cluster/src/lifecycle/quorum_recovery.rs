@@ -32,7 +32,7 @@ use types::{Generation, NodeId, Reason, Refusal, Time, limits};
 
 use super::restore::{AuditLogWriter, failed};
 use super::{restore, staging};
-use crate::backup::generation::{GenerationParams, NewGeneration, start_generation};
+use crate::backup::generation::{NewGeneration, start_generation};
 use crate::backup::{BackupError, Reconciliation, clock_check};
 use crate::lifecycle::operator_recovery;
 use crate::lifecycle::operator_recovery::SealSecret;
@@ -139,17 +139,16 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         clock_check::check_clock(now, state.time(), reconciled.state.time())?;
     }
     let signer = P256Signer::generate();
-    let params = GenerationParams {
-        latest_generation: reconciled.latest_generation.max(options.latest_generation),
-        backup: None,
+    let params = state::NewGeneration {
+        generation: reconciled.state.next_generation(reconciled.latest_generation.max(options.latest_generation))?,
+        backup_hash: None,
         info: NodeInfo { spki: ca::spki_hash(&signer.spki_der()), ..node.info.clone() },
         compromised: options.compromised || reconciled.is_exposed,
         quarantine: reconciliation.quarantine,
-        replayed_revocations: reconciled.replayed_count,
+        replayed_count: reconciled.replayed_count,
         audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,
-        now,
     };
-    let generation = start_generation(reconciled.state, params)?;
+    let generation = start_generation(reconciled.state, params, now)?;
 
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
@@ -234,8 +233,7 @@ fn unseal(
         aws_kms: config.aws_kms.as_ref(),
     };
     let (unsealed, _) = operator_recovery::decrypt_seal(record, context, &input).map_err(BackupError::Refused)?;
-    let kind = SealKind::parse(unsealed.kind).ok_or_else(|| failed(&"seal.json names an unknown seal type"))?;
-    Ok((unsealed.roots, kind))
+    Ok((unsealed.roots, unsealed.kind))
 }
 
 /// Replays the node's log. Returns the state, and the cluster audit records of the entries after the snapshot.

@@ -1,5 +1,6 @@
 //! Decides whether an unseal request from the network may be tried. Such a request is unauthenticated.
 
+use config::SealKind;
 use kernel::common::errors::log_internal;
 use kernel::node::{Node, Phase};
 use types::{Reason, Refusal};
@@ -33,28 +34,30 @@ pub(super) fn check(node: &Node, input: &UnsealInput) -> Result<(), Refusal> {
 }
 
 /// Returns whether the seals that an attempt would try all need a secret. With a secret, only such seals are tried.
-fn depends_on_secret<'a>(seal_types: impl IntoIterator<Item = &'a str>, has_secret: bool) -> bool {
-    let mut needs_secret = seal_types.into_iter().map(|seal_type| !matches!(seal_type, "file" | "pkcs11" | "awskms"));
+fn depends_on_secret(seal_types: impl IntoIterator<Item = SealKind>, has_secret: bool) -> bool {
+    let mut needs_secret = seal_types.into_iter().map(SealKind::needs_secret);
     if has_secret { needs_secret.any(|needs| needs) } else { needs_secret.all(|needs| needs) }
 }
 
 #[cfg(test)]
 mod tests {
+    use config::SealKind::{AwsKms, File, Passphrase, Pkcs11, Shamir};
+
     use super::*;
 
     #[test]
     fn file_and_pkcs11_seals_are_never_tried_remotely() {
         for (seal_types, has_secret, expected) in [
-            (&["file"][..], false, false),
-            (&["pkcs11"], false, false),
-            (&["passphrase", "file"], false, false),
-            (&["shamir", "pkcs11"], false, false),
-            (&["pkcs11", "file"], true, false),
-            (&["passphrase", "pkcs11"], true, true),
-            (&["shamir", "awskms"], false, false),
-            (&["shamir", "awskms"], true, true),
-            (&["shamir"], true, true),
-            (&["passphrase", "shamir"], false, true),
+            (&[File][..], false, false),
+            (&[Pkcs11], false, false),
+            (&[Passphrase, File], false, false),
+            (&[Shamir, Pkcs11], false, false),
+            (&[Pkcs11, File], true, false),
+            (&[Passphrase, Pkcs11], true, true),
+            (&[Shamir, AwsKms], false, false),
+            (&[Shamir, AwsKms], true, true),
+            (&[Shamir], true, true),
+            (&[Passphrase, Shamir], false, true),
         ] {
             assert_eq!(depends_on_secret(seal_types.iter().copied(), has_secret), expected, "{seal_types:?}");
         }

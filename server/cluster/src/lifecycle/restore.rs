@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
 
 use super::staging;
-use crate::backup::generation::{GenerationParams, NewGeneration, start_generation};
+use crate::backup::generation::{NewGeneration, start_generation};
 use crate::backup::verify::{DecryptedBackup, decrypt_and_verify};
 use crate::backup::{BackupError, Reconciliation, VerifiedBackup, clock_check};
 use crate::seal::{AwsKmsSeal, NewSeal, SealContext};
@@ -181,20 +181,16 @@ pub(crate) fn restore_into(
         api_address: addresses.api.clone(),
         seals: kind.with_recovery(),
     };
-    let (backup, compromised) = (Some(verified.inspected.body_sha256), options.compromised || reconciled.is_exposed);
-    let latest_generation = reconciled.latest_generation.max(options.latest_generation);
-    let (quarantine, applied) = (reconciled.quarantine, reconciled.replayed_count);
-    let params = GenerationParams {
-        latest_generation,
-        backup,
+    let params = state::NewGeneration {
+        generation: reconciled.state.next_generation(reconciled.latest_generation.max(options.latest_generation))?,
+        backup_hash: Some(verified.inspected.body_sha256),
         info,
-        compromised,
-        quarantine,
-        replayed_revocations: applied,
+        compromised: options.compromised || reconciled.is_exposed,
+        quarantine: reconciled.quarantine,
+        replayed_count: reconciled.replayed_count,
         audit_copies: Vec::new(),
-        now,
     };
-    let new_generation = start_generation(reconciled.state, params)?;
+    let new_generation = start_generation(reconciled.state, params, now)?;
     let cluster =
         verified.inspected.manifest.cluster().ok_or_else(|| failed(&"the manifest has an invalid cluster ID"))?;
     let [root] = roots.as_slice() else { return Err(failed(&"the backup must contain exactly one root key")) };

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use audit::{Detail, Event, Text};
+use config::SealKind;
 use crypto::SecretBytes;
 use kernel::common::clock;
 use kernel::common::errors::log_internal;
@@ -230,7 +231,7 @@ async fn decrypt_root_keys(
 ) -> Result<(Vec<Root>, String), Refusal> {
     let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
     let record = record.ok_or_else(no_seal_file)?;
-    let only_shares = !record.has_automatic_seal() && !record.has_kind("passphrase");
+    let only_shares = !record.has_automatic_seal() && !record.has_kind(SealKind::Passphrase);
     if let Some(quorum) = record.quorum().filter(|_| passphrase.is_empty() && only_shares) {
         let text = format!(
             "this node's seal needs {} shares: submit each with `chancery seal unseal --share-file FILE`",
@@ -265,9 +266,7 @@ pub(crate) async fn seal_node(node: &Arc<Node>) -> Result<(), Refusal> {
     let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
     let unsealed = node.unsealed()?;
     node.local::<PhaseControl>().disable_peer_unseal();
-    let trust_domain = unsealed.state().trust_domain().cloned();
-    let trust_domain =
-        trust_domain.ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let trust_domain = unsealed.state().require_cluster()?.trust_domain.clone();
     node.set_phase(Phase::Sealed(Membership::new(unsealed.cluster, unsealed.node, trust_domain)));
     unsealed.close().await;
     tracing::info!("sealed the node");

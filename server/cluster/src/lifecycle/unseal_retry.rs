@@ -24,7 +24,9 @@ const DELAY_MAX: Duration = Duration::from_secs(15);
 pub(crate) fn is_retryable(node: &Node, refusal: &Refusal) -> bool {
     let uses_kms = match seal::read(&node.data_dir) {
         // An attempt tries every seal, and repeating a wrong PIN would lock an HSM.
-        Ok(Some(record)) => record.has_kind("awskms") && !(record.has_kind("pkcs11") && node.config.hsm.is_some()),
+        Ok(Some(record)) => {
+            record.has_kind(SealKind::AwsKms) && !(record.has_kind(SealKind::Pkcs11) && node.config.hsm.is_some())
+        }
         Ok(None) => pending_seal(&node.config, &node.data_dir) == Some(SealKind::AwsKms),
         Err(_) => false,
     };

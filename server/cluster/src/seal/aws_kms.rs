@@ -8,14 +8,13 @@ use types::ClusterId;
 use super::SealError;
 use super::aws_kms_client::{AwsKmsError, EncryptionContext, decrypt, encrypt};
 use super::hex::Hex;
-use super::slot::{Seal, SealContext, SealCredential};
 
 /// The parameters of an awskms seal in `seal.json`. The endpoint is deliberately absent: an attacker who edits the file
 /// must not be able to choose where the node sends signed requests.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AwsKmsSeal {
-    recipient: Hex<32>,
+    pub(super) recipient: Hex<32>,
     /// The KMS key. The seal keeps working when the configured key, or the target of its alias, changes.
     key_arn: String,
     /// The encrypted private key, in base64 as KMS returned it.
@@ -47,32 +46,10 @@ impl AwsKmsSeal {
         self.key_arn.rsplit('/').next().unwrap_or_default()
     }
 
-    fn decrypt_key(&self, config: &AwsKmsConfig, cluster: ClusterId) -> Result<Secret<32>, SealError> {
+    /// Has KMS decrypt the private key.
+    pub(super) fn decrypt_key(&self, config: &AwsKmsConfig, cluster: ClusterId) -> Result<Secret<32>, SealError> {
         let key = decrypt(config, &self.key_arn, &encryption_context(cluster, &self.recipient.0), &self.ciphertext)?;
         Secret::from_slice(key.as_slice()).ok_or(SealError::UnsealFailed)
-    }
-}
-
-impl Seal for AwsKmsSeal {
-    fn kind(&self) -> &'static str {
-        "awskms"
-    }
-
-    fn recipient(&self) -> [u8; 32] {
-        self.recipient.0
-    }
-
-    /// Has KMS decrypt the private key. Returns `None` if the caller supplied a secret, because that is meant for
-    /// another seal type.
-    fn private_key(
-        &self,
-        context: SealContext<'_>,
-        input: SealCredential<'_>,
-    ) -> Result<Option<Secret<32>>, SealError> {
-        if !matches!(input, SealCredential::Nothing) {
-            return Ok(None);
-        }
-        self.decrypt_key(context.aws_kms.ok_or(AwsKmsError::NotConfigured)?, context.cluster).map(Some)
     }
 }
 

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::SealError;
 use super::hex::Hex;
-use super::slot::{Seal, SealContext, SealCredential};
 
 const KEY_FILE: &str = "seal.key";
 
@@ -15,7 +14,7 @@ const KEY_FILE: &str = "seal.key";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FileSeal {
-    recipient: Hex<32>,
+    pub(super) recipient: Hex<32>,
 }
 
 impl FileSeal {
@@ -41,29 +40,11 @@ impl FileSeal {
     pub(super) fn delete_key(dir: &DataDir) -> Result<(), SealError> {
         Ok(dir.remove(KEY_FILE)?)
     }
-}
 
-impl Seal for FileSeal {
-    fn kind(&self) -> &'static str {
-        "file"
-    }
-
-    fn recipient(&self) -> [u8; 32] {
-        self.recipient.0
-    }
-
-    /// Reads the private key from the key file. Returns `None` if the caller supplied a secret, because that is meant
-    /// for another seal type.
-    fn private_key(
-        &self,
-        context: SealContext<'_>,
-        input: SealCredential<'_>,
-    ) -> Result<Option<Secret<32>>, SealError> {
-        if !matches!(input, SealCredential::Nothing) {
-            return Ok(None);
-        }
-        let bytes = context.dir.read_private(KEY_FILE)?.map(crypto::SecretBytes::from_vec);
+    /// Reads the private key from the key file.
+    pub(super) fn read_key(dir: &DataDir) -> Result<Secret<32>, SealError> {
+        let bytes = dir.read_private(KEY_FILE)?.map(crypto::SecretBytes::from_vec);
         let bytes = bytes.ok_or(SealError::UnsealFailed)?;
-        Secret::from_slice(bytes.expose()).map(Some).ok_or(SealError::UnsealFailed)
+        Secret::from_slice(bytes.expose()).ok_or(SealError::UnsealFailed)
     }
 }

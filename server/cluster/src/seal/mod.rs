@@ -180,7 +180,8 @@ pub(crate) fn unseal(
     if record.cluster() != context.cluster {
         return Err(SealError::OtherCluster { found: record.cluster(), expected: context.cluster });
     }
-    if matches!(input, SealCredential::Nothing) && !record.has_automatic_seal() && record.has_kind("passphrase") {
+    let needs_passphrase = !record.has_automatic_seal() && record.has_kind(SealKind::Passphrase);
+    if needs_passphrase && matches!(input, SealCredential::Nothing) {
         return Err(SealError::PassphraseMissing);
     }
     record.unseal(context, input)
@@ -189,7 +190,7 @@ pub(crate) fn unseal(
 /// Logs a warning if the configured seal type is not one that the node has: the setting does not change existing seals.
 pub fn warn_if_type_differs(dir: &DataDir, configured: Option<SealKind>) {
     let (Some(kind), Ok(Some(record))) = (configured, read(dir)) else { return };
-    if !record.has_kind(kind.as_str()) {
+    if !record.has_kind(kind) {
         tracing::warn!(
             "`seal.type` (--seal) is `{kind}`, but this node's seals are: {}. The setting does not change an existing \
              seal: use `chancery seal add` and `chancery seal delete`, or correct the setting",

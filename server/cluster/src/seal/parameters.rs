@@ -1,15 +1,17 @@
 //! The stored parameters of each type of seal.
 
+use config::SealKind;
 use crypto::Secret;
 use serde::{Deserialize, Serialize};
 
 use super::SealError;
 use super::aws_kms::AwsKmsSeal;
+use super::aws_kms_client::AwsKmsError;
 use super::file::FileSeal;
 use super::passphrase::PassphraseSeal;
 use super::pkcs11::Pkcs11Seal;
 use super::shamir::ShamirParams;
-use super::slot::{Seal, SealContext, SealCredential};
+use super::slot::{SealContext, SealCredential};
 
 /// A seal's type and parameters, as stored in `seal.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,31 +34,48 @@ pub(crate) enum SealParameters {
 }
 
 impl SealParameters {
-    fn as_seal(&self) -> &dyn Seal {
+    /// Returns the seal's type.
+    pub(super) fn kind(&self) -> SealKind {
         match self {
-            Self::File(seal) => seal,
-            Self::Passphrase(seal) => seal,
-            Self::Pkcs11(seal) => seal,
-            Self::AwsKms(seal) => seal,
-            Self::Shamir { quorum } => quorum,
+            Self::File(_) => SealKind::File,
+            Self::Passphrase(_) => SealKind::Passphrase,
+            Self::Pkcs11(_) => SealKind::Pkcs11,
+            Self::AwsKms(_) => SealKind::AwsKms,
+            Self::Shamir { .. } => SealKind::Shamir,
         }
     }
-}
 
-impl Seal for SealParameters {
-    fn kind(&self) -> &'static str {
-        self.as_seal().kind()
+    /// Returns the seal's public key.
+    pub(super) fn recipient(&self) -> [u8; 32] {
+        match self {
+            Self::File(seal) => seal.recipient.0,
+            Self::Passphrase(seal) => seal.recipient.0,
+            Self::Pkcs11(seal) => seal.recipient.0,
+            Self::AwsKms(seal) => seal.recipient.0,
+            Self::Shamir { quorum } => quorum.recipient.0,
+        }
     }
 
-    fn recipient(&self) -> [u8; 32] {
-        self.as_seal().recipient()
-    }
-
-    fn private_key(
+    /// Recovers the private key from `input`, or returns `None` if the input is for another seal type. In particular, a
+    /// seal that needs no secret is not tried if the caller supplied one. The key is not verified until it is used to
+    /// decrypt.
+    ///
+    /// # Errors
+    /// Fails if the seal's key file, parameters, HSM or KMS key cannot be used.
+    pub(super) fn private_key(
         &self,
         context: SealContext<'_>,
         input: SealCredential<'_>,
     ) -> Result<Option<Secret<32>>, SealError> {
-        self.as_seal().private_key(context, input)
+        Ok(Some(match (self, input) {
+            (Self::File(_), SealCredential::Nothing) => FileSeal::read_key(context.dir)?,
+            (Self::Pkcs11(seal), SealCredential::Nothing) => seal.unwrap_key(context)?,
+            (Self::AwsKms(seal), SealCredential::Nothing) => {
+                seal.decrypt_key(context.aws_kms.ok_or(AwsKmsError::NotConfigured)?, context.cluster)?
+            }
+            (Self::Passphrase(seal), SealCredential::Passphrase(passphrase)) => seal.derive_key(passphrase)?,
+            (Self::Shamir { .. }, SealCredential::ShamirKey(key)) => Secret::from_bytes(*key.expose()),
+            _ => return Ok(None),
+        }))
     }
 }

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::SealError;
 use super::hex::Hex;
-use super::slot::{Seal, SealContext, SealCredential};
 
 /// Minimum passphrase length. NIST SP 800-63B §3.1.1.2 requires 8 characters against online guessing, but a stolen disk
 /// allows offline guessing.
@@ -16,7 +15,7 @@ pub(super) const CHARACTERS_MIN: usize = 12;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PassphraseSeal {
-    recipient: Hex<32>,
+    pub(super) recipient: Hex<32>,
     argon2id: Argon2id,
 }
 
@@ -48,26 +47,10 @@ impl PassphraseSeal {
         let recipient = sealed_box::public_key(&key).map_err(|_| SealError::UnsealFailed)?;
         Ok(Self { recipient: Hex(recipient), argon2id })
     }
-}
 
-impl Seal for PassphraseSeal {
-    fn kind(&self) -> &'static str {
-        "passphrase"
-    }
-
-    fn recipient(&self) -> [u8; 32] {
-        self.recipient.0
-    }
-
-    fn private_key(
-        &self,
-        _context: SealContext<'_>,
-        input: SealCredential<'_>,
-    ) -> Result<Option<Secret<32>>, SealError> {
-        match input {
-            SealCredential::Passphrase(passphrase) => self.argon2id.derive(passphrase).map(Some),
-            SealCredential::Nothing | SealCredential::ShamirKey(_) => Ok(None),
-        }
+    /// Derives the private key from `passphrase`.
+    pub(super) fn derive_key(&self, passphrase: &[u8]) -> Result<Secret<32>, SealError> {
+        self.argon2id.derive(passphrase)
     }
 }
 

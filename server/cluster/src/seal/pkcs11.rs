@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::ClusterId;
 
 use super::hex::Hex;
-use super::slot::{Seal, SealContext, SealCredential};
+use super::slot::SealContext;
 use super::{SealError, hsm};
 
 /// The parameters of a pkcs11 seal in `seal.json`. The module path is deliberately absent: an attacker who edits the
@@ -14,7 +14,7 @@ use super::{SealError, hsm};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pkcs11Seal {
-    recipient: Hex<32>,
+    pub(super) recipient: Hex<32>,
     nonce: Hex<{ hsm::NONCE_BYTES }>,
     /// The encrypted private key and GCM tag, in hexadecimal.
     wrapped: String,
@@ -29,31 +29,13 @@ impl Pkcs11Seal {
         let (nonce, wrapped) = hsm::wrap(config, &aad(context.cluster, &recipient), key.expose())?;
         Ok(Self { recipient: Hex(recipient), nonce: Hex(nonce), wrapped: ::hex::encode(wrapped) })
     }
-}
 
-impl Seal for Pkcs11Seal {
-    fn kind(&self) -> &'static str {
-        "pkcs11"
-    }
-
-    fn recipient(&self) -> [u8; 32] {
-        self.recipient.0
-    }
-
-    /// Unwraps the private key, using only the HSM and the node's PIN file. Returns `None` if the caller supplied a
-    /// secret, because that is meant for another seal type.
-    fn private_key(
-        &self,
-        context: SealContext<'_>,
-        input: SealCredential<'_>,
-    ) -> Result<Option<Secret<32>>, SealError> {
-        if !matches!(input, SealCredential::Nothing) {
-            return Ok(None);
-        }
+    /// Unwraps the private key, using only the HSM and the node's PIN file.
+    pub(super) fn unwrap_key(&self, context: SealContext<'_>) -> Result<Secret<32>, SealError> {
         let config = context.hsm.ok_or(SealError::HsmNotConfigured)?;
         let wrapped = ::hex::decode(&self.wrapped).map_err(|_| SealError::UnsealFailed)?;
         let key = hsm::unwrap(config, &aad(context.cluster, &self.recipient.0), self.nonce.0, &wrapped)?;
-        Secret::from_slice(key.expose()).map(Some).ok_or(SealError::UnsealFailed)
+        Secret::from_slice(key.expose()).ok_or(SealError::UnsealFailed)
     }
 }
 

@@ -11,9 +11,7 @@ use serde::{Deserialize, Serialize};
 use transport::seal_shares::{self, ShareError};
 use types::{ClusterId, Reason, Refusal, limits};
 
-use super::SealError;
 use super::hex::Hex;
-use super::slot::{Seal, SealContext, SealCredential};
 
 /// The public parameters of a Shamir seal. They are the same on all nodes that use it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -100,27 +98,6 @@ impl ShamirParams {
             public_key: self.recipient.0.to_vec(),
             share_hashes: self.verifiers.iter().map(bytes).collect(),
         }
-    }
-}
-
-impl Seal for ShamirParams {
-    fn kind(&self) -> &'static str {
-        "shamir"
-    }
-
-    fn recipient(&self) -> [u8; 32] {
-        self.recipient.0
-    }
-
-    fn private_key(
-        &self,
-        _context: SealContext<'_>,
-        input: SealCredential<'_>,
-    ) -> Result<Option<Secret<32>>, SealError> {
-        Ok(match input {
-            SealCredential::ShamirKey(key) => Some(Secret::from_bytes(*key.expose())),
-            SealCredential::Nothing | SealCredential::Passphrase(_) => None,
-        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The interface of all seal types. A seal is a key pair, and each type recovers the private key in its own way.
+//! The inputs of all seal types. A seal is a key pair, and each type recovers the private key in its own way.
 //!
 //! Root keys are encrypted to the public key, so adding a root key does not need the seal's secret.
 
@@ -7,25 +7,6 @@ use crypto::Secret;
 use kernel::common::data_dir::DataDir;
 use kernel::node::Node;
 use types::ClusterId;
-
-use super::SealError;
-
-/// A type of seal.
-pub(super) trait Seal {
-    /// Returns the name of the seal's type.
-    fn kind(&self) -> &'static str;
-
-    /// Returns the seal's public key.
-    fn recipient(&self) -> [u8; 32];
-
-    /// Recovers the private key from `input`, or returns `None` if the input is for another seal type. The key is not
-    /// verified until it is used to decrypt.
-    ///
-    /// # Errors
-    /// Fails if the seal's key file, parameters, HSM or KMS key cannot be used.
-    fn private_key(&self, context: SealContext<'_>, input: SealCredential<'_>)
-    -> Result<Option<Secret<32>>, SealError>;
-}
 
 /// The node resources that a seal may need.
 #[derive(Clone, Copy)]

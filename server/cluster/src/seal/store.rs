@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use config::{AwsKmsConfig, Config, Pkcs11Config};
+use config::{AwsKmsConfig, Config, Pkcs11Config, SealKind};
 use kernel::common::data_dir::DataDir;
 use kernel::keystore::keyring::Keyring;
 use kernel::keystore::root_key::Root;
@@ -147,7 +147,7 @@ impl SealStore {
             passphrase::check(secret.expose())?;
         }
         if matches!(spec, SealSpec::File) {
-            if self.read(|record| record.has_kind("file")).await {
+            if self.read(|record| record.has_kind(SealKind::File)).await {
                 return Err(SealError::DuplicateFileSeal);
             }
             if dry_run {

@@ -1,7 +1,7 @@
 //! The node's Prometheus metrics. Label values come from fixed sets, such as actions and outcomes, and never from
 //! callers.
 
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use prometheus_client::encoding::{EncodeLabelSet, text};
@@ -18,44 +18,33 @@ use super::health_metrics::HealthMetrics;
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
-    requests: Family<RequestLabels, Counter<u64, AtomicU64>>,
+    requests: Family<RequestLabels, Counter>,
     request_seconds: Family<ActionLabels, Histogram>,
-    rate_limited: Family<LimitLabels, Counter<u64, AtomicU64>>,
-    budget_refused: Family<[(&'static str, &'static str); 1], Counter<u64, AtomicU64>>,
-    authn_failures: Family<AuthnLabels, Counter<u64, AtomicU64>>,
+    rate_limited: Family<[(&'static str, &'static str); 1], Counter>,
+    budget_refused: Family<[(&'static str, &'static str); 1], Counter>,
+    authn_failures: Family<[(&'static str, &'static str); 2], Counter>,
     /// 1 while sealed.
-    pub sealed: Gauge<i64, AtomicI64>,
+    pub sealed: Gauge,
     /// 1 while this node is the leader.
-    pub leader: Gauge<i64, AtomicI64>,
+    pub leader: Gauge,
     /// Last applied log index.
-    pub applied: Gauge<i64, AtomicI64>,
+    pub applied: Gauge,
     /// 1 while the node may serve and sign.
-    pub lease: Gauge<i64, AtomicI64>,
+    pub lease: Gauge,
     /// Number of records in the node's own audit log.
-    pub audit_records: Gauge<i64, AtomicI64>,
+    pub audit_records: Gauge,
     /// Seconds by which the node's clock is ahead of the cluster's median clock.
     clock_skew: Gauge<f64, AtomicU64>,
     /// Nodes, including this one, whose latest state hash equals ours at the same index.
-    pub state_hash_matching: Gauge<i64, AtomicI64>,
+    pub state_hash_matching: Gauge,
     /// Nodes whose latest state hash differs from ours at the same index.
-    pub state_hash_mismatched: Gauge<i64, AtomicI64>,
+    pub state_hash_mismatched: Gauge,
     /// 1 while the revocation journal cannot be written, otherwise 0. `journal_failures` counts the failed writes.
-    pub journal_behind: Gauge<i64, AtomicI64>,
-    pub(crate) journal_failures: Counter<u64, AtomicU64>,
-    pub(crate) journal_written_bytes: Counter<u64, AtomicU64>,
+    pub journal_behind: Gauge,
+    pub(crate) journal_failures: Counter,
+    pub(crate) journal_written_bytes: Counter,
     /// The gauges that most alerts use.
     pub health: HealthMetrics,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct LimitLabels {
-    limit: &'static str,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct AuthnLabels {
-    credential: &'static str,
-    cause: &'static str,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -132,7 +121,7 @@ impl Metrics {
 
     /// Counts one call that a rate limit rejected.
     pub(crate) fn record_rate_limited(&self, limit: &'static str) {
-        self.rate_limited.get_or_create(&LimitLabels { limit }).inc();
+        self.rate_limited.get_or_create(&[("limit", limit)]).inc();
     }
 
     /// Counts one call that exceeded the plaintext budget of a `key` or `grant`, or could not lease from it.
@@ -142,7 +131,7 @@ impl Metrics {
 
     /// Counts one call whose credential was rejected.
     pub(crate) fn record_authn_failure(&self, credential: &'static str, cause: &'static str) {
-        self.authn_failures.get_or_create(&AuthnLabels { credential, cause }).inc();
+        self.authn_failures.get_or_create(&[("credential", credential), ("cause", cause)]).inc();
     }
 
     /// Sets the clock skew gauge, which is exported in seconds.

@@ -9,7 +9,7 @@ use crypto::{Secret, SecretBytes, entropy, kdf, wrap};
 use kms::wrapping;
 use state::rows::PreviousClusterKey;
 use state::{KeyReplacement, ReplacedKey, State};
-use types::{Reason, Refusal, Revision, Time};
+use types::{Refusal, Revision, Time};
 
 use crate::common::errors::{internal, log_internal};
 use crate::keystore::api_root;
@@ -32,8 +32,7 @@ impl<'a> ClusterKeys<'a> {
     /// # Errors
     /// Fails if the cluster is not initialized.
     pub fn of(state: &'a State) -> Result<Self, Refusal> {
-        let row =
-            state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        let row = state.require_cluster()?;
         Ok(Self { epoch: state.root_epoch(), current: &row.key_wrapped, previous: state.previous_cluster_keys() })
     }
 }

@@ -15,7 +15,7 @@ use crate::node::unsealed::UnsealedNode;
 /// Fails if the cluster is not initialized or the cluster key cannot be decrypted.
 pub fn signer(unsealed: &UnsealedNode) -> Result<NoteSigner, Refusal> {
     let state = unsealed.state();
-    let row = state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let row = state.require_cluster()?;
     let seed = unsealed.keyring.audit_signing_seed(state.root_epoch(), &row.key_wrapped)?;
     NoteSigner::for_cluster(row.id, &seed)
         .map_err(|_| Refusal::new(Reason::Internal, "cannot derive the audit signing key"))

@@ -547,26 +547,12 @@ impl UnsealedNode {
 /// Builds a proposal for a caller that has proved it can unseal a node. That proof is the authorization, so there are
 /// no preconditions.
 pub fn seal_holder_proposal(command: Command, request: IdempotencyKey) -> Proposal {
-    Proposal {
-        actor: Principal::Seal,
-        at: clock::now(),
-        request: Some(request),
-        preconditions: None,
-        command,
-        origin: state::RequestOrigin::default(),
-    }
+    Proposal { request: Some(request), ..Proposal::new(Principal::Seal, clock::now(), command) }
 }
 
 /// Builds a proposal on behalf of a node. It has no request ID or preconditions, and only `apply` validates it.
 pub fn node_proposal(node: NodeId, command: Command) -> Proposal {
-    Proposal {
-        actor: Principal::Node(node),
-        at: clock::now(),
-        request: None,
-        preconditions: None,
-        command,
-        origin: state::RequestOrigin::default(),
-    }
+    Proposal::new(Principal::Node(node), clock::now(), command)
 }
 
 /// Returns the error for a cluster without a reachable leader.

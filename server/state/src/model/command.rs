@@ -59,6 +59,14 @@ pub struct RequestOrigin {
     pub decision: audit::Detail,
 }
 
+impl Proposal {
+    /// Creates a proposal without a request ID, preconditions or an origin.
+    #[must_use]
+    pub fn new(actor: Principal, at: Time, command: Command) -> Self {
+        Self { actor, at, request: None, preconditions: None, origin: RequestOrigin::default(), command }
+    }
+}
+
 impl RequestOrigin {
     fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -42,6 +42,12 @@ impl SealKind {
             .find(|kind| kind.as_str() == text)
     }
 
+    /// Returns whether an operator must supply a secret to unseal with this type.
+    #[must_use]
+    pub const fn needs_secret(self) -> bool {
+        matches!(self, Self::Passphrase | Self::Shamir)
+    }
+
     /// The seals of a node that is created with this type. An AWS KMS seal always comes with Shamir recovery shares.
     #[must_use]
     pub fn with_recovery(self) -> BTreeSet<Self> {

@@ -20,6 +20,14 @@ impl State {
         self.cluster_table().get(&())
     }
 
+    /// Like [`State::cluster`], for callers that need an initialized cluster.
+    ///
+    /// # Errors
+    /// Returns `NotInitialized` before the first entry.
+    pub fn require_cluster(&self) -> Result<&Cluster, Refusal> {
+        self.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))
+    }
+
     /// Returns the trust domain, or `None` before `init`.
     #[must_use]
     pub fn trust_domain(&self) -> Option<&TrustDomain> {

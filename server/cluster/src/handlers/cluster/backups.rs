@@ -21,8 +21,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::{Action, Millis, Reason, Refusal, Time};
 
 use crate::ClusterFeature;
+use crate::backup::StoredBackup;
 use crate::backup::destination::Destination;
-use crate::backup::{StoredBackup, hex};
 use crate::prepared_backup::PreparedBackup;
 
 /// Maximum size of one stream message, in bytes.
@@ -80,7 +80,7 @@ impl BackupTask {
         let written = written.await.map_err(io::Error::other).and_then(|written| written);
         match &written {
             Ok(written) => {
-                let digest = hex(&written.body_sha256);
+                let digest = hex::encode(written.body_sha256);
                 event.detail = Detail::new().count("bytes", written.bytes).text("body_sha256", &digest);
             }
             Err(error) => {

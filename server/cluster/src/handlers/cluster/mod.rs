@@ -118,10 +118,7 @@ fn token(
     kind: JoinKind,
 ) -> Result<String, Refusal> {
     let internal = |_| Refusal::new(Reason::Internal, "cannot encode the join token");
-    let row = context
-        .state
-        .cluster()
-        .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let row = context.state.require_cluster()?;
     let secret = context.keyring.find_token_secret(id, &token_row.secret_hash).ok_or_else(|| {
         let text = "the join token cannot be shown again because the root key it was derived from is no longer available: create a new token";
         Refusal::new(Reason::TokenRejected, text)
@@ -183,10 +180,7 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
         let Reply::Node(node) = reply else {
             return Err(Refusal::new(Reason::Internal, "redeeming the join token did not add a node"));
         };
-        let row = context
-            .state
-            .cluster()
-            .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        let row = context.state.require_cluster()?;
         let members = context.state.nodes().map(|(id, node)| node_status(context.state, id, node, None)).collect();
         // A new node has one seal, or an awskms seal and its recovery shares. `SealKind` sorts awskms last.
         let seal = context.state.node(*node).and_then(|admitted| admitted.info.seals.last());

@@ -41,7 +41,7 @@ impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
         let origin = state::RequestOrigin { source, front_end, ..Default::default() };
         let control = node.local::<PhaseControl>();
         let (principal, local_permit, remote_turn) = if context.is_local() {
-            let permit = Arc::clone(&control.local_unseal).try_acquire_owned().map_err(|_| attempt_in_progress())?;
+            let permit = Arc::clone(&control.local_unseal).try_lock_owned().map_err(|_| attempt_in_progress())?;
             (Principal::LocalAdmin, Some(permit), None)
         } else {
             (Principal::Unauthenticated, None, Some(control.remote_unseal.wait(source).await?))
@@ -129,7 +129,7 @@ impl CustomRequest<ClusterFeature> for wire::RecoverOperatorRequest {
             let text = "operator recovery is only available on a node's host: run `chancery auth operator recover --socket DATA_DIR/admin.sock`";
             return Err(Refusal::new(Reason::PermissionDenied, text));
         }
-        let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_acquire_owned().map_err(|_| {
+        let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_lock_owned().map_err(|_| {
             Refusal::new(
                 Reason::LimitExceeded,
                 "another unseal or recovery attempt is in progress on this node: try again in a moment",
@@ -192,7 +192,7 @@ fn slot(slot: &seal::Slot) -> wire::SealSlot {
     let shares = slot.shares();
     wire::SealSlot {
         slot: slot.id,
-        seal_type: slot.seal_type().to_owned(),
+        seal_type: slot.seal_type().to_string(),
         kms_key_id: slot.kms_key_id().unwrap_or_default().to_owned(),
         threshold: shares.map_or(0, |(needed, _)| needed.into()),
         share_count: shares.map_or(0, |(_, total)| total.into()),

@@ -17,7 +17,7 @@ use super::SealError;
 use super::hex::Hex;
 use super::parameters::SealParameters;
 use super::shamir::ShamirParams;
-use super::slot::{Seal as _, SealContext, SealCredential};
+use super::slot::{SealContext, SealCredential};
 
 /// The current format version of `seal.json`.
 const VERSION: u32 = 1;
@@ -81,7 +81,7 @@ pub(crate) struct UnsealedRoots {
     /// The root keys, oldest first, including the staged key if the slot has it.
     pub roots: Vec<Root>,
     /// The type of the seal that was used.
-    pub kind: &'static str,
+    pub kind: SealKind,
     /// The slot number of that seal.
     pub slot: u32,
 }
@@ -116,31 +116,31 @@ impl SealRecord {
     }
 
     /// Returns true if the node has a seal of this type.
-    pub(crate) fn has_kind(&self, kind: &str) -> bool {
+    pub(crate) fn has_kind(&self, kind: SealKind) -> bool {
         self.slots.iter().any(|slot| slot.parameters.kind() == kind)
     }
 
     /// Returns true if the node has a seal that needs no secret from an operator.
     pub(crate) fn has_automatic_seal(&self) -> bool {
-        ["file", "pkcs11", "awskms"].iter().any(|kind| self.has_kind(kind))
+        self.slots.iter().any(|slot| !slot.seal_type().needs_secret())
     }
 
     /// Returns the types of the node's seals.
     pub(crate) fn seal_kinds(&self) -> BTreeSet<SealKind> {
-        self.slots.iter().filter_map(|slot| SealKind::parse(slot.parameters.kind())).collect()
+        self.slots.iter().map(Slot::seal_type).collect()
     }
 
     /// Returns the distinct seal types as a comma-separated list.
     #[must_use]
     pub(crate) fn kind_names(&self) -> String {
-        let mut kinds: Vec<&str> = Vec::new();
+        let mut kinds: Vec<SealKind> = Vec::new();
         for slot in &self.slots {
             let kind = slot.parameters.kind();
             if !kinds.contains(&kind) {
                 kinds.push(kind);
             }
         }
-        kinds.join(", ")
+        SealKind::list(&kinds)
     }
 
     /// Returns the epoch that the node encrypts with, which is the newest one that is not staged.
@@ -258,8 +258,8 @@ impl SealRecord {
         if !self.slots.iter().any(can_unseal) {
             return Err(SealError::LastSlot);
         }
-        let remains = |kind: &str| self.slots.iter().any(|slot| slot.id != id && slot.seal_type() == kind);
-        if remains("awskms") && !remains("shamir") {
+        let remains = |kind: SealKind| self.slots.iter().any(|slot| slot.id != id && slot.seal_type() == kind);
+        if remains(SealKind::AwsKms) && !remains(SealKind::Shamir) {
             return Err(SealError::NoRecoveryShares);
         }
         Ok(Some(self.slots.remove(position).parameters))
@@ -355,9 +355,9 @@ impl SealRecord {
 }
 
 impl Slot {
-    /// Returns the name of the seal's type.
+    /// Returns the seal's type.
     #[must_use]
-    pub(crate) fn seal_type(&self) -> &'static str {
+    pub(crate) fn seal_type(&self) -> SealKind {
         self.parameters.kind()
     }
 

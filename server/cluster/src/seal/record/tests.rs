@@ -189,7 +189,7 @@ fn missing_key_file_does_not_hide_later_seals() {
     let keyless = FileSeal::ephemeral().expect("generates");
     let hsm = serde_json::json!({
         "type": "pkcs11",
-        "recipient": ::hex::encode(keyless.recipient()),
+        "recipient": ::hex::encode(keyless.recipient.0),
         "nonce": "00".repeat(12),
         "wrapped": "",
     });

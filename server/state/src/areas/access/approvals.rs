@@ -234,9 +234,7 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
     if ctx.state.operator(name).is_none_or(|operator| operator.spki != ca::spki_hash(spki)) {
         return refuse(Reason::InvalidArgument, "`spki` does not match your enrolled key");
     }
-    let Some(cluster) = ctx.state.cluster() else {
-        return refuse(Reason::NotInitialized, "the cluster is not initialized");
-    };
+    let cluster = ctx.state.require_cluster()?;
     let signed = signed_bytes(cluster.id, approval_id, &row.change_hash);
     if crypto::sign::verify_p256_spki(spki, &signed, signature).is_err() {
         return refuse(Reason::InvalidSignature, "the signature does not match this change and your key");

@@ -175,9 +175,7 @@ fn replace_keys(ctx: &mut ApplyContext<'_>, new: &KeyReplacement) -> HandlerResu
         checks::wrapped(&key.previous_wrapped)?;
     }
     checks::wrapped(&api_root.key_wrapped)?;
-    let Some(cluster) = ctx.state.cluster().cloned() else {
-        return refuse(Reason::NotInitialized, "the cluster is not initialized");
-    };
+    let cluster = ctx.state.require_cluster()?.clone();
 
     for (name, key) in namespace_keys {
         let Some(mut namespace) = ctx.state.namespace(name).cloned() else { continue };

@@ -90,9 +90,7 @@ fn publish(
     generated: Time,
     not_after: Time,
 ) -> HandlerResult {
-    let Some(trust_domain) = ctx.state.trust_domain().cloned() else {
-        return refuse(Reason::NotInitialized, "the cluster is not initialized");
-    };
+    let trust_domain = ctx.state.require_cluster()?.trust_domain.clone();
     if !ctx.state.node_table().contains(&node) {
         return Err(Refusal::not_found(ResourceKind::Node, &node));
     }

@@ -55,9 +55,7 @@ impl<'a> NamespaceScope<'a> {
     fn load(state: &'a State, namespace: &NamespaceName) -> Result<Self, Refusal> {
         let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         state.check_not_closed(namespace)?;
-        let trust_domain = state
-            .trust_domain()
-            .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        let trust_domain = &state.require_cluster()?.trust_domain;
         let suffixes = row.settings.dns_suffixes.iter().map(|text| DnsName::parse(text)).collect::<Result<_, _>>()?;
         Ok(Self { trust_domain, path_prefixes: &row.settings.path_prefixes, suffixes })
     }

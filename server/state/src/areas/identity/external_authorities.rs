@@ -194,8 +194,7 @@ fn adds_trust(state: &State, actor: &Principal, source: Option<&ExternalSource>,
 }
 
 fn parse(state: &State, document: &str) -> Result<Bundle, Refusal> {
-    let not_initialized = || Refusal::new(Reason::NotInitialized, "the cluster is not initialized");
-    let bundle = Bundle::parse_external(state.trust_domain().ok_or_else(not_initialized)?, document)?;
+    let bundle = Bundle::parse_external(&state.require_cluster()?.trust_domain, document)?;
     // A tainted key could return in another certificate. Clients keep one key for each ID, so an ID could displace ours.
     let root_keys: Vec<_> = bundle.roots.iter().filter_map(|root| ca::spki_hash_of_cert(root).ok()).collect();
     let is_imitated = |authority: &&ca::Authority| {

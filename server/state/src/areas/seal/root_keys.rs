@@ -198,9 +198,7 @@ fn activate(
         return refuse(Reason::PreconditionFailed, "the namespaces have changed since their keys were wrapped");
     }
     keks.iter().try_for_each(|(_, wrapped)| checks::wrapped(wrapped))?;
-    let Some(cluster) = ctx.state.cluster().cloned() else {
-        return refuse(Reason::NotInitialized, "the cluster is not initialized");
-    };
+    let cluster = ctx.state.require_cluster()?.clone();
 
     for (name, kek_wrapped) in keks {
         if let Some(namespace) = ctx.state.namespace(name).cloned() {

@@ -6,54 +6,69 @@ use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerIncompatible, SignatureScheme};
 use types::SpkiHash;
 
+use super::PinSet;
+
 /// Maximum chain length. Longer chains are rejected without parsing; ours have one or two certificates.
 const MAX_CHAIN_LENGTH: usize = 4;
 
-/// Verifies TLS handshake signatures.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct HandshakeVerifier(WebPkiSupportedAlgorithms);
+/// Decides which keys a verifier accepts.
+pub trait KeyPolicy: std::fmt::Debug + Send + Sync {
+    /// Whether TLS 1.2 signatures are verified instead of rejected.
+    const ALLOWS_TLS12: bool = false;
 
-impl HandshakeVerifier {
-    pub(super) fn new() -> Self {
-        Self(crypto::tls::provider().signature_verification_algorithms)
+    /// Returns whether a peer may use the key with this hash.
+    fn accepts(&self, key: SpkiHash) -> bool;
+}
+
+impl KeyPolicy for PinSet {
+    fn accepts(&self, key: SpkiHash) -> bool {
+        self.contains(&key)
+    }
+}
+
+/// Checks the peer's key and its handshake signature.
+#[derive(Debug)]
+pub(super) struct HandshakeVerifier<P> {
+    pub(super) policy: P,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl<P: KeyPolicy> HandshakeVerifier<P> {
+    pub(super) fn new(policy: P) -> Self {
+        Self { policy, algorithms: crypto::tls::provider().signature_verification_algorithms }
     }
 
-    /// Returns the hash of the leaf's key. The handshake signature is verified against that key afterward.
-    pub(super) fn leaf_key_hash(
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-    ) -> Result<SpkiHash, Error> {
-        if intermediates.len() >= MAX_CHAIN_LENGTH {
+    /// Checks that the policy accepts the leaf's key. The handshake signature is verified against that key afterward.
+    pub(super) fn check_key(&self, leaf: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        if chain.len() >= MAX_CHAIN_LENGTH {
             return Err(CertificateError::BadEncoding.into());
         }
-        ca::spki_hash_of_cert(leaf).map_err(|_| CertificateError::BadEncoding.into())
+        let key = ca::spki_hash_of_cert(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        if self.policy.accepts(key) { Ok(()) } else { Err(CertificateError::ApplicationVerificationFailure.into()) }
     }
 
-    /// Rejects a TLS 1.2 signature. Connections with a pinned key never negotiate TLS 1.2.
-    pub(super) fn refuse_tls12() -> Result<HandshakeSignatureValid, Error> {
-        Err(PeerIncompatible::ServerDoesNotSupportTls12Or13.into())
-    }
-
-    /// Verifies a client's signature on the Vault port, which also allows TLS 1.2.
     pub(super) fn verify_tls12(
         &self,
         message: &[u8],
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, &self.0)
+        if !P::ALLOWS_TLS12 {
+            return Err(PeerIncompatible::ServerDoesNotSupportTls12Or13.into());
+        }
+        verify_tls12_signature(message, leaf, signature, &self.algorithms)
     }
 
-    pub(super) fn verify(
+    pub(super) fn verify_tls13(
         &self,
         message: &[u8],
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &self.0)
+        verify_tls13_signature(message, leaf, signature, &self.algorithms)
     }
 
     pub(super) fn schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

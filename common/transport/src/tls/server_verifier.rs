@@ -5,33 +5,42 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use types::SpkiHash;
 
 use super::PinSet;
-use super::handshake::HandshakeVerifier;
+use super::handshake::{HandshakeVerifier, KeyPolicy};
 
 /// Accepts only servers whose key is pinned. Names, dates and chains are ignored, because a pinned key outlives its
 /// certificates.
-#[derive(Debug)]
-pub struct PinnedServerVerifier {
-    pins: PinSet,
-    handshake: HandshakeVerifier,
-}
+pub type PinnedServerVerifier = ServerVerifier<PinSet>;
 
 /// Accepts any server and records its key. Use it only to fetch the trust document, which has its own signature. The
-/// caller must check [`DangerousRecordingVerifier::server_key`] against the document before sending anything else.
+/// caller must check `server_key` against the document before sending anything else.
+pub type DangerousRecordingVerifier = ServerVerifier<KeyRecorder>;
+
+/// Accepts a server that holds the private key of its certificate, if `P` accepts that key.
 #[derive(Debug)]
-pub struct DangerousRecordingVerifier {
-    server_key: Mutex<Option<SpkiHash>>,
-    handshake: HandshakeVerifier,
+pub struct ServerVerifier<P> {
+    handshake: HandshakeVerifier<P>,
+}
+
+/// Accepts every key, and remembers the last one.
+#[derive(Debug, Default)]
+pub struct KeyRecorder(Mutex<Option<SpkiHash>>);
+
+impl KeyPolicy for KeyRecorder {
+    fn accepts(&self, key: SpkiHash) -> bool {
+        *self.0.lock() = Some(key);
+        true
+    }
 }
 
 impl PinnedServerVerifier {
     /// Creates a verifier for `pins`. Later changes to the set apply to new handshakes.
     #[must_use]
     pub fn new(pins: PinSet) -> Arc<Self> {
-        Arc::new(Self { pins, handshake: HandshakeVerifier::new() })
+        Arc::new(Self { handshake: HandshakeVerifier::new(pins) })
     }
 }
 
@@ -39,17 +48,17 @@ impl DangerousRecordingVerifier {
     /// Creates a verifier for a single connection.
     #[must_use]
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { server_key: Mutex::new(None), handshake: HandshakeVerifier::new() })
+        Arc::new(Self { handshake: HandshakeVerifier::new(KeyRecorder::default()) })
     }
 
     /// Returns the hash of the key that the server presented in the last handshake.
     #[must_use]
     pub fn server_key(&self) -> Option<SpkiHash> {
-        *self.server_key.lock()
+        *self.handshake.policy.0.lock()
     }
 }
 
-impl ServerCertVerifier for PinnedServerVerifier {
+impl<P: KeyPolicy> ServerCertVerifier for ServerVerifier<P> {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -58,21 +67,16 @@ impl ServerCertVerifier for PinnedServerVerifier {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let key = HandshakeVerifier::leaf_key_hash(leaf, intermediates)?;
-        if self.pins.contains(&key) {
-            Ok(ServerCertVerified::assertion())
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
-        }
+        self.handshake.check_key(leaf, intermediates).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
-        _message: &[u8],
-        _leaf: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        HandshakeVerifier::refuse_tls12()
+        self.handshake.verify_tls12(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -81,44 +85,7 @@ impl ServerCertVerifier for PinnedServerVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.handshake.verify(message, leaf, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.handshake.schemes()
-    }
-}
-
-impl ServerCertVerifier for DangerousRecordingVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let key = HandshakeVerifier::leaf_key_hash(leaf, intermediates)?;
-        *self.server_key.lock() = Some(key);
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _leaf: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        HandshakeVerifier::refuse_tls12()
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.handshake.verify(message, leaf, signature)
+        self.handshake.verify_tls13(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

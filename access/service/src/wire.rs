@@ -4,9 +4,7 @@ use kernel::common::etag::etag;
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::cluster::v1 as wire;
 use state::{NamespaceSettings, State, rows};
-use types::{
-    Binding, Limit, NamespaceName, Principal, Profile, Reason, Refusal, Role, Scope, SpiffeId, UserId, limits,
-};
+use types::{Binding, Limit, NamespaceName, Principal, Profile, Refusal, Role, Scope, SpiffeId, UserId, limits};
 
 /// Converts a namespace to wire form.
 #[must_use]
@@ -73,7 +71,7 @@ pub fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSetti
         limits: wire
             .limits
             .iter()
-            .map(|(name, value)| Limit::parse(name).map(|limit| (limit, *value)))
+            .map(|(name, value)| Limit::parse_name(name).map(|limit| (limit, *value)))
             .collect::<Result<_, _>>()?,
         selectors: wire.selectors.clone(),
         trusted_on_shared_agents: wire.trusted_on_shared_agents,
@@ -84,7 +82,7 @@ pub fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSetti
 fn parse_profile(name: &str) -> Result<Profile, Refusal> {
     Profile::parse(name).ok_or_else(|| {
         let known = Profile::ALL.map(Profile::as_str).join(", ");
-        Refusal::new(Reason::InvalidArgument, format!("`{name}` is not a valid profile: use one of {known}"))
+        Refusal::invalid(format!("`{name}` is not a valid profile: use one of {known}"))
     })
 }
 
@@ -96,10 +94,9 @@ pub(crate) fn apply_settings_update(
     request: &wire::UpdateNamespaceRequest,
     current: &NamespaceSettings,
 ) -> Result<NamespaceSettings, Refusal> {
-    let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
     let mask = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     if mask.is_empty() {
-        return Err(invalid(format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}")));
+        return Err(Refusal::invalid(format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}")));
     }
     let requested = parse_namespace_settings(request.namespace.as_ref().unwrap_or(&wire::Namespace::default()))?;
     let mut updated = current.clone();
@@ -119,7 +116,7 @@ pub(crate) fn apply_settings_update(
             "trusted_on_shared_agents" => updated.trusted_on_shared_agents = requested.trusted_on_shared_agents,
             "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
             other => {
-                return Err(invalid(format!(
+                return Err(Refusal::invalid(format!(
                     "`update_mask` cannot include `{other}`: the supported fields are {UPDATABLE_FIELDS}"
                 )));
             }
@@ -137,8 +134,7 @@ const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_wait
 /// # Errors
 /// Fails if the binding is missing or its principal, role or scope is invalid.
 pub fn parse_binding(wire: Option<&wire::Binding>) -> Result<Binding, Refusal> {
-    let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
-    let wire = wire.ok_or_else(|| invalid("`binding` is missing".to_owned()))?;
+    let wire = wire.ok_or_else(|| Refusal::invalid("`binding` is missing"))?;
     let principal = if wire.principal.starts_with("operators/") {
         Principal::Operator(kernel::common::resource_name::operator(&wire.principal)?)
     } else if wire.principal.starts_with("agents/") {
@@ -146,22 +142,23 @@ pub fn parse_binding(wire: Option<&wire::Binding>) -> Result<Binding, Refusal> {
     } else if wire.principal.starts_with("groups/") {
         Principal::Group(kernel::common::resource_name::group(&wire.principal)?)
     } else if let Some(user) = wire.principal.strip_prefix("users/") {
-        let malformed = || invalid(format!("`{}` is not of the form users/{{provider}}/{{name}}", wire.principal));
+        let malformed =
+            || Refusal::invalid(format!("`{}` is not of the form users/{{provider}}/{{name}}", wire.principal));
         Principal::User(UserId::parse(user).ok_or_else(malformed)?)
     } else {
         let id = SpiffeId::parse(&wire.principal).map_err(|error| {
             let text = "is not the name of an operator, user, group or agent, and is not a SPIFFE ID";
-            invalid(format!("`{}` {text}: {error}", wire.principal))
+            Refusal::invalid(format!("`{}` {text}: {error}", wire.principal))
         })?;
         Principal::Workload(id)
     };
     let role = Role::parse(&wire.role).ok_or_else(|| {
         let known = Role::ALL.map(Role::as_str).join(", ");
-        invalid(format!("`{}` is not a valid role: use one of {known}", wire.role))
+        Refusal::invalid(format!("`{}` is not a valid role: use one of {known}", wire.role))
     })?;
     let scope = Scope::parse(&wire.scope).ok_or_else(|| {
         let forms = "cluster, namespaces/NAME, namespaces/NAME/keys/KEY or namespaces/NAME/labels/KEY=VALUE,…";
-        invalid(format!("`{}` is not a valid scope: use {forms}", wire.scope))
+        Refusal::invalid(format!("`{}` is not a valid scope: use {forms}", wire.scope))
     })?;
     Ok(Binding { principal, role, scope })
 }
@@ -173,6 +170,8 @@ mod tests {
     use kernel::wire::principals::binding;
 
     use types::Millis;
+
+    use types::Reason;
 
     use super::*;
 

@@ -1,5 +1,7 @@
 //! Ranges of a log whose records cannot be read, with the cause.
 
+use types::named_enum;
+
 use crate::LogName;
 
 /// Records `start..end` of a log that are not available.
@@ -15,48 +17,26 @@ pub struct Gap {
     pub cause: GapCause,
 }
 
-/// Why records are missing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GapCause {
-    /// The retention policy pruned the records after they were archived.
-    Archived,
-    /// The retention policy pruned the records, and the archive may not have them.
-    Pruned,
-    /// The cluster was restored from a backup, which does not contain the nodes' logs.
-    NotRestored,
-    /// The node was removed by force, so it may have written records after `start` that it never committed.
-    UnknownTail,
-    /// The records were committed, but their node was removed or their file was deleted before another node copied
-    /// them.
-    Lost,
-    /// The records should be present, but are not.
-    Missing,
+named_enum! {
+    /// Why records are missing.
+    pub enum GapCause {
+        /// The retention policy pruned the records after they were archived.
+        Archived = "archived",
+        /// The retention policy pruned the records, and the archive may not have them.
+        Pruned = "pruned",
+        /// The cluster was restored from a backup, which does not contain the nodes' logs.
+        NotRestored = "not_restored",
+        /// The node was removed by force, so it may have written records after `start` that it never committed.
+        UnknownTail = "unknown_tail",
+        /// The records were committed, but their node was removed or their file was deleted before another node copied
+        /// them.
+        Lost = "lost",
+        /// The records should be present, but are not.
+        Missing = "missing",
+    }
 }
 
 impl GapCause {
-    /// All causes.
-    pub const ALL: [Self; 6] =
-        [Self::Archived, Self::Pruned, Self::NotRestored, Self::UnknownTail, Self::Lost, Self::Missing];
-
-    /// Returns the name used in the API, in manifests and in JSON output.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Archived => "archived",
-            Self::Pruned => "pruned",
-            Self::NotRestored => "not_restored",
-            Self::UnknownTail => "unknown_tail",
-            Self::Lost => "lost",
-            Self::Missing => "missing",
-        }
-    }
-
-    /// Parses the result of [`GapCause::as_str`].
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|cause| cause.as_str() == text)
-    }
-
     /// Returns whether a gap with this cause fails verification.
     #[must_use]
     pub const fn is_failure(self) -> bool {

@@ -327,7 +327,7 @@ mod tests {
     }
 
     fn outcomes() -> impl Strategy<Value = Outcome> {
-        let reason = || prop::sample::select(Reason::ALL);
+        let reason = || prop::sample::select(Reason::ALL.as_slice());
         prop_oneof![Just(Outcome::Allow), reason().prop_map(Outcome::Deny), reason().prop_map(Outcome::Fail)]
     }
 

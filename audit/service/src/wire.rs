@@ -3,7 +3,7 @@
 use audit::{DetailValue, Head, LogName, Record};
 use kernel::wire::time::timestamp;
 use proto::audit::v1 as wire;
-use types::{Reason, Refusal};
+use types::Refusal;
 
 /// Converts an audit record and its Merkle leaf to wire form.
 #[must_use]
@@ -50,12 +50,8 @@ pub fn parse_log_name(name: &str) -> Result<LogName, Refusal> {
     if name.is_empty() {
         return Ok(LogName::Cluster);
     }
-    LogName::parse(name).ok_or_else(|| {
-        Refusal::new(
-            Reason::InvalidArgument,
-            format!("`{name}` is not a valid log name: use `cluster` or `node-{{n}}`"),
-        )
-    })
+    LogName::parse(name)
+        .ok_or_else(|| Refusal::invalid(format!("`{name}` is not a valid log name: use `cluster` or `node-{{n}}`")))
 }
 
 /// Converts a gap to its wire form.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use audit::former_names::{current_action, current_principal};
 use audit::{LogName, Record, has_context, has_subject};
-use types::{Action, Principal, SubjectHash, Time};
+use types::{Action, Principal, SubjectHash, Time, named_enum};
 
 /// Search criteria. A record must match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -30,32 +30,15 @@ pub struct Query {
     pub subject: Option<SubjectHash>,
 }
 
-/// The outcome of a call, without its reason.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OutcomeKind {
-    /// The call succeeded.
-    Allow,
-    /// The call was denied.
-    Deny,
-    /// The call failed.
-    Fail,
-}
-
-impl OutcomeKind {
-    /// Returns `allow`, `deny` or `fail`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Allow => "allow",
-            Self::Deny => "deny",
-            Self::Fail => "fail",
-        }
-    }
-
-    /// Parses `allow`, `deny` or `fail`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        [Self::Allow, Self::Deny, Self::Fail].into_iter().find(|kind| kind.as_str() == text)
+named_enum! {
+    /// The outcome of a call, without its reason.
+    pub enum OutcomeKind {
+        /// The call succeeded.
+        Allow = "allow",
+        /// The call was denied.
+        Deny = "deny",
+        /// The call failed.
+        Fail = "fail",
     }
 }
 

@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use crypto::asymmetric::{SignatureInput, SignatureScheme, rsa_components};
 use crypto::sign::P256Signer;
 use rcgen::{CertificateParams, DistinguishedName, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey};
+use types::Refusal;
 use types::limits::CSR_BYTES_MAX;
-use types::{Reason, Refusal};
 use x509_parser::asn1_rs::Any;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
@@ -195,7 +195,7 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
 }
 
 fn invalid_csr(reason: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, format!("invalid certificate request: {reason}"))
+    Refusal::invalid(format!("invalid certificate request: {reason}"))
 }
 
 #[cfg(test)]

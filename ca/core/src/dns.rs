@@ -2,7 +2,7 @@
 //! address.
 
 use serde::{Deserialize, Serialize};
-use types::{Reason, Refusal, host_name};
+use types::{Refusal, host_name};
 
 /// The TLS server name (SNI) that makes a node present its X.509-SVID instead of its certificate under the API root.
 pub const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
@@ -38,12 +38,9 @@ impl DnsName {
             return Ok(Self(text.to_owned()));
         }
         let excerpt: String = text.chars().take(80).collect();
-        Err(Refusal::new(
-            Reason::InvalidArgument,
-            format!(
-                "invalid DNS name `{excerpt}`: use labels of lowercase letters, digits and hyphens, without wildcards"
-            ),
-        ))
+        Err(Refusal::invalid(format!(
+            "invalid DNS name `{excerpt}`: use labels of lowercase letters, digits and hyphens, without wildcards"
+        )))
     }
 
     /// Returns the name as a string.

@@ -132,7 +132,7 @@ impl EntrySpec {
         if !path.starts_with('/') {
             let excerpt: String = path.chars().take(80).collect();
             let message = format!("invalid SPIFFE ID path `{excerpt}`: it must start with `/`, as in /ns/pay/api");
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         Ok(Self {
             spiffe_id: Template::parse(&format!("{}{path}", trust_domain.id()))?,
@@ -183,7 +183,7 @@ impl EntrySpec {
         let id = self.spiffe_id.fill(values)?;
         let spiffe_id = SpiffeId::parse(&id).map_err(|error| {
             let excerpt: String = id.chars().take(120).collect();
-            Refusal::new(Reason::InvalidArgument, format!("invalid workload SPIFFE ID `{excerpt}`: {error}"))
+            Refusal::invalid(format!("invalid workload SPIFFE ID `{excerpt}`: {error}"))
         })?;
         // Values are not converted to lowercase: the distinct workloads `API` and `api` must not share a DNS name.
         let dns_names = self.dns_names.iter().map(|name| DnsName::parse_canonical(&name.fill(values)?));
@@ -247,7 +247,7 @@ impl Entry {
     pub fn identity(&self, values: &TemplateValues) -> Result<Identity, Refusal> {
         if !values.as_map().keys().map(String::as_str).eq(self.spec.spiffe_id.variables()) {
             let message = format!("the given values do not match the variables of `{}`", self.spec.spiffe_id);
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         self.spec.identity(values)
     }
@@ -285,9 +285,7 @@ impl Parent {
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         match text {
             "-" => Ok(Self::AnyAgent),
-            name => AgentName::parse(name)
-                .map(Self::Agent)
-                .map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string())),
+            name => AgentName::parse(name).map(Self::Agent).map_err(|error| Refusal::invalid(error.to_string())),
         }
     }
 }
@@ -338,7 +336,7 @@ impl NamespaceGrant<'_> {
             ));
         }
         if names.iter().collect::<BTreeSet<_>>().len() != names.len() {
-            return Err(Refusal::new(Reason::InvalidArgument, "a DNS name is listed twice; remove the duplicate"));
+            return Err(Refusal::invalid("a DNS name is listed twice; remove the duplicate"));
         }
         match names.iter().find(|name| !self.dns_suffixes.iter().any(|suffix| name.is_under(suffix))) {
             None => Ok(()),
@@ -369,7 +367,7 @@ fn check_variables(spec: &EntrySpec) -> Result<(), Refusal> {
     if spec.path().split('/').any(|segment| segment.matches('{').count() > 1) {
         let message =
             "two variables in one path segment could give different workloads the same ID; separate them with `/`";
-        return Err(Refusal::new(Reason::InvalidArgument, message));
+        return Err(Refusal::invalid(message));
     }
     let in_selectors: BTreeSet<&str> = spec.selectors.iter().filter_map(Pattern::variable).collect();
     let in_path = spec.spiffe_id.variables();
@@ -378,7 +376,7 @@ fn check_variables(spec: &EntrySpec) -> Result<(), Refusal> {
         None => Ok(()),
         Some(variable) => {
             let message = format!("variable `{variable}` must appear in both a selector and the path");
-            Err(Refusal::new(Reason::InvalidArgument, message))
+            Err(Refusal::invalid(message))
         }
     }
 }
@@ -397,8 +395,7 @@ fn sample_values(spec: &EntrySpec) -> Vec<TemplateValues> {
 
 fn check_selectors(selectors: &BTreeSet<Pattern>) -> Result<(), Refusal> {
     match selectors.len() {
-        0 => Err(Refusal::new(
-            Reason::InvalidArgument,
+        0 => Err(Refusal::invalid(
             "an entry needs at least one selector, or every process would match; add one such as `unix:uid:1000`",
         )),
         1..=SELECTORS_MAX => {
@@ -419,14 +416,14 @@ pub(crate) fn check_ttl(ttl: Millis) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format!("the certificate TTL must be between {SVID_TTL_MIN} and {SVID_TTL_MAX}, got `{ttl}`");
-    Err(Refusal::new(Reason::InvalidArgument, message))
+    Err(Refusal::invalid(message))
 }
 
 fn check_federation(foreign: &BTreeSet<TrustDomain>, own: &TrustDomain) -> Result<(), Refusal> {
     if foreign.contains(own) {
         let message =
             format!("an entry cannot federate with its own trust domain `{own}`; list only foreign trust domains");
-        return Err(Refusal::new(Reason::InvalidArgument, message));
+        return Err(Refusal::invalid(message));
     }
     if foreign.len() > FEDERATES_WITH_MAX {
         let message = format!("an entry can federate with at most {FEDERATES_WITH_MAX} trust domains");
@@ -440,7 +437,7 @@ fn check_hint(hint: &str) -> Result<(), Refusal> {
         return Err(Refusal::new(Reason::LimitExceeded, format!("a hint can be at most {HINT_BYTES_MAX} bytes")));
     }
     if hint.chars().any(char::is_control) {
-        return Err(Refusal::new(Reason::InvalidArgument, "a hint must not contain control characters"));
+        return Err(Refusal::invalid("a hint must not contain control characters"));
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ impl Endpoint {
         }
         let excerpt: String = self.url.chars().take(120).collect();
         let message = format!("invalid bundle endpoint URL `{excerpt}`: use https://host/path, without user info");
-        Err(Refusal::new(Reason::InvalidArgument, message))
+        Err(Refusal::invalid(message))
     }
 }
 
@@ -56,7 +56,7 @@ pub fn parse_bundle(trust_domain: &TrustDomain, document: &str) -> Result<Bundle
         return Err(Refusal::new(Reason::LimitExceeded, message));
     }
     let parsed = Bundle::from_json(trust_domain.clone(), document);
-    parsed.map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))
+    parsed.map_err(|error| Refusal::invalid(error.to_string()))
 }
 
 /// Returns true if a fetched bundle should replace the stored one (§5.2.2).

@@ -49,7 +49,7 @@ impl RevocationTarget {
     /// Returns `InvalidArgument` for any other input.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         let excerpt: String = text.chars().take(120).collect();
-        let invalid = |reason: &str| Refusal::new(Reason::InvalidArgument, format!("`{excerpt}` {reason}"));
+        let invalid = |reason: &str| Refusal::invalid(format!("`{excerpt}` {reason}"));
         if let Some(digits) = text.strip_prefix(SERIAL_PREFIX) {
             let serial = Serial::from_hex(digits).map(Self::Serial);
             return serial
@@ -78,7 +78,7 @@ impl RevocationTarget {
         if ids.as_str().split('/').any(|part| part.matches('{').count() > 1) {
             let message =
                 format!("`{ids}` has two variables in one path segment; use a single variable for the whole segment");
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         let examples = ["1", "a"].map(|value| SpiffeId::parse(&ids.fill_all_with(value)));
         // The examples could fall under two different prefixes, so the template itself must start with one.

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::SELECTOR_BYTES_MAX;
-use types::{GroupName, Reason, Refusal};
+use types::{GroupName, Refusal};
 
 use crate::template::{is_valid_value, is_variable_name};
 
@@ -210,7 +210,7 @@ fn is_label(text: &str) -> bool {
 
 fn invalid_selector(text: &str, hint: &str) -> Refusal {
     let excerpt: String = text.chars().take(120).collect();
-    Refusal::new(Reason::InvalidArgument, format!("invalid selector `{excerpt}`: {hint}"))
+    Refusal::invalid(format!("invalid selector `{excerpt}`: {hint}"))
 }
 
 /// Parses a decimal number in canonical form, without a sign or leading zeros.
@@ -270,6 +270,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+
+    use types::Reason;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::{Reason, Refusal};
+use types::Refusal;
 
 use crate::selector::{LABEL_PREFIXES, allows_variable};
 use crate::{Selector, Template, TemplateValues};
@@ -39,12 +39,12 @@ impl Pattern {
                     "`{template}`: a variable cannot stand for a hash, a label key, or a property with several values \
                      such as unix:gid"
                 );
-                Err(Refusal::new(Reason::InvalidArgument, message))
+                Err(Refusal::invalid(message))
             }
             _ => {
                 let message =
                     format!("selector `{template}` has more than one variable; use one selector per variable");
-                Err(Refusal::new(Reason::InvalidArgument, message))
+                Err(Refusal::invalid(message))
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{Reason, Refusal, SpiffeId};
+use types::{Refusal, SpiffeId};
 
 /// The values of an entry's variables for one workload. Empty if the entry has no variables.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -22,7 +22,7 @@ impl TemplateValues {
                 let message = format!(
                     "the value of `{variable}` is not allowed in a SPIFFE ID: use only letters, digits, `.`, `-` and `_`"
                 );
-                Err(Refusal::new(Reason::InvalidArgument, message))
+                Err(Refusal::invalid(message))
             }
         }
     }
@@ -64,7 +64,7 @@ impl Template {
         }
         let excerpt: String = text.chars().take(80).collect();
         let message = format!("`{excerpt}` has a brace that is not part of a variable such as `{{service}}`");
-        Err(Refusal::new(Reason::InvalidArgument, message))
+        Err(Refusal::invalid(message))
     }
 
     /// Returns the template's text.
@@ -135,7 +135,7 @@ impl Template {
             };
             let value = values.0.get(variable).ok_or_else(|| {
                 let message = format!("variable `{variable}` in `{self}` has no value");
-                Refusal::new(Reason::InvalidArgument, message)
+                Refusal::invalid(message)
             })?;
             filled.push_str(value);
             filled.push_str(text);
@@ -189,6 +189,8 @@ impl From<Template> for String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+
+    use types::Reason;
 
     use super::*;
 

@@ -3,79 +3,42 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, ClusterId, Revision};
+use crate::{Action, ClusterId, Revision, named_enum};
 
 /// Domain separator of approval signatures.
 const DOMAIN_SEPARATOR: &[u8] = b"chancery approval 1\0";
 
-/// A kind of change that approval rules can apply to. Add new kinds at the end, because stored maps are sorted by
-/// variant order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum ApprovalKind {
-    /// Key material is destroyed or scheduled for destruction.
-    Destroy,
-    /// Key material is exported from the cluster.
-    Export,
-    /// A namespace's minimum rotation period or minimum waiting period is lowered.
-    Loosen,
-    /// A namespace leaves restore quarantine.
-    Release,
-    /// Cluster time is set back.
-    ResetTime,
-    /// The root key or the API root is replaced.
-    Rekey,
-    /// The set of approvers or the required number of approvals changes.
-    Govern,
-    /// Key material that is known outside the cluster is imported.
-    Import,
-    /// The ways to unseal a node change.
-    Seal,
-    /// A node is removed from the cluster.
-    RemoveNode,
-    /// The cluster's policies, its identity providers, its external authorities or its groups change.
-    Policy,
+named_enum! {
+    /// A kind of change that approval rules can apply to. Add new kinds at the end, because stored maps are sorted by
+    /// variant order.
+    #[derive(Serialize, Deserialize)]
+    pub enum ApprovalKind {
+        /// Key material is destroyed or scheduled for destruction.
+        Destroy = "destroy",
+        /// Key material is exported from the cluster.
+        Export = "export",
+        /// A namespace's minimum rotation period or minimum waiting period is lowered.
+        Loosen = "loosen",
+        /// A namespace leaves restore quarantine.
+        Release = "release",
+        /// Cluster time is set back.
+        ResetTime = "reset-time",
+        /// The root key or the API root is replaced.
+        Rekey = "rekey",
+        /// The set of approvers or the required number of approvals changes.
+        Govern = "govern",
+        /// Key material that is known outside the cluster is imported.
+        Import = "import",
+        /// The ways to unseal a node change.
+        Seal = "seal",
+        /// A node is removed from the cluster.
+        RemoveNode = "remove-node",
+        /// The cluster's policies, its identity providers, its external authorities or its groups change.
+        Policy = "policy",
+    }
 }
 
 impl ApprovalKind {
-    /// Every kind, in stored order.
-    pub const ALL: [Self; 11] = [
-        Self::Destroy,
-        Self::Export,
-        Self::Loosen,
-        Self::Release,
-        Self::ResetTime,
-        Self::Rekey,
-        Self::Govern,
-        Self::Import,
-        Self::Seal,
-        Self::RemoveNode,
-        Self::Policy,
-    ];
-
-    /// Returns the name used in approval rules.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Destroy => "destroy",
-            Self::Export => "export",
-            Self::Loosen => "loosen",
-            Self::Release => "release",
-            Self::ResetTime => "reset-time",
-            Self::Rekey => "rekey",
-            Self::Govern => "govern",
-            Self::Import => "import",
-            Self::Seal => "seal",
-            Self::RemoveNode => "remove-node",
-            Self::Policy => "policy",
-        }
-    }
-
-    /// Parses the name used in approval rules.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.as_str() == text)
-    }
-
     /// Returns the kind of change that an action can make, or `None` if it never requires approval.
     ///
     /// Each feature's `tests/approvals.txt` is the reviewed table of these decisions.

@@ -4,25 +4,28 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentName, Time};
+use crate::{AgentName, Time, named_enum};
 
-/// The kind of credential with which a principal proved its identity.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum CredentialKind {
-    /// An enrolled key.
-    #[default]
-    Key,
-    /// An X.509-SVID.
-    X509Svid,
-    /// A JWT-SVID.
-    JwtSvid,
-    /// A JWT of an identity provider.
-    Jwt,
-    /// An OpenID Connect login.
-    Login,
-    /// A login or fixed token of a login role.
-    LoginRole,
+named_enum! {
+    /// The kind of credential with which a principal proved its identity. Policies see its name in
+    /// `context.credential`.
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum CredentialKind {
+        /// An enrolled key.
+        #[default]
+        Key = "key",
+        /// An X.509-SVID.
+        X509Svid = "x509-svid",
+        /// A JWT-SVID.
+        JwtSvid = "jwt-svid",
+        /// A JWT of an identity provider.
+        Jwt = "jwt",
+        /// An OpenID Connect login.
+        Login = "login",
+        /// A login or fixed token of a login role.
+        LoginRole = "login-role",
+    }
 }
 
 /// How a caller was authenticated. The default describes an enrolled key.
@@ -55,29 +58,5 @@ impl Authentication {
     #[must_use]
     pub fn login_role() -> Self {
         Self { kind: CredentialKind::LoginRole, is_token: true, ..Self::default() }
-    }
-}
-
-impl CredentialKind {
-    /// Every kind.
-    pub const ALL: [Self; 6] = [Self::Key, Self::X509Svid, Self::JwtSvid, Self::Jwt, Self::Login, Self::LoginRole];
-
-    /// Returns the name that policies see in `context.credential`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Key => "key",
-            Self::X509Svid => "x509-svid",
-            Self::JwtSvid => "jwt-svid",
-            Self::Jwt => "jwt",
-            Self::Login => "login",
-            Self::LoginRole => "login-role",
-        }
-    }
-
-    /// Parses the result of [`Self::as_str`].
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.as_str() == text)
     }
 }

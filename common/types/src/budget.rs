@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{BUDGET_PERIOD_MAX, BUDGET_PERIOD_MIN, USAGE_LIMIT_MAX};
-use crate::{Action, Millis, Reason, Refusal, Role};
+use crate::{Action, Millis, Refusal, Role};
 
 /// A limit on the plaintext items that each caller gets in one period, on all nodes together. It is written `1000/1h`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl Budget {
     /// Checks the number of items and the period.
     ///
     /// # Errors
-    /// Returns [`Reason::InvalidArgument`] if either is out of range.
+    /// Returns `InvalidArgument` if either is out of range.
     pub fn check(self) -> Result<(), Refusal> {
         let is_whole_minutes = self.period.0.is_multiple_of(BUDGET_PERIOD_MIN.0);
         let message = if !(1..=USAGE_LIMIT_MAX).contains(&self.items) {
@@ -40,7 +40,7 @@ impl Budget {
         } else {
             return Ok(());
         };
-        Err(Refusal::new(Reason::InvalidArgument, message))
+        Err(Refusal::invalid(message))
     }
 
     /// Returns whether replacing this budget with `new` lets a caller get more items, at once or over time. `None`
@@ -56,12 +56,8 @@ impl std::str::FromStr for Budget {
 
     fn from_str(text: &str) -> Result<Self, Refusal> {
         let parts = text.split_once('/').and_then(|(items, period)| items.parse().ok().zip(period.parse().ok()));
-        let (items, period) = parts.ok_or_else(|| {
-            Refusal::new(
-                Reason::InvalidArgument,
-                format!("`{text}` is not a budget: use ITEMS/PERIOD, such as 1000/1h"),
-            )
-        })?;
+        let (items, period) = parts
+            .ok_or_else(|| Refusal::invalid(format!("`{text}` is not a budget: use ITEMS/PERIOD, such as 1000/1h")))?;
         let budget = Self { items, period };
         budget.check().map(|()| budget)
     }

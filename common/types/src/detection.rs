@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::named_enum::named_enum;
-use crate::{AgentName, Millis, NamespaceName, RuleName, Time};
+use crate::{AgentName, Millis, NamespaceName, RuleName, Time, named_enum};
 
 /// The rule of the findings about failed compliance checks. Their subject is `checks/{id}`.
 pub const COMPLIANCE_RULE: &str = "compliance";
@@ -121,7 +120,9 @@ impl std::fmt::Display for EvidenceSource {
 
 named_enum! {
     /// How urgent a finding is.
-    Severity {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum Severity {
         /// It can wait for a routine review.
         Low = "low",
         /// Unusual, but it may have a harmless cause.
@@ -135,7 +136,9 @@ named_enum! {
 
 named_enum! {
     /// One step of an automated response.
-    ResponseStep {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum ResponseStep {
         /// Policies see `context.risk == "high"`.
         RaiseRisk = "raise-risk",
         /// The subject's API calls are limited to their usual rate.
@@ -151,7 +154,9 @@ named_enum! {
 
 named_enum! {
     /// Whether automated responses take effect.
-    ResponseMode {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum ResponseMode {
         /// No responses are recorded.
         Off = "off",
         /// Responses are recorded to show what would have happened, but have no effect.
@@ -163,7 +168,9 @@ named_enum! {
 
 named_enum! {
     /// What a person concluded about a finding.
-    Verdict {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum Verdict {
         /// It was an attack.
         Malicious = "malicious",
         /// It was a false positive.
@@ -175,7 +182,9 @@ named_enum! {
 
 named_enum! {
     /// The purpose of a window.
-    WindowKind {
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum WindowKind {
         /// Planned work. Matching alerts are dropped.
         Maintenance = "maintenance",
         /// An exercise. Matching findings get their usual response, but the metrics count them separately.

@@ -22,7 +22,8 @@ impl std::fmt::Display for NodeId {
 pub struct RequestId(pub [u8; 16]);
 
 /// The bytes are not a UUIDv7. They are rejected because an audit record containing them could not be parsed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a request ID must be a version 7 UUID")]
 pub struct InvalidRequestId;
 
 impl RequestId {
@@ -44,12 +45,6 @@ impl TryFrom<[u8; 16]> for RequestId {
     type Error = InvalidRequestId;
     fn try_from(bytes: [u8; 16]) -> Result<Self, InvalidRequestId> {
         if uuid::Uuid::from_bytes(bytes).get_version_num() == 7 { Ok(Self(bytes)) } else { Err(InvalidRequestId) }
-    }
-}
-
-impl std::fmt::Display for InvalidRequestId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a request ID must be a version 7 UUID")
     }
 }
 

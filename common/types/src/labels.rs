@@ -41,7 +41,7 @@ impl Labels {
                     "invalid label `{excerpt}`: use a key of 1 to {LABEL_KEY_BYTES_MAX} bytes and a value of at most \
                      {LABEL_VALUE_BYTES_MAX}, with letters, digits, spaces and `_.:/+-@`"
                 );
-                return Err(Refusal::new(Reason::InvalidArgument, message));
+                return Err(Refusal::invalid(message));
             }
         }
         Ok(())

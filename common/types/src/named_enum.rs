@@ -1,19 +1,26 @@
-//! A macro for enums that are stored and sent by name.
+//! A macro for enums whose variants have names.
 
-/// Declares an enum whose variants each have a name in the API and in audit records.
+/// Declares an enum whose variants each have a name, as in `KeyAdmin = "key-admin"`.
+///
+/// The enum gets `ALL`, `as_str`, `parse` and `Display`, and derives `Copy`, `Ord`, `Hash` and `Debug`. The names do
+/// not affect how it is stored: a stored enum derives serde's traits itself.
+#[macro_export]
 macro_rules! named_enum {
-    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
+    (
+        $(#[$attribute:meta])*
+        pub enum $name:ident { $($(#[$variant_attribute:meta])* $variant:ident = $text:literal,)* }
+    ) => {
+        $(#[$attribute])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum $name {
-            $($(#[$variant_doc])* #[serde(rename = $text)] $variant,)*
+            $($(#[$variant_attribute])* $variant,)*
         }
 
         impl $name {
             /// Every value, in ascending order.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+            pub const ALL: [Self; [$($text),*].len()] = [$(Self::$variant),*];
 
-            /// Returns the name used in the API and in audit records.
+            /// Returns the value's name.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
@@ -22,7 +29,7 @@ macro_rules! named_enum {
             /// Parses the result of [`Self::as_str`].
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|value| value.as_str() == text)
+                Self::ALL.into_iter().find(|value| value.as_str() == text)
             }
         }
 
@@ -33,5 +40,3 @@ macro_rules! named_enum {
         }
     };
 }
-
-pub(crate) use named_enum;

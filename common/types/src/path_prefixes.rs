@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::PATH_PREFIX_BYTES_MAX;
 use crate::spiffe_id::check_path;
-use crate::{NamespaceName, Reason, Refusal, SpiffeId};
+use crate::{NamespaceName, Refusal, SpiffeId};
 
 /// The paths that cannot be assigned: those of namespaces, of Chancery itself, and of SPIRE's servers and agents.
 const RESERVED: [&str; 3] = ["/ns", "/chancery", "/spire"];
@@ -98,7 +98,7 @@ pub fn check_prefix(prefix: &str) -> Result<(), Refusal> {
         return Ok(());
     };
     let excerpt: String = prefix.chars().take(80).collect();
-    Err(Refusal::new(Reason::InvalidArgument, format!("invalid path prefix `{excerpt}`: {problem}")))
+    Err(Refusal::invalid(format!("invalid path prefix `{excerpt}`: {problem}")))
 }
 
 /// Returns whether no prefix of `path` can be assigned to a namespace.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::POSTURE_TEXT_BYTES_MAX;
-use crate::{Reason, Refusal, Time};
+use crate::{Refusal, Time};
 
 /// The state of a host, as its agent reports it. Nothing verifies the report.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl Posture {
         }
         let message =
             format!("each text in a posture must be at most {POSTURE_TEXT_BYTES_MAX} ASCII characters, without spaces");
-        Err(Refusal::new(Reason::InvalidArgument, message))
+        Err(Refusal::invalid(message))
     }
 }
 

@@ -2,34 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cause, Reason, Refusal};
+use crate::{Cause, Reason, Refusal, named_enum};
 
 macro_rules! problem_types {
     ($($(#[$doc:meta])* $variant:ident = $text:literal, $status:literal, $reason:ident;)*) => {
-        /// An ACME problem type.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-        pub enum ProblemType {
-            $($(#[$doc])* $variant,)*
+        named_enum! {
+            /// An ACME problem type. Its name does not include [`ProblemType::URN_PREFIX`].
+            #[derive(Serialize, Deserialize)]
+            pub enum ProblemType {
+                $($(#[$doc])* $variant = $text,)*
+            }
         }
 
         impl ProblemType {
-            /// Every type.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
-
             /// The start of every type's URN.
             pub const URN_PREFIX: &str = "urn:ietf:params:acme:error:";
-
-            /// Returns the name without [`ProblemType::URN_PREFIX`].
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $text,)* }
-            }
-
-            /// Parses the result of [`ProblemType::as_str`].
-            #[must_use]
-            pub fn parse(text: &str) -> Option<Self> {
-                match text { $($text => Some(Self::$variant),)* _ => None }
-            }
 
             /// Returns the usual HTTP status.
             #[must_use]

@@ -6,127 +6,105 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::REFUSAL_MESSAGE_BYTES_MAX;
-use crate::{Cause, Millis, ResourceKind};
+use crate::{Cause, Millis, ResourceKind, named_enum};
 
-macro_rules! reasons {
-    ($($(#[$doc:meta])* $variant:ident = $text:literal;)*) => {
-        /// The reason a request was refused, sent as the stable `reason` of `google.rpc.ErrorInfo`. Add new reasons at
-        /// the end.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-        pub enum Reason {
-            $($(#[$doc])* $variant,)*
-        }
-
-        impl Reason {
-            /// Every reason, in stored order.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
-
-            /// Returns the wire name, in UPPER_SNAKE_CASE.
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $text,)* }
-            }
-
-            /// Parses a wire name.
-            #[must_use]
-            pub fn parse(text: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|reason| reason.as_str() == text)
-            }
-        }
-    };
-}
-
-reasons! {
-    /// The resource does not exist, or the caller may not see it. The two cases are indistinguishable (invariant 10).
-    NotFound = "NOT_FOUND";
-    /// The caller is authenticated and may see the resource, but may not perform the action.
-    PermissionDenied = "PERMISSION_DENIED";
-    /// The name is already in use.
-    AlreadyExists = "ALREADY_EXISTS";
-    /// A field is malformed or out of range.
-    InvalidArgument = "INVALID_ARGUMENT";
-    /// A concurrent write changed the preconditions. The leader retries, and returns this if conflicts persist.
-    Conflict = "CONFLICT";
-    /// The caller's condition (etag or `expect`) is not met.
-    PreconditionFailed = "PRECONDITION_FAILED";
-    /// A limit from `limits.rs` would be exceeded.
-    LimitExceeded = "LIMIT_EXCEEDED";
-    /// The request ID was already used for a different request.
-    RequestIdReused = "REQUEST_ID_REUSED";
-    /// The request ID is older than the retained idempotency records, or too far in the future.
-    RequestIdExpired = "REQUEST_ID_EXPIRED";
-    /// The key or version is disabled.
-    KeyDisabled = "KEY_DISABLED";
-    /// The ciphertext, context or AAD failed authentication, or is not canonical.
-    InvalidCiphertext = "INVALID_CIPHERTEXT";
-    /// The rotation is no longer due, because another log entry already performed it.
-    NotDue = "NOT_DUE";
-    /// The namespace does not own this path or DNS name.
-    OutsideNamespace = "OUTSIDE_NAMESPACE";
-    /// The token is unknown, used or expired.
-    TokenRejected = "TOKEN_REJECTED";
-    /// The credential is unknown, revoked or expired.
-    CredentialRejected = "CREDENTIAL_REJECTED";
-    /// The node is sealed.
-    Sealed = "SEALED";
-    /// The node may not serve or sign: its lease has expired, it is starting or stopping, or its disk has failed.
-    NodeNotReady = "NODE_NOT_READY";
-    /// The cluster has no leader or no quorum.
-    NoQuorum = "NO_QUORUM";
-    /// The cluster is already initialized, or the data directory belongs to another cluster.
-    AlreadyInitialized = "ALREADY_INITIALIZED";
-    /// The cluster is not initialized yet.
-    NotInitialized = "NOT_INITIALIZED";
-    /// No active authority can sign now.
-    NoAuthority = "NO_AUTHORITY";
-    /// Unsealing failed, because of a wrong passphrase or a corrupt seal file.
-    UnsealFailed = "UNSEAL_FAILED";
-    /// The audit record cannot be written, so the response is withheld.
-    AuditUnavailable = "AUDIT_UNAVAILABLE";
-    /// This build does not implement the call.
-    Unimplemented = "UNIMPLEMENTED";
-    /// An internal error occurred. The node's log has details.
-    Internal = "INTERNAL";
-    /// The node is about to stop and accepts no new calls. Retry on another node.
-    Draining = "DRAINING";
-    /// The change is committed, but a node may still serve the previous state. Retry the same request to wait until no
-    /// node can.
-    PropagationPending = "PROPAGATION_PENDING";
-    /// The node was removed from the cluster and never serves again.
-    Removed = "REMOVED";
-    /// The namespace was restored from a backup and has not been released from quarantine.
-    RestoreQuarantine = "RESTORE_QUARANTINE";
-    /// The leader's disk is nearly full. Changes are refused, while reads and cryptographic operations continue.
-    DiskFull = "DISK_FULL";
-    /// The key or version was destroyed.
-    KeyDestroyed = "KEY_DESTROYED";
-    /// The change is committed and propagated, but not yet in the revocation journal. Retry the same request to wait
-    /// for the journal write.
-    JournalPending = "JOURNAL_PENDING";
-    /// The key's algorithm does not support the requested operation.
-    WrongPurpose = "WRONG_PURPOSE";
-    /// The signature or MAC is not valid for this message and key version.
-    InvalidSignature = "INVALID_SIGNATURE";
-    /// The version is below the key's minimum usable version.
-    VersionTooOld = "VERSION_TOO_OLD";
-    /// The namespace is destroyed or scheduled for destruction, so nothing in it can be used.
-    NamespaceClosed = "NAMESPACE_CLOSED";
-    /// The key version has reached its usage limit.
-    UsageExhausted = "USAGE_EXHAUSTED";
-    /// A key version that would be removed is, or may be, still in use.
-    VersionInUse = "VERSION_IN_USE";
-    /// The data does not match its checksum, so one of them was corrupted in transit.
-    ChecksumMismatch = "CHECKSUM_MISMATCH";
-    /// The change requires approval by other admins.
-    ApprovalRequired = "APPROVAL_REQUIRED";
-    /// The caller or its namespace exceeded a rate limit. The call did not run, and can be retried after a delay.
-    RateLimited = "RATE_LIMITED";
-    /// The data subject's key was erased.
-    SubjectErased = "SUBJECT_ERASED";
-    /// A legal hold blocks the erasure or destruction.
-    LegalHold = "LEGAL_HOLD";
-    /// The call needs more plaintext items than are left in the caller's budget for this period.
-    BudgetExhausted = "BUDGET_EXHAUSTED";
+named_enum! {
+    /// The reason a request was refused, sent as the stable `reason` of `google.rpc.ErrorInfo`. Add new reasons at
+    /// the end.
+    #[derive(Serialize, Deserialize)]
+    pub enum Reason {
+        /// The resource does not exist, or the caller may not see it. The two cases are indistinguishable (invariant
+        /// 10).
+        NotFound = "NOT_FOUND",
+        /// The caller is authenticated and may see the resource, but may not perform the action.
+        PermissionDenied = "PERMISSION_DENIED",
+        /// The name is already in use.
+        AlreadyExists = "ALREADY_EXISTS",
+        /// A field is malformed or out of range.
+        InvalidArgument = "INVALID_ARGUMENT",
+        /// A concurrent write changed the preconditions. The leader retries, and returns this if conflicts persist.
+        Conflict = "CONFLICT",
+        /// The caller's condition (etag or `expect`) is not met.
+        PreconditionFailed = "PRECONDITION_FAILED",
+        /// A limit from `limits.rs` would be exceeded.
+        LimitExceeded = "LIMIT_EXCEEDED",
+        /// The request ID was already used for a different request.
+        RequestIdReused = "REQUEST_ID_REUSED",
+        /// The request ID is older than the retained idempotency records, or too far in the future.
+        RequestIdExpired = "REQUEST_ID_EXPIRED",
+        /// The key or version is disabled.
+        KeyDisabled = "KEY_DISABLED",
+        /// The ciphertext, context or AAD failed authentication, or is not canonical.
+        InvalidCiphertext = "INVALID_CIPHERTEXT",
+        /// The rotation is no longer due, because another log entry already performed it.
+        NotDue = "NOT_DUE",
+        /// The namespace does not own this path or DNS name.
+        OutsideNamespace = "OUTSIDE_NAMESPACE",
+        /// The token is unknown, used or expired.
+        TokenRejected = "TOKEN_REJECTED",
+        /// The credential is unknown, revoked or expired.
+        CredentialRejected = "CREDENTIAL_REJECTED",
+        /// The node is sealed.
+        Sealed = "SEALED",
+        /// The node may not serve or sign: its lease has expired, it is starting or stopping, or its disk has failed.
+        NodeNotReady = "NODE_NOT_READY",
+        /// The cluster has no leader or no quorum.
+        NoQuorum = "NO_QUORUM",
+        /// The cluster is already initialized, or the data directory belongs to another cluster.
+        AlreadyInitialized = "ALREADY_INITIALIZED",
+        /// The cluster is not initialized yet.
+        NotInitialized = "NOT_INITIALIZED",
+        /// No active authority can sign now.
+        NoAuthority = "NO_AUTHORITY",
+        /// Unsealing failed, because of a wrong passphrase or a corrupt seal file.
+        UnsealFailed = "UNSEAL_FAILED",
+        /// The audit record cannot be written, so the response is withheld.
+        AuditUnavailable = "AUDIT_UNAVAILABLE",
+        /// This build does not implement the call.
+        Unimplemented = "UNIMPLEMENTED",
+        /// An internal error occurred. The node's log has details.
+        Internal = "INTERNAL",
+        /// The node is about to stop and accepts no new calls. Retry on another node.
+        Draining = "DRAINING",
+        /// The change is committed, but a node may still serve the previous state. Retry the same request to wait until
+        /// no node can.
+        PropagationPending = "PROPAGATION_PENDING",
+        /// The node was removed from the cluster and never serves again.
+        Removed = "REMOVED",
+        /// The namespace was restored from a backup and has not been released from quarantine.
+        RestoreQuarantine = "RESTORE_QUARANTINE",
+        /// The leader's disk is nearly full. Changes are refused, while reads and cryptographic operations continue.
+        DiskFull = "DISK_FULL",
+        /// The key or version was destroyed.
+        KeyDestroyed = "KEY_DESTROYED",
+        /// The change is committed and propagated, but not yet in the revocation journal. Retry the same request to
+        /// wait for the journal write.
+        JournalPending = "JOURNAL_PENDING",
+        /// The key's algorithm does not support the requested operation.
+        WrongPurpose = "WRONG_PURPOSE",
+        /// The signature or MAC is not valid for this message and key version.
+        InvalidSignature = "INVALID_SIGNATURE",
+        /// The version is below the key's minimum usable version.
+        VersionTooOld = "VERSION_TOO_OLD",
+        /// The namespace is destroyed or scheduled for destruction, so nothing in it can be used.
+        NamespaceClosed = "NAMESPACE_CLOSED",
+        /// The key version has reached its usage limit.
+        UsageExhausted = "USAGE_EXHAUSTED",
+        /// A key version that would be removed is, or may be, still in use.
+        VersionInUse = "VERSION_IN_USE",
+        /// The data does not match its checksum, so one of them was corrupted in transit.
+        ChecksumMismatch = "CHECKSUM_MISMATCH",
+        /// The change requires approval by other admins.
+        ApprovalRequired = "APPROVAL_REQUIRED",
+        /// The caller or its namespace exceeded a rate limit. The call did not run, and can be retried after a delay.
+        RateLimited = "RATE_LIMITED",
+        /// The data subject's key was erased.
+        SubjectErased = "SUBJECT_ERASED",
+        /// A legal hold blocks the erasure or destruction.
+        LegalHold = "LEGAL_HOLD",
+        /// The call needs more plaintext items than are left in the caller's budget for this period.
+        BudgetExhausted = "BUDGET_EXHAUSTED",
+    }
 }
 
 impl Reason {
@@ -139,7 +117,8 @@ impl Reason {
 
 /// A refusal with a message for the caller. The message never contains key material or anything else that the caller
 /// may not know.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("{message} ({reason})")]
 pub struct Refusal {
     /// The machine-readable reason.
     pub reason: Reason,
@@ -155,6 +134,12 @@ impl Refusal {
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, message: shorten(message.into()), cause: None }
+    }
+
+    /// Creates a [`Reason::InvalidArgument`] refusal.
+    #[must_use]
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(Reason::InvalidArgument, message)
     }
 
     /// Creates the refusal used both for a missing resource and for one that the caller may not see.
@@ -218,14 +203,6 @@ fn shorten(mut message: String) -> String {
     }
     message
 }
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", self.message, self.reason.as_str())
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 #[cfg(test)]
 mod tests {

@@ -1,11 +1,14 @@
 //! The kinds of resources that a refusal can report as not found.
 
-use crate::named_enum::named_enum;
+use serde::{Deserialize, Serialize};
+
+use crate::named_enum;
 
 named_enum! {
     /// A kind of resource, with the noun that messages use for it.
+    #[derive(Serialize, Deserialize)]
     #[expect(missing_docs, reason = "the noun describes each variant")]
-    ResourceKind {
+    pub enum ResourceKind {
         AccessToken = "access token",
         AcmeAccount = "ACME account",
         AcmeDirectory = "ACME directory",

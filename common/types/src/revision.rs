@@ -27,7 +27,8 @@ pub struct Generation(u64);
 pub struct Sequence(u64);
 
 /// The number is too large for a generation or sequence.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("`{0}` is too large for a generation or sequence")]
 pub struct OutOfRange(u64);
 
 /// Number of bits for the log index in a sequence.
@@ -102,14 +103,6 @@ impl std::fmt::Display for Sequence {
         write!(f, "{}", self.0)
     }
 }
-
-impl std::fmt::Display for OutOfRange {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}` is too large for a generation or sequence", self.0)
-    }
-}
-
-impl std::error::Error for OutOfRange {}
 
 /// The revisions that an authorization decision was based on. `apply` compares each with the current revision, and
 /// refuses the command with `Reason::Conflict` if any has changed.

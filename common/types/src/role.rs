@@ -2,48 +2,50 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{KeyName, Labels, NamespaceName, Principal};
+use crate::{KeyName, Labels, NamespaceName, Principal, named_enum};
 
-/// A named set of permissions.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum Role {
-    /// Full administrative access. It can only be bound at cluster scope.
-    Admin,
-    /// Create, rotate, enable, disable and describe keys, but not use them.
-    KeyAdmin,
-    /// Perform all key operations: encrypt, decrypt, generate data keys, re-encrypt, sign, verify, and compute and
-    /// verify MACs.
-    KeyUser,
-    /// Only encrypt, generate data keys and generate random bytes. Intended for producers that never decrypt.
-    KeyEncrypter,
-    /// Manage the namespace's workload registration entries.
-    EntryAdmin,
-    /// Read the audit log and the cluster's status, without changing anything.
-    Auditor,
-    /// Only sign and compute MACs.
-    KeySigner,
-    /// Verify signatures and MACs, and read public keys.
-    KeyVerifier,
-    /// Deliver the namespace's SVIDs to workloads. Only agents can have this role.
-    Deliverer,
-    /// Only decrypt.
-    KeyDecrypter,
-    /// Manage policies and role bindings.
-    PolicyAdmin,
-    /// Only mask values.
-    Masker,
-    /// Mask, remask and unmask values.
-    Unmasker,
-    /// See only the partial view of masked values.
-    PartialUnmasker,
-    /// Encrypt and decrypt with the keys of data subjects.
-    SubjectUser,
-    /// Create and erase data subjects, without reading their data.
-    SubjectAdmin,
-    /// Request certificates under the namespace's profiles, and read its profiles and certificates.
-    CertificateRequester,
-    /// Also revoke certificates, and manage ACME keys and accounts.
-    CertificateAdmin,
+named_enum! {
+    /// A named set of permissions.
+    #[derive(Serialize, Deserialize)]
+    pub enum Role {
+        /// Full administrative access. It can only be bound at cluster scope.
+        Admin = "admin",
+        /// Create, rotate, enable, disable and describe keys, but not use them.
+        KeyAdmin = "key-admin",
+        /// Perform all key operations: encrypt, decrypt, generate data keys, re-encrypt, sign, verify, and compute and
+        /// verify MACs.
+        KeyUser = "key-user",
+        /// Only encrypt, generate data keys and generate random bytes. Intended for producers that never decrypt.
+        KeyEncrypter = "key-encrypter",
+        /// Manage the namespace's workload registration entries.
+        EntryAdmin = "entry-admin",
+        /// Read the audit log and the cluster's status, without changing anything.
+        Auditor = "auditor",
+        /// Only sign and compute MACs.
+        KeySigner = "key-signer",
+        /// Verify signatures and MACs, and read public keys.
+        KeyVerifier = "key-verifier",
+        /// Deliver the namespace's SVIDs to workloads. Only agents can have this role.
+        Deliverer = "deliverer",
+        /// Only decrypt.
+        KeyDecrypter = "key-decrypter",
+        /// Manage policies and role bindings.
+        PolicyAdmin = "policy-admin",
+        /// Only mask values.
+        Masker = "masker",
+        /// Mask, remask and unmask values.
+        Unmasker = "unmasker",
+        /// See only the partial view of masked values.
+        PartialUnmasker = "partial-unmasker",
+        /// Encrypt and decrypt with the keys of data subjects.
+        SubjectUser = "subject-user",
+        /// Create and erase data subjects, without reading their data.
+        SubjectAdmin = "subject-admin",
+        /// Request certificates under the namespace's profiles, and read its profiles and certificates.
+        CertificateRequester = "certificate-requester",
+        /// Also revoke certificates, and manage ACME keys and accounts.
+        CertificateAdmin = "certificate-admin",
+    }
 }
 
 /// The scope in which a role applies.
@@ -68,61 +70,6 @@ pub struct Binding {
     pub role: Role,
     /// The scope in which the role applies.
     pub scope: Scope,
-}
-
-impl Role {
-    /// Every role, in display order.
-    pub const ALL: [Self; 18] = [
-        Self::Admin,
-        Self::KeyAdmin,
-        Self::KeyUser,
-        Self::KeyEncrypter,
-        Self::EntryAdmin,
-        Self::Auditor,
-        Self::KeySigner,
-        Self::KeyVerifier,
-        Self::Deliverer,
-        Self::KeyDecrypter,
-        Self::PolicyAdmin,
-        Self::Masker,
-        Self::Unmasker,
-        Self::PartialUnmasker,
-        Self::SubjectUser,
-        Self::SubjectAdmin,
-        Self::CertificateRequester,
-        Self::CertificateAdmin,
-    ];
-
-    /// Returns the role's user-facing name.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Admin => "admin",
-            Self::KeyAdmin => "key-admin",
-            Self::KeyUser => "key-user",
-            Self::KeyEncrypter => "key-encrypter",
-            Self::EntryAdmin => "entry-admin",
-            Self::Auditor => "auditor",
-            Self::SubjectUser => "subject-user",
-            Self::SubjectAdmin => "subject-admin",
-            Self::KeySigner => "key-signer",
-            Self::KeyVerifier => "key-verifier",
-            Self::Deliverer => "deliverer",
-            Self::KeyDecrypter => "key-decrypter",
-            Self::Masker => "masker",
-            Self::Unmasker => "unmasker",
-            Self::PartialUnmasker => "partial-unmasker",
-            Self::PolicyAdmin => "policy-admin",
-            Self::CertificateRequester => "certificate-requester",
-            Self::CertificateAdmin => "certificate-admin",
-        }
-    }
-
-    /// Parses a role's user-facing name.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text)
-    }
 }
 
 impl Scope {
@@ -151,12 +98,6 @@ impl Scope {
             Self::Cluster => None,
             Self::Namespace(ns) | Self::Key(ns, _) | Self::Labels(ns, _) => Some(ns),
         }
-    }
-}
-
-impl std::fmt::Display for Role {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

@@ -6,48 +6,35 @@ use crate::NamespaceName;
 use crate::limits::{SPIFFE_ID_BYTES_MAX, TRUST_DOMAIN_BYTES_MAX};
 
 /// The rule of SPIFFE-ID §2 that an input violates.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SpiffeIdError {
     /// The ID is longer than 2,048 bytes, or the trust domain is longer than 255.
+    #[error("a SPIFFE ID must be at most 2048 bytes long, and a trust domain at most 255")]
     TooLong,
     /// The scheme is not `spiffe`.
+    #[error("a SPIFFE ID must start with `spiffe://`")]
     WrongScheme,
     /// The trust domain is empty.
+    #[error("the trust domain is missing")]
     MissingTrustDomain,
     /// The trust domain contains something other than lowercase letters, digits, dots, hyphens and underscores, such as
     /// userinfo, a port or an escape.
+    #[error("a trust domain may contain only lowercase letters, digits, dots, hyphens and underscores")]
     BadTrustDomainCharacter,
     /// A path segment contains something other than letters, digits, dots, hyphens and underscores, such as an escape,
     /// query or fragment.
+    #[error("a path may contain only letters, digits, dots, hyphens and underscores between its slashes")]
     BadPathCharacter,
     /// A path segment is empty, or the path has a trailing slash.
+    #[error("a path segment is empty, or the path ends with a slash")]
     EmptySegment,
     /// A segment is `.` or `..`.
+    #[error("a path segment may not be `.` or `..`")]
     DotSegment,
     /// A workload ID has no path.
+    #[error("the SPIFFE ID of a workload needs a path")]
     MissingPath,
 }
-
-impl std::fmt::Display for SpiffeIdError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::TooLong => "a SPIFFE ID must be at most 2048 bytes long, and a trust domain at most 255",
-            Self::WrongScheme => "a SPIFFE ID must start with `spiffe://`",
-            Self::MissingTrustDomain => "the trust domain is missing",
-            Self::BadTrustDomainCharacter => {
-                "a trust domain may contain only lowercase letters, digits, dots, hyphens and underscores"
-            }
-            Self::BadPathCharacter => {
-                "a path may contain only letters, digits, dots, hyphens and underscores between its slashes"
-            }
-            Self::EmptySegment => "a path segment is empty, or the path ends with a slash",
-            Self::DotSegment => "a path segment may not be `.` or `..`",
-            Self::MissingPath => "the SPIFFE ID of a workload needs a path",
-        })
-    }
-}
-
-impl std::error::Error for SpiffeIdError {}
 
 /// The name of a trust domain: lowercase, at most 255 bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -11,7 +11,8 @@ pub struct Time(pub u64);
 pub struct Millis(pub u64);
 
 /// The error for text that is not a valid duration.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("`{text}` is not a duration: {hint}")]
 pub struct ParseDurationError {
     text: String,
     hint: &'static str,
@@ -112,14 +113,6 @@ impl std::str::FromStr for Millis {
         u64::try_from(duration.as_millis()).map(Self).map_err(|_| invalid("it is too long"))
     }
 }
-
-impl std::fmt::Display for ParseDurationError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}` is not a duration: {}", self.text, self.hint)
-    }
-}
-
-impl std::error::Error for ParseDurationError {}
 
 impl std::fmt::Debug for Time {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -14,7 +14,7 @@ use proto::compat::v1 as wire;
 use state::rows::{Mount, MountKind, MountSettings};
 use state::{Command, MountCommand, Reply, State};
 use types::limits::MOUNT_PATH_BYTES_MAX;
-use types::{Millis, Reason, Refusal, ResourceKind};
+use types::{Millis, Refusal, ResourceKind};
 
 use crate::VaultFeature;
 
@@ -30,7 +30,7 @@ impl Mutation<VaultFeature> for wire::CreateMountRequest {
         let kind = match (mount.r#type(), mount.certificate_issuer.as_str()) {
             (wire::MountType::Transit, "") => MountKind::Transit,
             (wire::MountType::Pki, issuer) => MountKind::Pki(resource_name::certificate_issuer(issuer)?),
-            _ => return Err(invalid("`type` must be TRANSIT, or PKI with a `certificate_issuer`")),
+            _ => return Err(Refusal::invalid("`type` must be TRANSIT, or PKI with a `certificate_issuer`")),
         };
         let (path, namespace) = (trimmed(&mount.path).to_owned(), resource_name::namespace(&mount.namespace)?);
         Ok(Command::Mount(MountCommand::Create { path, namespace, kind, settings: settings(mount)? }))
@@ -53,8 +53,9 @@ impl Mutation<VaultFeature> for wire::UpdateMountRequest {
         let (path, given) = (trimmed(&mount.path), settings(mount)?);
         let mut settings = find(context.state, path)?.settings.clone();
         let mask = self.update_mask.as_ref().map(|mask| mask.paths.as_slice()).filter(|paths| !paths.is_empty());
-        let unsupported =
-            || invalid("`update_mask` must list `create_on_encrypt`, `description`, `default_ttl` or `max_ttl`");
+        let unsupported = || {
+            Refusal::invalid("`update_mask` must list `create_on_encrypt`, `description`, `default_ttl` or `max_ttl`")
+        };
         for field in mask.ok_or_else(unsupported)? {
             match field.as_str() {
                 "create_on_encrypt" => settings.create_on_encrypt = given.create_on_encrypt,
@@ -112,7 +113,7 @@ fn target(path: &str) -> Target {
 }
 
 fn required(mount: Option<&wire::Mount>) -> Result<&wire::Mount, Refusal> {
-    mount.ok_or_else(|| invalid("`mount` is missing"))
+    mount.ok_or_else(|| Refusal::invalid("`mount` is missing"))
 }
 
 fn find<'a>(state: &'a State, path: &str) -> Result<&'a Mount, Refusal> {
@@ -153,8 +154,4 @@ fn to_wire(state: &State, path: &str, row: &Mount) -> wire::Mount {
         create_time: timestamp(row.created),
         etag: etag(state, row.revision),
     }
-}
-
-fn invalid(message: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message)
 }

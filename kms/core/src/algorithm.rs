@@ -9,7 +9,7 @@ use crypto::asymmetric::{KeyType, MlDsaParameters, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
 use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN};
-use types::{Reason, Refusal};
+use types::{Reason, Refusal, named_enum};
 
 use crate::Suite;
 use crate::vault::VaultCipher;
@@ -78,26 +78,27 @@ pub enum Primitive {
     VaultEncrypt(VaultCipher),
 }
 
-/// The operations that a key supports. The purpose follows from the algorithm, so it is fixed at creation.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Purpose {
-    /// Encrypt, Decrypt, GenerateDataKey, ReEncrypt.
-    EncryptDecrypt,
-    /// GenerateMac, VerifyMac.
-    Mac,
-    /// Sign, Verify.
-    SignVerify,
-    /// AsymmetricDecrypt.
-    AsymmetricDecrypt,
-    /// ImportKey, ImportKeyVersion. No operation returns the unwrapped data, because a caller who could decrypt with
-    /// this key could read every key imported under it.
-    Import,
-    /// Mask, Unmask, Remask. A masked value has the format of the original.
-    FormatPreservingEncryption,
-    /// Mask, Unmask, Remask. A masked value is authenticated.
-    DeterministicEncryption,
-    /// Mask.
-    Tokenization,
+named_enum! {
+    /// The operations that a key supports. The purpose follows from the algorithm, so it is fixed at creation.
+    pub enum Purpose {
+        /// Encrypt, Decrypt, GenerateDataKey, ReEncrypt.
+        EncryptDecrypt = "ENCRYPT_DECRYPT",
+        /// GenerateMac, VerifyMac.
+        Mac = "MAC",
+        /// Sign, Verify.
+        SignVerify = "SIGN_VERIFY",
+        /// AsymmetricDecrypt.
+        AsymmetricDecrypt = "ASYMMETRIC_DECRYPT",
+        /// ImportKey, ImportKeyVersion. No operation returns the unwrapped data, because a caller who could decrypt
+        /// with this key could read every key imported under it.
+        Import = "IMPORT",
+        /// Mask, Unmask, Remask. A masked value has the format of the original.
+        FormatPreservingEncryption = "FORMAT_PRESERVING_ENCRYPTION",
+        /// Mask, Unmask, Remask. A masked value is authenticated.
+        DeterministicEncryption = "DETERMINISTIC_ENCRYPTION",
+        /// Mask.
+        Tokenization = "TOKENIZATION",
+    }
 }
 
 algorithms! {
@@ -334,21 +335,6 @@ impl Algorithm {
 }
 
 impl Purpose {
-    /// Returns the name used in the API.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::EncryptDecrypt => "ENCRYPT_DECRYPT",
-            Self::Mac => "MAC",
-            Self::SignVerify => "SIGN_VERIFY",
-            Self::AsymmetricDecrypt => "ASYMMETRIC_DECRYPT",
-            Self::Import => "IMPORT",
-            Self::FormatPreservingEncryption => "FORMAT_PRESERVING_ENCRYPTION",
-            Self::DeterministicEncryption => "DETERMINISTIC_ENCRYPTION",
-            Self::Tokenization => "TOKENIZATION",
-        }
-    }
-
     /// Returns whether keys with this purpose mask values. Such keys never rotate automatically.
     #[must_use]
     pub const fn is_masking(self) -> bool {
@@ -357,12 +343,6 @@ impl Purpose {
 }
 
 impl std::fmt::Display for Algorithm {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl std::fmt::Display for Purpose {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
     }

@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 use types::limits::{WAITING_PERIOD_DEFAULT, WAITING_PERIOD_MAX};
 use types::{Cause, Millis, Reason, Refusal, Time};
 
-use crate::refusals;
-
 /// A pending destruction that can still be canceled.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ScheduledDestruction {
@@ -39,7 +37,7 @@ pub fn waiting_period(requested: Option<Millis>, min_period: Millis) -> Result<M
     if period < min_period || period > WAITING_PERIOD_MAX {
         let message =
             format!("waiting period {period} is out of range: use a value from {min_period} to {WAITING_PERIOD_MAX}");
-        return Err(refusals::invalid_argument(message));
+        return Err(Refusal::invalid(message));
     }
     Ok(period)
 }

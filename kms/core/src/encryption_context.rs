@@ -28,7 +28,7 @@ impl EncryptionContext {
         for (key, value) in pairs {
             let (key, value) = (key.into(), value.into());
             if key.is_empty() {
-                return Err(refusals::invalid_argument("an encryption context key is empty"));
+                return Err(Refusal::invalid("an encryption context key is empty"));
             }
             for text in [&key, &value] {
                 if text.len() > CONTEXT_TEXT_BYTES_MAX {
@@ -39,7 +39,7 @@ impl EncryptionContext {
                 Entry::Vacant(vacant) => vacant.insert(value),
                 Entry::Occupied(occupied) => {
                     let message = format!("duplicate encryption context key `{}`", occupied.key());
-                    return Err(refusals::invalid_argument(message));
+                    return Err(Refusal::invalid(message));
                 }
             };
             if map.len() > CONTEXT_PAIRS_MAX {

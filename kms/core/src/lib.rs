@@ -69,7 +69,7 @@ pub use key::Key;
 pub use mac::{generate_mac, verify_mac};
 pub use material::KeyMaterial;
 pub use recipient_key::{RecipientKey, RecipientPublicKey};
-pub use refusals::check_message_len;
+pub use refusals::{check_message_len, invalid_ciphertext};
 pub use rotation::{Rotation, RotationCause};
 pub use settings::{KeyChange, KeySettings, MinPeriods};
 pub use signature::{MessageOrDigest, SignatureOptions, asymmetric_decrypt, sign, verify};

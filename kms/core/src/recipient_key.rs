@@ -6,8 +6,6 @@
 use crypto::{Secret, SecretBytes, entropy, hash, sealed_box};
 use types::{Reason, Refusal};
 
-use crate::refusals;
-
 const INFO: &[u8] = b"chancery response v1";
 /// The DER before the key in an X25519 SubjectPublicKeyInfo (RFC 8410 section 4).
 const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x6e\x03\x21\x00";
@@ -26,7 +24,7 @@ impl RecipientPublicKey {
     pub fn parse(input: &[u8]) -> Result<Self, Refusal> {
         let key = input.try_into().ok().or_else(|| input.strip_prefix(SPKI_PREFIX)?.try_into().ok());
         key.map(Self).ok_or_else(|| {
-            refusals::invalid_argument(
+            Refusal::invalid(
                 "the recipient's public key must be an X25519 key, as 32 bytes or a DER SubjectPublicKeyInfo",
             )
         })
@@ -56,7 +54,7 @@ impl RecipientPublicKey {
     /// Returns `InvalidArgument` if the key is a small-order point, for which anyone could decrypt the result.
     pub fn encrypt(self, plaintext: &[u8]) -> Result<Vec<u8>, Refusal> {
         sealed_box::seal_with_info(&self.0, INFO, &[], plaintext).map_err(|_| {
-            refusals::invalid_argument("the recipient's public key is a small-order point: generate a new X25519 key")
+            Refusal::invalid("the recipient's public key is a small-order point: generate a new X25519 key")
         })
     }
 }
@@ -84,7 +82,7 @@ impl RecipientKey {
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, Refusal> {
         let private = der.strip_prefix(PKCS8_PREFIX).and_then(Secret::<32>::from_slice);
         Self::new(private.ok_or_else(|| {
-            refusals::invalid_argument("it is not an X25519 key: generate one with `openssl genpkey -algorithm X25519`")
+            Refusal::invalid("it is not an X25519 key: generate one with `openssl genpkey -algorithm X25519`")
         })?)
     }
 

@@ -7,16 +7,13 @@ use crate::Algorithm;
 
 /// Returns the single error used for any invalid ciphertext, context or AAD, so that an attacker cannot tell which
 /// check failed.
-pub(crate) fn invalid_ciphertext() -> Refusal {
+#[must_use]
+pub fn invalid_ciphertext() -> Refusal {
     Refusal::new(Reason::InvalidCiphertext, "ciphertext or context does not verify")
 }
 
 pub(crate) fn too_long(subject: &str, bytes_max: usize) -> Refusal {
     Refusal::new(Reason::LimitExceeded, format!("{subject} is longer than {bytes_max} bytes"))
-}
-
-pub(crate) fn invalid_argument(message: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message)
 }
 
 /// Checks that a message fits in a unary call.
@@ -30,7 +27,7 @@ pub fn check_message_len(algorithm: Algorithm, message: &[u8]) -> Result<(), Ref
 
 /// Returns the error for a request that asks for another hash function or padding than the algorithm has.
 pub(crate) fn fixed_parameters(algorithm: Algorithm) -> Refusal {
-    invalid_argument(format!("{algorithm} keys cannot use this hash function, padding or salt length: omit it"))
+    Refusal::invalid(format!("{algorithm} keys cannot use this hash function, padding or salt length: omit it"))
 }
 
 /// Returns the error for key material that unwrapped successfully but is not a usable key. This is never caused by the

@@ -1,9 +1,7 @@
 //! Rotation schedules. Whether a rotation is due is computed from the key's state, so checking has no side effects.
 
 use serde::{Deserialize, Serialize};
-use types::{KeyId, Millis, Refusal, Time, limits::ROTATION_PERIOD_MAX};
-
-use crate::refusals;
+use types::{KeyId, Millis, Refusal, Time, limits::ROTATION_PERIOD_MAX, named_enum};
 
 /// A key's rotation schedule. After an outage only one rotation is due, however many periods were missed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,19 +23,21 @@ pub(crate) struct PrimaryVersion {
     pub(crate) since: Time,
 }
 
-/// The reason that a version was created.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum RotationCause {
-    /// The first version of a key.
-    Created,
-    /// An operator requested the rotation.
-    Operator,
-    /// The rotation schedule was due.
-    Schedule,
-    /// The previous version reached its rotation threshold for uses or bytes.
-    Count,
-    /// A compromised node could unwrap the previous version.
-    Compromise,
+named_enum! {
+    /// The reason that a version was created.
+    #[derive(Serialize, Deserialize)]
+    pub enum RotationCause {
+        /// The first version of a key.
+        Created = "CREATED",
+        /// An operator requested the rotation.
+        Operator = "OPERATOR",
+        /// The rotation schedule was due.
+        Schedule = "SCHEDULE",
+        /// The previous version reached its rotation threshold for uses or bytes.
+        Count = "COUNT",
+        /// A compromised node could unwrap the previous version.
+        Compromise = "COMPROMISE",
+    }
 }
 
 impl Rotation {
@@ -59,7 +59,7 @@ impl Rotation {
             let message = format!(
                 "rotation period {period} is out of range: use a value from {min_period} to {ROTATION_PERIOD_MAX}"
             );
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         let max_jitter = Millis(period.0 / 2).min(Millis(period.0.saturating_sub(min_period.0)));
         if jitter > max_jitter {
@@ -67,7 +67,7 @@ impl Rotation {
                 "rotation jitter {jitter} exceeds the maximum of {max_jitter}: it must be at most half the period and must not \
                  shorten the period below the namespace minimum of {min_period}"
             );
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         Ok(Self { period, jitter, next_due: Time(0) }.after_rotation(primary))
     }
@@ -96,18 +96,6 @@ impl Rotation {
 }
 
 impl RotationCause {
-    /// Returns the name used in the API.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Created => "CREATED",
-            Self::Operator => "OPERATOR",
-            Self::Schedule => "SCHEDULE",
-            Self::Count => "COUNT",
-            Self::Compromise => "COMPROMISE",
-        }
-    }
-
     /// Whether the leader performs such a rotation without a request.
     #[must_use]
     pub const fn is_automatic(self) -> bool {

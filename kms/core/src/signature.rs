@@ -41,7 +41,7 @@ impl SignatureOptions {
         match (scheme, self.salt) {
             (SignatureScheme::RsaPss(hash), Some(salt)) => salt
                 .sign(hash, material.expose(), input)
-                .map_err(|_| refusals::invalid_argument("the salt is too long for this key and hash function")),
+                .map_err(|_| Refusal::invalid("the salt is too long for this key and hash function")),
             _ => scheme.sign(material.expose(), input).map_err(|_| refusals::unusable_key()),
         }
     }
@@ -78,7 +78,7 @@ impl SignatureOptions {
     pub fn check(self, algorithm: Algorithm, input: MessageOrDigest<'_>) -> Result<(), Refusal> {
         self.scheme(algorithm)?;
         if self.hash == Some(AnyHash::Sha1) {
-            return Err(refusals::invalid_argument("SHA-1 can only verify old signatures: sign with SHA-256"));
+            return Err(Refusal::invalid("SHA-1 can only verify old signatures: sign with SHA-256"));
         }
         self.check_input(algorithm, input)
     }
@@ -160,7 +160,7 @@ impl SignatureOptions {
             }
             (MessageOrDigest::Digest(_), None) => format!("{algorithm} cannot sign a digest: send the message instead"),
         };
-        Err(refusals::invalid_argument(message))
+        Err(Refusal::invalid(message))
     }
 }
 

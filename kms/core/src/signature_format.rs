@@ -4,7 +4,7 @@ use crypto::asymmetric::SignatureScheme;
 use crypto::jws::{ecdsa_der_to_raw, ecdsa_raw_to_der};
 use types::{Reason, Refusal};
 
-use crate::{Algorithm, refusals};
+use crate::Algorithm;
 
 /// The signature encoding requested by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,9 +59,9 @@ impl SignatureFormat {
             (Self::Raw, SignatureScheme::EcdsaP521) => Ok(Some(66)),
             (Self::Der, SignatureScheme::EcdsaP256 | SignatureScheme::EcdsaP384 | SignatureScheme::EcdsaP521)
             | (Self::Default | Self::Raw, _) => Ok(None),
-            (Self::Der, _) => Err(refusals::invalid_argument(format!(
-                "{algorithm} signatures have no DER format; omit the signature format"
-            ))),
+            (Self::Der, _) => {
+                Err(Refusal::invalid(format!("{algorithm} signatures have no DER format; omit the signature format")))
+            }
         }
     }
 }

@@ -4,7 +4,7 @@
 use crypto::{Secret, entropy, kdf, mac, wrap};
 use serde::{Deserialize, Serialize};
 use types::limits::SUBJECT_ID_BYTES_MAX;
-use types::{KeyId, NamespaceName, Reason, Refusal, SubjectHash};
+use types::{KeyId, NamespaceName, Refusal, SubjectHash};
 
 use crate::wrapping::{length_prefixed, split_key_set, wrap_secret};
 use crate::{Algorithm, KeyMaterial, KeyUnwrapError};
@@ -33,7 +33,7 @@ impl SubjectHasher {
     pub fn hash(&self, id: &str) -> Result<SubjectHash, Refusal> {
         if !(1..=SUBJECT_ID_BYTES_MAX).contains(&id.len()) {
             let message = format!("a subject ID must have 1 to {SUBJECT_ID_BYTES_MAX} bytes, got {}", id.len());
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         let mut hash = [0; 16];
         for (byte, tag_byte) in hash.iter_mut().zip(mac::hmac_sha256(self.0.expose(), &[id.as_bytes()])) {

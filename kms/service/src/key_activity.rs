@@ -13,7 +13,7 @@ use kernel::common::resource_name;
 use kernel::node::activity_flush::FLUSH_TIMEOUT;
 use kernel::node::unsealed::UnsealedNode;
 use kms::{ActivityKind, VersionActivity};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use state::{Command, State, UsageCommand};
 use types::limits::{NODE_REPORT_INTERVAL, PAGE_SIZE_MAX, USAGE_REPORT_INTERVAL, USAGE_REPORT_VERSIONS_MAX};
 use types::{Action, KeyId, Reason, Refusal, Time};
@@ -84,7 +84,7 @@ impl Tally {
 impl ActivityTracker {
     /// Counts events that have become durable. `first` is the audit log index of the first event.
     pub(crate) fn observe(&self, first: u64, events: &[Event]) {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         for (index, event) in (first..).zip(events) {
             let current = counts.current.get_or_insert_with(|| Tally::starting_at(index));
             // A full tally stops here. The remaining records are read from the audit log later.
@@ -100,7 +100,7 @@ impl ActivityTracker {
         if counted >= committed {
             return NextStep::Wait;
         }
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         let is_contiguous = |tally: &Tally| tally.from == counted;
         if !counts.finished.as_ref().is_some_and(is_contiguous) {
             counts.finished = None;
@@ -118,10 +118,6 @@ impl ActivityTracker {
             None if counts.finished.is_some() => NextStep::Wait,
             None => NextStep::Read(committed),
         }
-    }
-
-    fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock()
     }
 }
 
@@ -193,11 +189,7 @@ fn parse_version_counts(text: &str) -> Vec<(u32, u64)> {
 /// Reports this node's key activity to the cluster every few seconds, until the node is sealed or stopped.
 pub(crate) async fn run(unsealed: Arc<UnsealedNode>) {
     let mut last_report = Instant::now();
-    loop {
-        tokio::select! {
-            () = unsealed.stop.cancelled() => return,
-            () = tokio::time::sleep(NODE_REPORT_INTERVAL.to_std()) => {}
-        }
+    while unsealed.stop.run_until_cancelled(tokio::time::sleep(NODE_REPORT_INTERVAL.to_std())).await.is_some() {
         let due = last_report.elapsed() >= USAGE_REPORT_INTERVAL.to_std();
         match report_pending(&unsealed, due).await {
             Ok(true) => last_report = Instant::now(),

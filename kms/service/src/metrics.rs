@@ -63,21 +63,10 @@ impl KmsMetrics {
 /// Counters for the usage quota cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UsageCounters {
-    leased: Counter,
-    refused: Counter,
-}
-
-impl UsageCounters {
-    /// Counts a quota block (a share of a key version's usage limit) granted to this node.
-    pub(crate) fn leased(&self) {
-        self.leased.inc();
-    }
-
-    /// Counts a key use that was refused because the usage limit was reached or this node could not get more usage
-    /// quota.
-    pub(crate) fn refused(&self) {
-        self.refused.inc();
-    }
+    /// Quota blocks (shares of a key version's usage limit) granted to this node.
+    pub(crate) leased: Counter,
+    /// Key uses that were refused because the usage limit was reached or this node could not get more quota.
+    pub(crate) refused: Counter,
 }
 
 #[cfg(test)]

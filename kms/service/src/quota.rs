@@ -12,7 +12,7 @@ use futures::StreamExt;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 use kms::{Key, KeyVersion, Usage, VersionUsage};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use state::{Command, Reply, State, UsageCommand};
 use tokio::sync::{Notify, mpsc};
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
@@ -205,15 +205,11 @@ impl Block {
 impl QuotaSlot {
     /// Fails all waiting callers, because no more blocks will arrive.
     fn close(&self) {
-        let mut block = self.block();
+        let mut block = self.block.lock();
         block.fail(Refusal::new(Reason::Sealed, "the node was sealed during the request"), Usage::default());
         block.fetching = false;
         drop(block);
         self.fetched.notify_waiters();
-    }
-
-    fn block(&self) -> MutexGuard<'_, Block> {
-        self.block.lock()
     }
 }
 
@@ -268,7 +264,7 @@ impl QuotaCache {
             let mut fetched = std::pin::pin!(slot.fetched.notified());
             // Register before checking the quota, or a notification could be lost.
             fetched.as_mut().enable();
-            let taken = slot.block().take(limits, amount);
+            let taken = slot.block.lock().take(limits, amount);
             match taken {
                 TakeResult::Enough => return Ok(consumed),
                 TakeResult::EnoughNeedsPrefetch => {
@@ -279,15 +275,19 @@ impl QuotaCache {
                 TakeResult::ShortNeedsFetch => {
                     // Granted quota is never returned, so a limit that is exhausted in the local state is really
                     // exhausted. In that case, refuse without proposing a log entry.
-                    let recent_refusal = slot.block().recent_refusal(amount);
+                    let recent_refusal = slot.block.lock().recent_refusal(amount);
                     let refused = recent_refusal.map(QuotaError::Refused).or_else(|| {
-                        let refusal =
-                            check_within_limit(state, key, (number, row), amount.shortfall(slot.block().remaining))
-                                .err();
+                        let refusal = check_within_limit(
+                            state,
+                            key,
+                            (number, row),
+                            amount.shortfall(slot.block.lock().remaining),
+                        )
+                        .err();
                         refusal.map(QuotaError::MaybeStale)
                     });
                     if let Some(refused) = refused {
-                        slot.block().fetching = false;
+                        slot.block.lock().fetching = false;
                         slot.fetched.notify_waiters();
                         return Err(refused);
                     }
@@ -297,7 +297,7 @@ impl QuotaCache {
             }
             fetched.await;
             consumed = Consumed::AfterWaiting;
-            let recent_refusal = slot.block().recent_refusal(amount);
+            let recent_refusal = slot.block.lock().recent_refusal(amount);
             if let Some(refusal) = recent_refusal {
                 return Err(match refusal.reason {
                     Reason::UsageExhausted | Reason::Conflict => QuotaError::MaybeStale(refusal),
@@ -323,12 +323,12 @@ impl QuotaCache {
     /// Caches a refusal that the newest state has confirmed, so that later callers get it for the duration of the
     /// backoff.
     pub(crate) fn cache_refusal(&self, state: &State, key: KeyId, version: u32, amount: Usage, refusal: &Refusal) {
-        self.slot(state, key, version).block().fail(refusal.clone(), amount);
+        self.slot(state, key, version).block.lock().fail(refusal.clone(), amount);
     }
 
     /// Counts a refused use in the metrics.
     pub(crate) fn count_refused(&self) {
-        self.counters.refused();
+        self.counters.refused.inc();
     }
 }
 
@@ -350,22 +350,22 @@ pub(crate) async fn run_fetches(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let quotas = QuotaCache::of(&node, &unsealed);
     let Some(mut pending) = quotas.fetches.lock().take() else { return };
     let fetch = async |pending: FetchRequest| {
-        let min_amount = pending.slot.block().amount_to_request();
+        let min_amount = pending.slot.block.lock().amount_to_request();
         let result = match min_amount {
             // The limits have changed, and no caller has needed quota under the new ones yet.
             Usage { uses: 0, bytes: 0 } => None,
             min_amount => Some(request_block(&unsealed, &quotas.counters, &pending, min_amount).await),
         };
         match result {
-            Some(Ok((block, limits))) => pending.slot.block().add(block, limits),
+            Some(Ok((block, limits))) => pending.slot.block.lock().add(block, limits),
             Some(Err(refusal)) => {
                 let FetchRequest { namespace, name, version, .. } = &pending;
                 tracing::debug!(%namespace, key = %name, version, %refusal, "failed to fetch a usage quota block");
-                pending.slot.block().fail(refusal, min_amount);
+                pending.slot.block.lock().fail(refusal, min_amount);
             }
             None => {}
         }
-        pending.slot.block().fetching = false;
+        pending.slot.block.lock().fetching = false;
         pending.slot.fetched.notify_waiters();
     };
     let fetch_all = futures::stream::poll_fn(|context| pending.poll_recv(context))
@@ -406,7 +406,7 @@ async fn request_block(
     });
     match unsealed.propose_own(command).await.map_err(map_limits_removed)? {
         Reply::Usage { block, limits_revision: limits } => {
-            counters.leased();
+            counters.leased.inc();
             Ok((block, limits))
         }
         _ => Err(Refusal::new(Reason::Internal, "unexpected reply to a request for a usage quota block")),
@@ -556,7 +556,7 @@ mod tests {
         };
         sealed(waiting.await);
         sealed(quotas.consume(&state, counted, ONE).await);
-        quotas.slot(&state, key.id, 1).block().last_failure = None;
+        quotas.slot(&state, key.id, 1).block.lock().last_failure = None;
         sealed(quotas.consume(&state, counted, ONE).await);
     }
 
@@ -567,11 +567,11 @@ mod tests {
         let refusal = Refusal::new(Reason::NoQuorum, "no leader");
         block.fail(refusal.clone(), ONE);
         assert_eq!(
-            (block.recent_refusal(ONE), block.recent_refusal(Usage::single_use(99))),
+            (block.recent_refusal(ONE), block.recent_refusal(Usage { uses: 1, bytes: 99 })),
             (Some(refusal), None),
             "a smaller amount has not been refused"
         );
-        block.fail(Refusal::new(Reason::NoQuorum, "no leader"), Usage::single_use(0));
+        block.fail(Refusal::new(Reason::NoQuorum, "no leader"), Usage { uses: 1, bytes: 0 });
         assert_eq!(block.take(OLD, ONE), TakeResult::Enough, "existing quota is used without a prefetch");
         block.last_failure = block
             .last_failure

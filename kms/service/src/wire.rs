@@ -7,7 +7,7 @@ use kms::masking::{MaskingSettings, Template};
 use kms::vault::{Derivation, VaultSettings};
 use kms::{
     Algorithm, CheckValue, Key, KeyChange, KeyFormat, KeySettings, KeyVersion, LimitsChange, Origin, Purpose,
-    RotationCause, UsageLimits, UsagePolicy, VersionActivity, VersionState,
+    RotationCause, UsageLimits, UsagePolicy, VersionState,
 };
 use proto::kms::v1 as wire;
 use state::rows::NamespaceLifecycle;
@@ -167,22 +167,15 @@ pub(crate) fn version(
 }
 
 fn activity(state: &State, key: &KeyId, number: u32, version: &KeyVersion) -> wire::VersionActivity {
-    let VersionActivity {
-        protect_count: made,
-        process_count: opened,
-        rewrap_count: rewrapped,
-        refusal_count: refused,
-        last_protect_time: made_last,
-        last_needed_time: needed_last,
-    } = state.activity(key, number).copied().unwrap_or_default();
+    let counted = state.activity(key, number).copied().unwrap_or_default();
     let idle = state.idle_period(key, number, version);
     wire::VersionActivity {
-        protect_count: made,
-        process_count: opened,
-        rewrap_count: rewrapped,
-        refused_count: refused,
-        last_protect_time: made_last.and_then(timestamp),
-        last_process_time: needed_last.and_then(timestamp),
+        protect_count: counted.protect_count,
+        process_count: counted.process_count,
+        rewrap_count: counted.rewrap_count,
+        refused_count: counted.refusal_count,
+        last_protect_time: counted.last_protect_time.and_then(timestamp),
+        last_process_time: counted.last_needed_time.and_then(timestamp),
         idle_start_time: timestamp(idle.since),
         idle_end_time: timestamp(idle.through.max(idle.since)),
     }
@@ -283,7 +276,7 @@ pub(crate) fn parse_algorithm(wire: i32) -> Result<Algorithm, Refusal> {
     }
     let known =
         Algorithm::ALL.iter().copied().find(|algorithm| i32::from(algorithm.number()).saturating_add(1) == wire);
-    known.ok_or_else(|| Refusal::new(Reason::InvalidArgument, format!("unknown algorithm {wire}")))
+    known.ok_or_else(|| Refusal::invalid(format!("unknown algorithm {wire}")))
 }
 
 /// Parses the format of a wrapped key. The default depends on `algorithm`.
@@ -296,9 +289,7 @@ pub(crate) fn parse_format(wire: i32, algorithm: Algorithm) -> Result<KeyFormat,
         Ok(wire::KeyFormat::Raw) => Ok(KeyFormat::Raw),
         Ok(wire::KeyFormat::Pkcs8) => Ok(KeyFormat::Pkcs8),
         Ok(wire::KeyFormat::Jwk) => Ok(KeyFormat::Jwk),
-        Ok(wire::KeyFormat::VaultVersions) | Err(_) => {
-            Err(Refusal::new(Reason::InvalidArgument, format!("unknown key format {wire}")))
-        }
+        Ok(wire::KeyFormat::VaultVersions) | Err(_) => Err(Refusal::invalid(format!("unknown key format {wire}"))),
     }
 }
 
@@ -311,16 +302,9 @@ pub(crate) const fn format_to_wire(format: KeyFormat) -> wire::KeyFormat {
     }
 }
 
-/// Parses a rotation period. `None` disables scheduled rotation. `kms` checks the limits later.
-///
-/// # Errors
-/// Returns `InvalidArgument` if the duration is malformed.
-pub(crate) fn parse_rotation_period(wire: Option<&prost_types::Duration>) -> Result<Option<Millis>, Refusal> {
-    wire.map(|period| parse_duration("rotation_period", period)).transpose()
-}
-
-fn parse_rotation_jitter(wire: Option<&prost_types::Duration>) -> Result<Option<Millis>, Refusal> {
-    wire.map(|jitter| parse_duration("rotation_jitter", jitter)).transpose()
+/// Parses a duration that may be unset. `kms` checks its limits later.
+fn optional_duration(field: &str, wire: Option<prost_types::Duration>) -> Result<Option<Millis>, Refusal> {
+    wire.map(|length| parse_duration(field, &length)).transpose()
 }
 
 /// Parses usage limits. Zero means unlimited.
@@ -330,10 +314,6 @@ fn parse_usage_limits(wire: Option<&wire::UsageLimits>) -> UsageLimits {
     UsageLimits { uses: limit(uses), bytes: limit(bytes) }
 }
 
-fn parse_waiting_period(wire: Option<&prost_types::Duration>) -> Result<Option<Millis>, Refusal> {
-    wire.map(|period| parse_duration("waiting_period", period)).transpose()
-}
-
 /// Parses masking settings. `kms` checks them against the algorithm later.
 fn parse_masking(settings: &wire::MaskingSettings) -> Result<MaskingSettings, Refusal> {
     let wire::MaskingSettings { template, alphabet, separators, reveal_first, reveal_last } = settings.clone();
@@ -341,14 +321,14 @@ fn parse_masking(settings: &wire::MaskingSettings) -> Result<MaskingSettings, Re
         Ok(wire::MaskingTemplate::Custom) => Some(Template::Custom { alphabet, separators }),
         Ok(_) if !alphabet.is_empty() || !separators.is_empty() => {
             let message = "only the custom template takes an alphabet and separators: omit them, or use that template";
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         Ok(wire::MaskingTemplate::Unspecified) => None,
         Ok(wire::MaskingTemplate::CardNumber) => Some(Template::CardNumber),
         Ok(wire::MaskingTemplate::UsSsn) => Some(Template::UsSsn),
         Ok(wire::MaskingTemplate::NationalId) => Some(Template::NationalId),
         Ok(wire::MaskingTemplate::PhoneNumber) => Some(Template::PhoneNumber),
-        Err(_) => return Err(Refusal::new(Reason::InvalidArgument, format!("unknown masking template {template}"))),
+        Err(_) => return Err(Refusal::invalid(format!("unknown masking template {template}"))),
     };
     let reveal_last = reveal_last.unwrap_or(MaskingSettings::default().reveal_last);
     Ok(MaskingSettings { template, reveal_first, reveal_last })
@@ -364,17 +344,17 @@ pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySetting
         Ok(wire::Derivation::Derived) => Derivation::Derived,
         Ok(wire::Derivation::Convergent) => Derivation::Convergent,
         Err(_) => {
-            return Err(Refusal::new(Reason::InvalidArgument, format!("unknown derivation {}", request.derivation)));
+            return Err(Refusal::invalid(format!("unknown derivation {}", request.derivation)));
         }
     };
     Ok(KeySettings {
         vault: VaultSettings { derivation, rotation_paused: request.rotation_paused, ..VaultSettings::default() }
             .into_stored(),
-        rotation_period: parse_rotation_period(request.rotation_period.as_ref())?,
+        rotation_period: optional_duration("rotation_period", request.rotation_period)?,
         labels: Labels::new(&request.labels)?,
         deletion_protection: request.deletion_protection,
-        waiting_period: parse_waiting_period(request.waiting_period.as_ref())?,
-        rotation_jitter: parse_rotation_jitter(request.rotation_jitter.as_ref())?.unwrap_or_default(),
+        waiting_period: optional_duration("waiting_period", request.waiting_period)?,
+        rotation_jitter: optional_duration("rotation_jitter", request.rotation_jitter)?.unwrap_or_default(),
         usage: UsagePolicy {
             rotate_after: parse_usage_limits(request.rotate_after.as_ref()),
             usage_limit: parse_usage_limits(request.usage_limit.as_ref()),
@@ -399,10 +379,10 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
         match path.as_str() {
             "rotation_jitter" => {
                 change.rotation_jitter =
-                    Some(parse_rotation_jitter(request.rotation_jitter.as_ref())?.unwrap_or_default());
+                    Some(optional_duration("rotation_jitter", request.rotation_jitter)?.unwrap_or_default());
             }
             "rotation_period" => {
-                change.rotation_period = Some(parse_rotation_period(request.rotation_period.as_ref())?)
+                change.rotation_period = Some(optional_duration("rotation_period", request.rotation_period)?)
             }
             path @ ("rotate_after" | "rotate_after.uses" | "rotate_after.bytes") => {
                 apply_limits_path(&mut change.usage.rotate_after, path, rotate_after);
@@ -412,7 +392,7 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
             }
             "labels" => change.labels = Some(Labels::new(&request.labels)?),
             "waiting_period" => {
-                let period = parse_waiting_period(request.waiting_period.as_ref())?;
+                let period = optional_duration("waiting_period", request.waiting_period)?;
                 change.waiting_period = Some(period.unwrap_or(limits::WAITING_PERIOD_DEFAULT));
             }
             "min_version" => change.min_version = Some(request.min_version),
@@ -425,13 +405,13 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
             other => {
                 let text =
                     format!("`update_mask` cannot include `{other}`: the supported fields are {UPDATABLE_FIELDS}");
-                return Err(Refusal::new(Reason::InvalidArgument, text));
+                return Err(Refusal::invalid(text));
             }
         }
     }
     if mask.is_empty() {
         let text = format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}");
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     Ok(change)
 }

@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn only_transient_refusals_are_retried() {
-        for reason in Reason::ALL {
+        for reason in &Reason::ALL {
             let expected = match reason {
                 Reason::Sealed => "sealed",
                 Reason::RateLimited => "wait",

@@ -1,14 +1,17 @@
 //! What a check finds: its status, and the resources that violate it.
 
-/// The status of a check or a control.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Status {
-    /// The control is in place.
-    Pass,
-    /// At least one resource violates the control.
-    Fail,
-    /// There was nothing to examine, or the data was unavailable.
-    NotAssessed,
+use types::named_enum;
+
+named_enum! {
+    /// The status of a check or a control.
+    pub enum Status {
+        /// The control is in place.
+        Pass = "pass",
+        /// At least one resource violates the control.
+        Fail = "fail",
+        /// There was nothing to examine, or the data was unavailable.
+        NotAssessed = "not-assessed",
+    }
 }
 
 /// A resource that fails a check.
@@ -20,16 +23,4 @@ pub struct Violation {
     pub detail: String,
     /// The name of the exception that covers this violation, if any.
     pub exception: Option<String>,
-}
-
-impl Status {
-    /// Returns `pass`, `fail` or `not-assessed`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Fail => "fail",
-            Self::NotAssessed => "not-assessed",
-        }
-    }
 }

@@ -22,10 +22,12 @@ pub(crate) fn command(rng: &mut Rng, view: &State, clock: Time) -> Command {
     let id = *rng.pick(&ids);
     match rng.below(20) {
         0 => {
-            let mode = *rng.pick(ResponseMode::ALL);
+            let mode = *rng.pick(&ResponseMode::ALL);
             settings(rng, mode)
         }
-        1 => Command::Finding(FindingCommand::Resolve { id, verdict: *rng.pick(Verdict::ALL), comment: String::new() }),
+        1 => {
+            Command::Finding(FindingCommand::Resolve { id, verdict: *rng.pick(&Verdict::ALL), comment: String::new() })
+        }
         2 => Command::Finding(FindingCommand::Prune),
         3 => Command::Response(ResponseCommand::Undo { id, reason: String::new() }),
         4 => Command::Response(ResponseCommand::Start(id)),
@@ -133,7 +135,7 @@ fn alert(rng: &mut Rng, clock: Time) -> Alert {
             .unwrap_or_else(|error| unreachable!("{error}")),
         title: "Attack".to_owned(),
         summary: "Something happened.".to_owned(),
-        severity: *rng.pick(Severity::ALL),
+        severity: *rng.pick(&Severity::ALL),
         technique: String::new(),
         subject,
         source,

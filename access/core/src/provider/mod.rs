@@ -640,7 +640,7 @@ fn check_list(field: &str, values: &[String]) -> Result<(), Refusal> {
 }
 
 fn invalid(message: impl Into<String>) -> Result<(), Refusal> {
-    Err(Refusal::new(Reason::InvalidArgument, message))
+    Err(Refusal::invalid(message))
 }
 
 #[cfg(test)]

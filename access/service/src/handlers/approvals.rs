@@ -17,7 +17,7 @@ use kernel::wire::page;
 use proto::cluster::v1 as wire;
 use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::ApprovalKind;
-use types::{Reason, Refusal, Revision};
+use types::{Refusal, Revision};
 
 use crate::AccessFeature;
 
@@ -74,19 +74,18 @@ impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        let missing =
-            || Refusal::new(Reason::InvalidArgument, "`rules` is missing: specify which changes require approval");
+        let missing = || Refusal::invalid("`rules` is missing: specify which changes require approval");
         let rules = self.rules.as_ref().ok_or_else(missing)?;
         let kind = |(name, count): (&String, &u32)| {
             let all: Vec<_> = ApprovalKind::ALL.into_iter().map(ApprovalKind::as_str).collect();
             let text = format!("`{name}` is not a kind of change: use one of {}", all.join(", "));
-            let kind = ApprovalKind::parse(name).ok_or_else(|| Refusal::new(Reason::InvalidArgument, text))?;
+            let kind = ApprovalKind::parse(name).ok_or_else(|| Refusal::invalid(text))?;
             Ok::<_, Refusal>((kind, *count))
         };
         let required = rules.thresholds.iter().map(kind).collect::<Result<BTreeMap<_, _>, _>>()?;
         if !rules.enabled && !required.is_empty() {
             let text = "`required` has no effect without `enabled`: set `enabled` or omit `required`";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         context.require_etag(
             &rules.etag,

@@ -141,7 +141,7 @@ fn compile_proposal(
     policy::validate_change(parent, &proposal, Some(state.path_prefixes()), &|name| set.contains_key(name)).map_err(
         |errors| {
             let first = errors.first().map(ToString::to_string).unwrap_or_default();
-            invalid(format!("the proposed policies are invalid: {first}"))
+            Refusal::invalid(format!("the proposed policies are invalid: {first}"))
         },
     )?;
     Ok(Arc::new(PolicySet::compile(parent, &proposal)))
@@ -180,23 +180,28 @@ fn build_request(
     given: &wire::HypotheticalRequest,
 ) -> Result<(Request, Target), Refusal> {
     let (principal, action, resource) =
-        hypothetical::parse(&given.principal, &given.action, &given.resource).map_err(invalid)?;
+        hypothetical::parse(&given.principal, &given.action, &given.resource).map_err(Refusal::invalid)?;
     let (principal, resource) = (state.canonical_principal(principal), resource.with_owner(state.path_prefixes()));
     if let Some(namespace) = parent
         && resource.namespace().as_ref() != Some(namespace)
     {
-        return Err(invalid(format!("`{}` is not in namespace `{namespace}`: change the parent", given.resource)));
+        return Err(Refusal::invalid(format!(
+            "`{}` is not in namespace `{namespace}`: change the parent",
+            given.resource
+        )));
     }
     if let Resource::Service(id, _) = &resource
         && Some(id.trust_domain()) != state.trust_domain()
     {
-        return Err(invalid(format!("`{id}` is in another trust domain: name a service of this cluster")));
+        return Err(Refusal::invalid(format!("`{id}` is in another trust domain: name a service of this cluster")));
     }
     if let Resource::Service(id, None) = &resource {
-        return Err(invalid(format!("no namespace owns `{id}`: name a service under /ns/ or under a path prefix")));
+        return Err(Refusal::invalid(format!(
+            "no namespace owns `{id}`: name a service under /ns/ or under a path prefix"
+        )));
     }
     if given.groups.len() > ASSUMED_ATTRIBUTES_MAX {
-        return Err(invalid(format!("a request can assume at most {ASSUMED_ATTRIBUTES_MAX} groups")));
+        return Err(Refusal::invalid(format!("a request can assume at most {ASSUMED_ATTRIBUTES_MAX} groups")));
     }
     let target = match &resource {
         Resource::Key { namespace, name, .. } => Target::Key(namespace.clone(), name.clone()),
@@ -211,16 +216,14 @@ fn build_request(
     let mut request = authz::request(state, &principal, &authentication, Action::GetKey, &target, context);
     request.action = action;
     let assumed: Vec<Attribute> = given.context.iter().map(|pair| (pair.name.clone(), pair.value.clone())).collect();
-    hypothetical::assume(&mut request.context, action, &assumed).map_err(invalid)?;
+    hypothetical::assume(&mut request.context, action, &assumed).map_err(Refusal::invalid)?;
     hypothetical::complete_labels(&mut request);
     if !given.algorithm.is_empty() {
         let name = format!("ALGORITHM_{}", given.algorithm.to_uppercase().replace('-', "_"));
         match (&mut request.resource, proto::kms::v1::Algorithm::from_str_name(&name)) {
             (Resource::Key { algorithm, .. }, Some(_)) => *algorithm = given.algorithm.to_lowercase().replace('_', "-"),
             _ => {
-                return Err(invalid(
-                    "`algorithm` applies only to a key, and needs a name such as `ed25519`".to_owned(),
-                ));
+                return Err(Refusal::invalid("`algorithm` applies only to a key, and needs a name such as `ed25519`"));
             }
         }
     }
@@ -282,8 +285,4 @@ fn decision(decision: &Decision) -> wire::PolicyDecision {
         statement: decision.policy().unwrap_or_default().to_owned(),
         reason: decision.to_string(),
     }
-}
-
-fn invalid(text: String) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, text)
 }

@@ -138,7 +138,7 @@ fn parse_members(state: &State, members: &[String]) -> Result<BTreeSet<Member>, 
     }
     let invalid = |member: &str| {
         let excerpt: String = member.chars().take(200).collect();
-        Refusal::new(Reason::InvalidArgument, format!("`{excerpt}` cannot be a member: use {}", Member::FORMS))
+        Refusal::invalid(format!("`{excerpt}` cannot be a member: use {}", Member::FORMS))
     };
     let canonical = |member| match member {
         Member::Principal(principal) => Member::Principal(state.canonical_principal(principal)),

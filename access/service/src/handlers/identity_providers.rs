@@ -102,10 +102,7 @@ impl Query<AccessFeature> for wire::ListIdentityProvidersRequest {
 }
 
 fn requested(request: &wire::SetIdentityProviderRequest) -> Result<&wire::IdentityProvider, Refusal> {
-    request
-        .identity_provider
-        .as_ref()
-        .ok_or_else(|| Refusal::new(Reason::InvalidArgument, "`identity_provider` is required"))
+    request.identity_provider.as_ref().ok_or_else(|| Refusal::invalid("`identity_provider` is required"))
 }
 
 fn from_wire(provider: wire::IdentityProvider) -> Result<ProviderConfig, Refusal> {
@@ -122,7 +119,7 @@ fn from_wire(provider: wire::IdentityProvider) -> Result<ProviderConfig, Refusal
         None if ttl.is_none() && provider.scopes.is_empty() && public_secret.is_none() => None,
         None => {
             let text = "`scopes`, `login_ttl` and `public_client_secret` apply only to logins: set `client_id` too";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
     };
     let defaults = ProviderConfig::new(&provider.url, if provider.use_discovery { "" } else { &provider.jwks });

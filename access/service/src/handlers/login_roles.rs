@@ -114,7 +114,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         let ttl = parse_ttl(self.ttl.as_ref(), LOGIN_SECRET_TTL_DEFAULT, LOGIN_ROLE_TTL_MAX)?;
         let (expires, authentication) = (effective_time(state).after(ttl), Authentication::login_role());
         if self.fixed_token && is_imported {
-            return Err(invalid("a token cannot be imported: give the program a new one"));
+            return Err(Refusal::invalid("a token cannot be imported: give the program a new one"));
         }
         if self.fixed_token {
             let id = derive_id(context);
@@ -127,7 +127,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         }
         let secret = new_secret_id(self, context)?;
         if !(SECRET_ID_BYTES_MIN..=LOGIN_ROLE_TEXT_BYTES_MAX).contains(&secret.len()) {
-            return Err(invalid(format!(
+            return Err(Refusal::invalid(format!(
                 "a secret ID must have {SECRET_ID_BYTES_MIN} to {LOGIN_ROLE_TEXT_BYTES_MAX} bytes: create a new one"
             )));
         }
@@ -292,7 +292,7 @@ fn find<'a>(state: &'a State, name: &LoginRoleName) -> Result<(&'a LoginRole, Pr
 }
 
 fn requested(request: &wire::SetLoginRoleRequest) -> Result<&wire::LoginRole, Refusal> {
-    request.login_role.as_ref().ok_or_else(|| invalid("`login_role` is required"))
+    request.login_role.as_ref().ok_or_else(|| Refusal::invalid("`login_role` is required"))
 }
 
 fn parse_name(name: &str) -> Result<LoginRoleName, Refusal> {
@@ -301,10 +301,6 @@ fn parse_name(name: &str) -> Result<LoginRoleName, Refusal> {
 
 fn target(name: &str) -> Result<Target, Refusal> {
     Ok(Target::Named(format!("loginRoles/{}", parse_name(name)?)))
-}
-
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message)
 }
 
 fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSettings, Refusal> {
@@ -318,11 +314,15 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
     let has_jwt_settings = conditions != JwtConditions::default() || role.is_default || !role.vault_name.is_empty();
     let method = match (role.role_id.is_empty(), role.identity_provider.is_empty()) {
         (false, false) => {
-            return Err(invalid("a login role has a role ID or an identity provider: create one role for each"));
+            return Err(Refusal::invalid(
+                "a login role has a role ID or an identity provider: create one role for each",
+            ));
         }
-        (_, true) if has_jwt_settings => return Err(invalid("the settings for JWTs need an `identity_provider`")),
+        (_, true) if has_jwt_settings => {
+            return Err(Refusal::invalid("the settings for JWTs need an `identity_provider`"));
+        }
         (true, true) if !role.auth_path.is_empty() => {
-            return Err(invalid("an auth path needs a `role_id` or an `identity_provider`"));
+            return Err(Refusal::invalid("an auth path needs a `role_id` or an `identity_provider`"));
         }
         (true, true) => None,
         (false, true) => Some(LoginMethod { auth_path: or(role.auth_path, "approle"), role: role.role_id, jwt: None }),

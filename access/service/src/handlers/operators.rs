@@ -13,7 +13,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals};
 use proto::cluster::v1 as wire;
 use state::{Command, OperatorCommand, RemainingAccess, RemainingItem, Reply, State};
-use types::{OperatorName, Principal, Reason, Refusal, ResourceKind};
+use types::{OperatorName, Principal, Refusal, ResourceKind};
 
 use super::roles::check_may_manage_admin;
 use crate::AccessFeature;
@@ -38,7 +38,7 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
         if crypto::sign::point_from_spki(&self.spki).is_none() {
             let text =
                 "`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key: see `chancery auth operator key`";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let ttl = principals::parse_enrollment_ttl(self.ttl.as_ref())?;
         Ok(Command::Operator(OperatorCommand::Enroll {

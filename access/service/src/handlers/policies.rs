@@ -99,7 +99,7 @@ pub(super) fn check_user_names(state: &State, set: &BTreeMap<PolicyName, String>
         .map(|(name, text)| Document { name: name.clone(), text: text.clone(), forbid_only: false })
         .collect();
     policy::check_user_names(&documents, &case_rules(state))
-        .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("invalid policy: {error}")))
+        .map_err(|error| Refusal::invalid(format!("invalid policy: {error}")))
 }
 
 /// Describes the first stored policy in one of the `scopes` that names a user in a form that cannot match if `provider`
@@ -131,7 +131,7 @@ struct Change {
 
 impl Change {
     fn parse(request: &wire::ApplyPoliciesRequest) -> Result<Self, Refusal> {
-        let missing = || Refusal::new(Reason::InvalidArgument, "`changes` is missing: list policies to set or delete");
+        let missing = || Refusal::invalid("`changes` is missing: list policies to set or delete");
         let wire::PolicyChanges { set, delete } = request.changes.as_ref().ok_or_else(missing)?;
         if set.len().max(delete.len()) > POLICY_SET_FILES_MAX {
             let text =
@@ -186,14 +186,14 @@ async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode)
     let Err(errors) = task.await.map_err(failed)? else { return Ok(revision) };
     let shown: Vec<String> = errors.iter().take(DIAGNOSTICS_SHOWN).map(ToString::to_string).collect();
     let text = format!("invalid policy: {}; `chancery policy validate` lists all errors", shown.join("; "));
-    Err(Refusal::new(Reason::InvalidArgument, text))
+    Err(Refusal::invalid(text))
 }
 
 /// Parses `cluster` or `namespaces/{ns}`.
 fn parse_parent(parent: &str) -> Result<Option<NamespaceName>, Refusal> {
     match parent {
         "cluster" => Ok(None),
-        "" => Err(Refusal::new(Reason::InvalidArgument, "`parent` is missing: use `cluster` or `namespaces/NAME`")),
+        "" => Err(Refusal::invalid("`parent` is missing: use `cluster` or `namespaces/NAME`")),
         parent => resource_name::namespace(parent).map(Some),
     }
 }

@@ -38,7 +38,7 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let binding = canonical_binding(context.state, self.binding.as_ref())?;
         if self.binding.as_ref().is_some_and(|binding| binding.expire_time.is_some()) {
-            return Err(Refusal::new(Reason::InvalidArgument, "`expire_time` is output only: set `ttl` instead"));
+            return Err(Refusal::invalid("`expire_time` is output only: set `ttl` instead"));
         }
         check_may_change(context, &binding)?;
         let expires = parse_ttl(self)?.map(|ttl| effective_time(context.state).after(ttl));
@@ -147,7 +147,7 @@ fn parse_ttl(request: &wire::GrantRoleRequest) -> Result<Option<Millis>, Refusal
     let ttl = request.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
     if ttl.is_some_and(|ttl| ttl < Millis::from_secs(1) || ttl > BINDING_TTL_MAX) {
         let text = format!("`ttl` must be between 1s and {BINDING_TTL_MAX}: omit it for a role that does not expire");
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     Ok(ttl)
 }

@@ -135,7 +135,7 @@ impl Mutation<AccessFeature> for wire::LogoutRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let id = context.caller.token.ok_or_else(|| {
             let text = "only a login or an access token can log out: send it as the bearer credential";
-            Refusal::new(Reason::InvalidArgument, text)
+            Refusal::invalid(text)
         })?;
         Ok(Command::AccessToken(AccessTokenCommand::Logout { id }))
     }
@@ -332,7 +332,7 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
                 ),
             _ => Err("set exactly one of `name` and `principal`"),
         };
-        command.map(Command::AccessToken).map_err(|text| Refusal::new(Reason::InvalidArgument, text))
+        command.map(Command::AccessToken).map_err(Refusal::invalid)
     }
 
     fn response(
@@ -535,7 +535,7 @@ fn access_token_ttls(request: &wire::CreateAccessTokenRequest) -> Result<(Millis
     let max_ttl = request.max_ttl.as_ref().map(|ttl| time::parse_duration("max_ttl", ttl)).transpose()?;
     if max_ttl.is_some_and(|max_ttl| !(ttl..=limits::ACCESS_TOKEN_TTL_MAX).contains(&max_ttl)) {
         let text = format!("`max_ttl` must be between `ttl` and {}", limits::ACCESS_TOKEN_TTL_MAX);
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     Ok((ttl, max_ttl))
 }
@@ -549,7 +549,7 @@ pub(super) fn parse_ttl(ttl: Option<&prost_types::Duration>, default: Millis, ma
     if (Millis::from_secs(1)..=max).contains(&ttl) {
         return Ok(ttl);
     }
-    Err(Refusal::new(Reason::InvalidArgument, format!("`ttl` must be between 1s and {max}")))
+    Err(Refusal::invalid(format!("`ttl` must be between 1s and {max}")))
 }
 
 fn cannot_create_tokens() -> Refusal {

@@ -112,7 +112,7 @@ impl Query<AuditFeature> for wire::ReadLeavesRequest {
         let log = find_log(context, &self.log, self.end_index).await?;
         if self.end_index <= self.start_index {
             let text = "`end_index` must be greater than `start_index`: use the log's size from GetHeads";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let mut from = self.start_index;
         let chunk = loop {
@@ -185,7 +185,7 @@ impl Query<AuditFeature> for wire::GetConsistencyProofRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ConsistencyProof, Detail), Refusal> {
         let (log, old, new) = (find_log(context, &self.log, self.new_size).await?, self.old_size, self.new_size);
         if old > new {
-            return Err(Refusal::new(Reason::InvalidArgument, "`old_size` must not be greater than `new_size`"));
+            return Err(Refusal::invalid("`old_size` must not be greater than `new_size`"));
         }
         let Some(path) = context.unsealed.audit.prove_consistency(log, old, new).await? else {
             let text = format!("this node does not have the records of log `{log}` between sizes {old} and {new}");

@@ -130,12 +130,12 @@ impl Filter {
         };
         if request.resource.contains('*') {
             let text = "`resource` does not support `*`: name one resource, or a parent such as `namespaces/NAME/keys`";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let resource_prefix = match (non_empty(request.resource), &namespace) {
             (Some(resource), Some(namespace)) if !is_within(&resource, namespace) => {
                 let text = format!("`{resource}` is not in `{namespace}`: name a resource of that namespace");
-                return Err(Refusal::new(Reason::InvalidArgument, text));
+                return Err(Refusal::invalid(text));
             }
             (resource, _) => resource.or_else(|| namespace.clone()),
         };
@@ -158,7 +158,7 @@ impl Filter {
         if query.from.zip(query.until).is_some_and(|(from, until)| from.0 > until.0) {
             let text =
                 "the time range starts after it ends: swap `--since` and `--until` (`start_time` and `end_time`)";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         Ok(Self { query, namespace })
     }
@@ -205,14 +205,13 @@ fn parse_principal(text: &str) -> Result<Principal, Refusal> {
     Principal::parse(text).ok_or_else(|| {
         let text =
             format!("`{text}` is not a valid principal: use operators/{{name}}, agents/{{name}} or a full SPIFFE ID");
-        Refusal::new(Reason::InvalidArgument, text)
+        Refusal::invalid(text)
     })
 }
 
 fn parse_outcome(text: &str) -> Result<OutcomeKind, Refusal> {
-    OutcomeKind::parse(text).ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid outcome: use allow, deny or fail"))
-    })
+    OutcomeKind::parse(text)
+        .ok_or_else(|| Refusal::invalid(format!("`{text}` is not a valid outcome: use allow, deny or fail")))
 }
 
 /// Parses `Service.Method`, or a method name that only one service has. Case is ignored.
@@ -223,7 +222,7 @@ fn parse_action(text: &str) -> Result<Action, Refusal> {
     let unique = candidates.next().filter(|_| candidates.next().is_none());
     Action::ALL.iter().copied().find(|action| action.as_str().eq_ignore_ascii_case(text)).or(unique).ok_or_else(|| {
         let text = format!("`{text}` does not name one action: use `Service.Method`, such as `CryptoService.Decrypt`");
-        Refusal::new(Reason::InvalidArgument, text)
+        Refusal::invalid(text)
     })
 }
 

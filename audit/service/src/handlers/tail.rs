@@ -63,7 +63,7 @@ impl Query<AuditFeature, ServerStreaming> for wire::TailRequest {
         audit_placement::require(context.unsealed, None)?;
         let (follow, is_resumed) = (self.follow, !self.cursor.is_empty());
         if is_resumed && self.limit > 0 {
-            return Err(Refusal::new(Reason::InvalidArgument, "set `limit` or `cursor`, but not both"));
+            return Err(Refusal::invalid("set `limit` or `cursor`, but not both"));
         }
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(limits::PAGE_SIZE_MAX);
         let start = Cursor::start(&context.state)?;
@@ -132,9 +132,7 @@ impl Cursor {
 
     /// Decodes a cursor that must be of the same cluster and generation as this one.
     fn decode(&self, text: &str) -> Result<Self, Refusal> {
-        let invalid = |problem: &str| {
-            Refusal::new(Reason::InvalidArgument, format!("the cursor {problem}: start again without a cursor"))
-        };
+        let invalid = |problem: &str| Refusal::invalid(format!("the cursor {problem}: start again without a cursor"));
         let bytes = (text.len() <= limits::AUDIT_CURSOR_BYTES_MAX).then(|| URL_SAFE_NO_PAD.decode(text).ok()).flatten();
         let cursor = bytes.and_then(|bytes| postcard::from_bytes::<Self>(&bytes).ok());
         let cursor = cursor.ok_or_else(|| invalid("is malformed"))?;

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
+use types::named_enum;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
@@ -13,15 +14,17 @@ use crate::pki::CertificateName;
 /// The OID of the extension id-pe-acmeIdentifier, 1.3.6.1.5.5.7.1.31 (RFC 8737 §6.1).
 const ACME_IDENTIFIER: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 31];
 
-/// A way to prove control of a DNS name or an IP address.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum ChallengeKind {
-    /// A file under `/.well-known/acme-challenge/` (RFC 8555 §8.3). It is not offered for wildcards.
-    Http01,
-    /// A TXT record at `_acme-challenge` (RFC 8555 §8.4).
-    Dns01,
-    /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737).
-    TlsAlpn01,
+named_enum! {
+    /// A way to prove control of a DNS name or an IP address.
+    #[derive(Serialize, Deserialize)]
+    pub enum ChallengeKind {
+        /// A file under `/.well-known/acme-challenge/` (RFC 8555 §8.3). It is not offered for wildcards.
+        Http01 = "http-01",
+        /// A TXT record at `_acme-challenge` (RFC 8555 §8.4).
+        Dns01 = "dns-01",
+        /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737).
+        TlsAlpn01 = "tls-alpn-01",
+    }
 }
 
 impl ChallengeKind {
@@ -33,22 +36,6 @@ impl ChallengeKind {
             CertificateName::Dns(_) => &[Self::Http01, Self::Dns01, Self::TlsAlpn01],
             CertificateName::Ip(_) => &[Self::Http01, Self::TlsAlpn01],
         }
-    }
-
-    /// Returns the name that ACME uses.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Http01 => "http-01",
-            Self::Dns01 => "dns-01",
-            Self::TlsAlpn01 => "tls-alpn-01",
-        }
-    }
-
-    /// Parses the result of [`ChallengeKind::as_str`].
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        [Self::Http01, Self::Dns01, Self::TlsAlpn01].into_iter().find(|kind| kind.as_str() == text)
     }
 
     /// Returns what the client must publish: the key authorization, or its digest as the TXT record.

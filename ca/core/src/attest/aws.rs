@@ -2,7 +2,7 @@
 
 use crypto::jws::{Algorithm, PublicKey};
 use serde::{Deserialize, Serialize};
-use types::{Reason, Refusal, Time};
+use types::{Refusal, Time};
 use x509_parser::der_parser::asn1_rs::{Any, Class, FromBer as _};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size, claim_values};
@@ -45,7 +45,7 @@ impl EvidenceVerifier for AwsSigners {
             return Ok(());
         }
         let message = "provide AWS's certificates of the type RSA-2048, not those of the types DSA and RSA";
-        Err(Refusal::new(Reason::InvalidArgument, message))
+        Err(Refusal::invalid(message))
     }
 }
 

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use types::limits::AUDIENCE_BYTES_MAX;
-use types::{Reason, Refusal, Time};
+use types::{Refusal, Time};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, claim_values};
 use crate::jwt::{HeaderRules, UnverifiedToken};
@@ -69,7 +69,7 @@ impl EvidenceVerifier for KubernetesTokens {
         let message = format!(
             "an audience of at most {AUDIENCE_BYTES_MAX} bytes is required, so that tokens for other services are rejected"
         );
-        Err(Refusal::new(Reason::InvalidArgument, message))
+        Err(Refusal::invalid(message))
     }
 }
 

@@ -116,7 +116,7 @@ impl Attestor {
     /// # Errors
     /// Returns `InvalidArgument` or `LimitExceeded` with a description of the problem.
     pub fn check(&self) -> Result<(), Refusal> {
-        let invalid = |message: String| Err(Refusal::new(Reason::InvalidArgument, message));
+        let invalid = |message: String| Err(Refusal::invalid(message));
         if self.conditions.len() > ATTESTOR_CONDITIONS_MAX {
             let message = format!("an attestor can have at most {ATTESTOR_CONDITIONS_MAX} conditions");
             return Err(Refusal::new(Reason::LimitExceeded, message));
@@ -146,8 +146,7 @@ impl Attestor {
                 "the agent name can have only one variable, or different machines could get the same name".to_owned(),
             );
         }
-        AgentName::parse(&self.agent.fill_all_with("a"))
-            .map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))?;
+        AgentName::parse(&self.agent.fill_all_with("a")).map_err(|error| Refusal::invalid(error.to_string()))?;
         self.verifier().check()
     }
 
@@ -194,8 +193,7 @@ impl Attestor {
 /// Parses a `NAME=VALUE` condition, whose value can have at most one variable.
 fn parse_condition(condition: &str) -> Result<(&str, Template), Refusal> {
     let excerpt: String = condition.chars().take(80).collect();
-    let invalid =
-        |reason: &str| Refusal::new(Reason::InvalidArgument, format!("invalid condition `{excerpt}`: {reason}"));
+    let invalid = |reason: &str| Refusal::invalid(format!("invalid condition `{excerpt}`: {reason}"));
     if condition.len() > SPIFFE_ID_BYTES_MAX {
         return Err(invalid("it is too long"));
     }

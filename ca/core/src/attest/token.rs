@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use types::{Reason, Refusal, Time};
+use types::{Refusal, Time};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
 use crate::bundle::jwks;
@@ -58,7 +58,7 @@ impl TokenIssuer {
     pub fn count_usable_keys(keys: &str) -> Result<usize, Refusal> {
         check_size("an issuer's JWK set", keys.len())?;
         let parsed = jwks::read_oidc_keys(keys);
-        let invalid = |error| Refusal::new(Reason::InvalidArgument, format!("invalid JWK set: {error}"));
+        let invalid = |error| Refusal::invalid(format!("invalid JWK set: {error}"));
         parsed.map(|keys| keys.len()).map_err(invalid)
     }
 }
@@ -81,7 +81,7 @@ impl EvidenceVerifier for TokenIssuer {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        let invalid = |message: String| Err(Refusal::new(Reason::InvalidArgument, message));
+        let invalid = |message: String| Err(Refusal::invalid(message));
         if self.issuer.is_empty() || self.audience.is_empty() {
             return invalid(
                 "an issuer and an audience are required, so that tokens for other services are rejected".to_owned(),

@@ -4,7 +4,7 @@
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use serde::{Deserialize, Serialize};
 use types::limits::PEER_CHAIN_MAX;
-use types::{ClusterId, Reason, Refusal, SpkiHash, Time};
+use types::{ClusterId, Refusal, SpkiHash, Time};
 use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -67,10 +67,7 @@ impl EvidenceVerifier for MachineRoots {
         if !self.roots.is_empty() && self.roots.iter().all(is_root) {
             return Ok(());
         }
-        Err(Refusal::new(
-            Reason::InvalidArgument,
-            "provide valid certificates for the CAs that issue the machine certificates",
-        ))
+        Err(Refusal::invalid("provide valid certificates for the CAs that issue the machine certificates"))
     }
 }
 

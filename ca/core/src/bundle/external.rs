@@ -25,7 +25,7 @@ impl Bundle {
     /// Returns `InvalidArgument` if the document or any of its authorities is unusable, or if it has no other root, and
     /// `LimitExceeded` if it is too large.
     pub fn parse_external(trust_domain: &TrustDomain, document: &str) -> Result<Self, Refusal> {
-        let invalid = |reason: &str| Refusal::new(Reason::InvalidArgument, format!("the external bundle {reason}"));
+        let invalid = |reason: &str| Refusal::invalid(format!("the external bundle {reason}"));
         let too_large = || {
             let message = format!(
                 "the external bundle can have at most {EXTERNAL_AUTHORITIES_MAX} roots, {EXTERNAL_AUTHORITIES_MAX} JWT \

@@ -249,7 +249,7 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         let NodeSigningRequest { node, key, dns_names, addresses, spiffe_id: reserved_id, ttl, serial, now } = *request;
         if dns_names.is_empty() && addresses.is_empty() {
             let message = "a node certificate needs a DNS name or an IP address";
-            return Err(Refusal::new(Reason::InvalidArgument, message).into());
+            return Err(Refusal::invalid(message).into());
         }
         let (not_before, not_after) = self.validity(now, ttl);
         let mut params = self.leaf_params(serial, not_before, not_after, key.key_identifier());
@@ -278,7 +278,7 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
     pub fn issue_host(&self, request: &HostSigningRequest<'_>) -> Result<IssuedCertificate, IssueError> {
         let HostSigningRequest { purpose, dns_names, addresses, grant, key, ttl, serial, now } = *request;
         if dns_names.is_empty() && addresses.is_empty() {
-            return Err(Refusal::new(Reason::InvalidArgument, "a certificate needs a DNS name or an IP address").into());
+            return Err(Refusal::invalid("a certificate needs a DNS name or an IP address").into());
         }
         if dns_names.len() + addresses.len() > DNS_NAMES_MAX {
             let message = format!("a certificate can have at most {DNS_NAMES_MAX} DNS names and IP addresses");

@@ -168,7 +168,7 @@ pub fn check_audience(audience: &[String]) -> Result<(), Refusal> {
     let is_invalid = |value: &String| value.is_empty() || value.chars().any(char::is_control);
     if audience.is_empty() || audience.iter().any(is_invalid) {
         let message = "a JWT-SVID needs an audience, such as the SPIFFE ID of the receiving service";
-        return Err(Refusal::new(Reason::InvalidArgument, message));
+        return Err(Refusal::invalid(message));
     }
     if audience.len() > AUDIENCES_MAX || audience.iter().any(|value| value.len() > AUDIENCE_BYTES_MAX) {
         let message =

@@ -5,7 +5,7 @@ use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
 use types::{Cause, Reason, Refusal, Time};
 
 use super::path::{self, CaCertificate};
-use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der, invalid};
+use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der};
 use crate::CaError;
 
 /// A certificate issuer's CA certificate, followed by the certificates above it up to a self-signed root.
@@ -135,7 +135,7 @@ impl Chain {
             let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
             let range = profile.ip_ranges.iter().find(|range| !range.is_any() && !constraints.allows_range(range.0));
             if let Some(forbidden) = suffix.map(ToString::to_string).or_else(|| range.map(ToString::to_string)) {
-                return Err(invalid(format!(
+                return Err(Refusal::invalid(format!(
                     "the name constraints of {} do not allow `{forbidden}` ({constraints}): remove it from the \
                      profile, or get a CA certificate that permits it",
                     certificate.label()
@@ -150,7 +150,7 @@ impl Chain {
         let subject = Subject::parse_for_profile(&profile.subject)?;
         for certificate in self.parse()?.iter().filter(|_| !subject.is_empty()) {
             if !certificate.constraints.allows_subject(&subject.to_der()) {
-                return Err(invalid(format!(
+                return Err(Refusal::invalid(format!(
                     "the name constraints of {} do not allow the subject `{subject}`: change it in the profile",
                     certificate.label()
                 )));
@@ -162,7 +162,7 @@ impl Chain {
     pub(super) fn check_usages(&self, usages: &[Usage]) -> Result<(), Refusal> {
         for certificate in self.parse()? {
             if let Some(usage) = usages.iter().find(|usage| !certificate.usages.contains(usage)) {
-                return Err(invalid(format!(
+                return Err(Refusal::invalid(format!(
                     "the extended key usage of {} does not allow {usage} certificates: remove that usage from the \
                      profile, or get a CA certificate that allows it",
                     certificate.label()
@@ -199,5 +199,5 @@ fn read(files: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, Refusal> {
 }
 
 fn refuse(problem: &str) -> Refusal {
-    invalid(format!("invalid certificate chain: {problem}"))
+    Refusal::invalid(format!("invalid certificate chain: {problem}"))
 }

@@ -2,30 +2,32 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::IMPORTED_CRL_ENTRIES_MAX;
-use types::{Refusal, Time};
+use types::{Refusal, Time, named_enum};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::path::CaCertificate;
-use super::{Chain, IssuerKey, der, excerpt, invalid};
+use super::{Chain, IssuerKey, der, excerpt};
 use crate::parsed::{encode_tlv, time_from_seconds};
 use crate::{CaError, RequestedKey, Serial};
 
-/// Why a certificate was revoked: the reasons of RFC 5280 §5.3.1 that are permanent and apply to leaves.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub enum RevocationReason {
-    /// No reason was given.
-    #[default]
-    Unspecified,
-    /// The private key may be known to someone else.
-    KeyCompromise,
-    /// The names no longer describe the holder.
-    AffiliationChanged,
-    /// Another certificate replaces it.
-    Superseded,
-    /// The service no longer exists.
-    CessationOfOperation,
-    /// The holder may no longer use the names.
-    PrivilegeWithdrawn,
+named_enum! {
+    /// Why a certificate was revoked: the reasons of RFC 5280 §5.3.1 that are permanent and apply to leaves.
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum RevocationReason {
+        /// No reason was given.
+        #[default]
+        Unspecified = "unspecified",
+        /// The private key may be known to someone else.
+        KeyCompromise = "key-compromise",
+        /// The names no longer describe the holder.
+        AffiliationChanged = "affiliation-changed",
+        /// Another certificate replaces it.
+        Superseded = "superseded",
+        /// The service no longer exists.
+        CessationOfOperation = "cessation-of-operation",
+        /// The holder may no longer use the names.
+        PrivilegeWithdrawn = "privilege-withdrawn",
+    }
 }
 
 /// One entry of a CRL.
@@ -82,7 +84,7 @@ pub fn sign_crl(key: &IssuerKey, chain: &Chain, contents: &CrlContents) -> Resul
 /// # Errors
 /// Returns `InvalidArgument` unless the CRL is authentic, current and complete.
 pub fn read_crl(file: &[u8], chain: &Chain, now: Time) -> Result<Vec<RevokedCertificate>, Refusal> {
-    let refuse = |problem: &str| invalid(format!("invalid CRL: {problem}"));
+    let refuse = |problem: &str| Refusal::invalid(format!("invalid CRL: {problem}"));
     let der = match pem::parse_many(file).as_deref() {
         Ok([block]) => block.contents().to_vec(),
         _ => file.to_vec(),
@@ -90,7 +92,7 @@ pub fn read_crl(file: &[u8], chain: &Chain, now: Time) -> Result<Vec<RevokedCert
     let Ok(([], crl)) = CertificateRevocationList::from_der(&der) else {
         return Err(refuse("it is not one CRL in PEM or DER format; pass the CA's current CRL, even if it is empty"));
     };
-    let issuer = CaCertificate::parse(chain.certificate()).map_err(invalid)?;
+    let issuer = CaCertificate::parse(chain.certificate()).map_err(Refusal::invalid)?;
     let key = RequestedKey::new(issuer.x509.public_key());
     if key.verify(&der, crl.tbs_cert_list.as_ref(), &crl.signature_algorithm, &crl.signature_value.data) != Some(true) {
         return Err(refuse(&format!("{} did not sign it; pass that CA's own CRL", issuer.label())));
@@ -124,29 +126,6 @@ pub fn crl_pem(der: &[u8]) -> String {
 }
 
 impl RevocationReason {
-    /// Every reason.
-    pub const ALL: [Self; 6] = [
-        Self::Unspecified,
-        Self::KeyCompromise,
-        Self::AffiliationChanged,
-        Self::Superseded,
-        Self::CessationOfOperation,
-        Self::PrivilegeWithdrawn,
-    ];
-
-    /// Returns the name, such as `key-compromise`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unspecified => "unspecified",
-            Self::KeyCompromise => "key-compromise",
-            Self::AffiliationChanged => "affiliation-changed",
-            Self::Superseded => "superseded",
-            Self::CessationOfOperation => "cessation-of-operation",
-            Self::PrivilegeWithdrawn => "privilege-withdrawn",
-        }
-    }
-
     /// Returns the CRLReason code, which ACME uses too.
     #[must_use]
     pub const fn code(self) -> u8 {
@@ -170,14 +149,7 @@ impl RevocationReason {
 impl std::str::FromStr for RevocationReason {
     type Err = Refusal;
     fn from_str(text: &str) -> Result<Self, Refusal> {
-        let found = Self::ALL.into_iter().find(|reason| reason.as_str() == text);
-        found.ok_or_else(|| invalid(format!("unknown revocation reason `{}`", excerpt(text))))
-    }
-}
-
-impl std::fmt::Display for RevocationReason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
+        Self::parse(text).ok_or_else(|| Refusal::invalid(format!("unknown revocation reason `{}`", excerpt(text))))
     }
 }
 

@@ -4,7 +4,7 @@ use types::{Refusal, Time};
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{CertificateName, LeafKeyType, invalid};
+use super::{CertificateName, LeafKeyType};
 use crate::Serial;
 use crate::parsed::{key_kind, time_from_seconds};
 
@@ -37,7 +37,7 @@ pub struct CertificateInfo {
 /// Returns `InvalidArgument` if the input is not exactly one certificate.
 pub fn inspect(der: &[u8]) -> Result<CertificateInfo, Refusal> {
     let Ok(([], certificate)) = X509Certificate::from_der(der) else {
-        return Err(invalid("invalid certificate: it is not one X.509 certificate in DER encoding"));
+        return Err(Refusal::invalid("invalid certificate: it is not one X.509 certificate in DER encoding"));
     };
     let mut names = Vec::new();
     for extension in certificate.extensions() {

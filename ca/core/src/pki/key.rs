@@ -5,27 +5,29 @@ use crypto::asymmetric::{KeyType, SignatureInput, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
 use types::limits::{ISSUER_ROOT_TTL_MAX, ISSUER_ROOT_TTL_MIN, SVID_BACKDATE};
-use types::{Millis, Time};
+use types::{Millis, Refusal, Time, named_enum};
 
 use super::der::{self, CertificateFields};
-use super::{Chain, Subject, invalid};
+use super::{Chain, Subject};
 use crate::parsed::{ECDSA_SHA256, encode_signed, encode_tlv};
 use crate::{CaError, IssueError, Serial};
 
-/// The algorithm and size of a certificate issuer's key.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub enum IssuerKeyType {
-    /// ECDSA on P-256 with SHA-256.
-    #[default]
-    EcdsaP256,
-    /// ECDSA on P-384 with SHA-384.
-    EcdsaP384,
-    /// 2,048-bit RSA with PKCS#1 v1.5 and SHA-256.
-    Rsa2048,
-    /// 3,072-bit RSA with PKCS#1 v1.5 and SHA-256.
-    Rsa3072,
-    /// 4,096-bit RSA with PKCS#1 v1.5 and SHA-256.
-    Rsa4096,
+named_enum! {
+    /// The algorithm and size of a certificate issuer's key.
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum IssuerKeyType {
+        /// ECDSA on P-256 with SHA-256.
+        #[default]
+        EcdsaP256 = "ecdsa-p256",
+        /// ECDSA on P-384 with SHA-384.
+        EcdsaP384 = "ecdsa-p384",
+        /// 2,048-bit RSA with PKCS#1 v1.5 and SHA-256.
+        Rsa2048 = "rsa-2048",
+        /// 3,072-bit RSA with PKCS#1 v1.5 and SHA-256.
+        Rsa3072 = "rsa-3072",
+        /// 4,096-bit RSA with PKCS#1 v1.5 and SHA-256.
+        Rsa4096 = "rsa-4096",
+    }
 }
 
 /// A certificate issuer's key pair. The private key is zeroized on drop.
@@ -36,18 +38,6 @@ pub struct IssuerKey {
 }
 
 impl IssuerKeyType {
-    /// Returns the name, such as `ecdsa-p256`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::EcdsaP256 => "ecdsa-p256",
-            Self::EcdsaP384 => "ecdsa-p384",
-            Self::Rsa2048 => "rsa-2048",
-            Self::Rsa3072 => "rsa-3072",
-            Self::Rsa4096 => "rsa-4096",
-        }
-    }
-
     const fn key_pair_type(self) -> KeyType {
         match self {
             Self::EcdsaP256 => KeyType::P256,
@@ -136,7 +126,7 @@ impl IssuerKey {
     pub fn self_signed(&self, subject: &Subject, serial: Serial, ttl: Millis, now: Time) -> Result<Chain, IssueError> {
         if !(ISSUER_ROOT_TTL_MIN..=ISSUER_ROOT_TTL_MAX).contains(&ttl) {
             let message = format!("a root's lifetime must be between {ISSUER_ROOT_TTL_MIN} and {ISSUER_ROOT_TTL_MAX}");
-            return Err(invalid(message).into());
+            return Err(Refusal::invalid(message).into());
         }
         let name = subject.to_der();
         let fields = CertificateFields {
@@ -177,11 +167,5 @@ impl IssuerKey {
 impl std::fmt::Debug for IssuerKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "IssuerKey({}, redacted)", self.key_type)
-    }
-}
-
-impl std::fmt::Display for IssuerKeyType {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
     }
 }

@@ -9,7 +9,7 @@ use types::{Millis, Reason, Refusal, Time};
 
 use super::der::{self, CertificateFields};
 use super::path::CaCertificate;
-use super::{CertificateName, Chain, IssuerKey, Profile, Subject, Usage, inspect, invalid};
+use super::{CertificateName, Chain, IssuerKey, Profile, Subject, Usage, inspect};
 use crate::parsed::{KeyKind, ParsedCertificate, encode_tlv, usage};
 use crate::{CaError, IssueError, RequestedKey, Serial};
 
@@ -77,7 +77,7 @@ pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<
     let ttl = request.ttl.unwrap_or(profile.default_ttl);
     if !(Millis::from_secs(1)..=profile.max_ttl).contains(&ttl) {
         let max_ttl = profile.max_ttl;
-        return Err(invalid(format!("the lifetime must be between 1s and the profile's maximum, {max_ttl}")));
+        return Err(Refusal::invalid(format!("the lifetime must be between 1s and the profile's maximum, {max_ttl}")));
     }
     let whole_seconds = |time: Time| Time(time.as_unix_seconds() * 1_000);
     let chain_start = chain.parse()?.iter().map(|certificate| certificate.validity.start).max().unwrap_or_default();

@@ -31,12 +31,6 @@ pub use request::CertificateRequest;
 pub use scope::NameScope;
 pub use subject::Subject;
 
-use types::{Reason, Refusal};
-
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message.into())
-}
-
 /// Shortens untrusted text for an error message, and drops its control characters.
 fn excerpt(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(120).collect()

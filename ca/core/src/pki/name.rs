@@ -10,7 +10,7 @@ use types::Refusal;
 use types::limits::DNS_NAME_BYTES_MAX;
 use x509_parser::extensions::GeneralName;
 
-use super::{excerpt, invalid};
+use super::excerpt;
 use crate::DnsName;
 use crate::parsed::parse_ip_address;
 
@@ -52,7 +52,7 @@ impl CertificateName {
             None => DnsName::parse(&normalized).ok().map(Self::Dns),
         };
         name.filter(|_| normalized.len() <= DNS_NAME_BYTES_MAX).ok_or_else(|| {
-            invalid(format!(
+            Refusal::invalid(format!(
                 "invalid DNS name `{}`: use labels of letters, digits and hyphens, such as `db.example.org` or \
                  `*.example.org`",
                 excerpt(text)
@@ -90,12 +90,13 @@ impl CertificateName {
 
     /// Converts a subject alternative name, and refuses the types that profiles do not issue.
     pub(crate) fn from_general_name(name: &GeneralName<'_>) -> Result<Self, Refusal> {
-        let unsupported = |what: &str| invalid(format!("{what} is not allowed: use only DNS names and IP addresses"));
+        let unsupported =
+            |what: &str| Refusal::invalid(format!("{what} is not allowed: use only DNS names and IP addresses"));
         match name {
             GeneralName::DNSName(text) => Self::parse_dns(text),
             GeneralName::IPAddress(bytes) => parse_ip_address(bytes)
                 .map(|address| Self::Ip(address.to_canonical()))
-                .ok_or_else(|| invalid("an IP address is malformed")),
+                .ok_or_else(|| Refusal::invalid("an IP address is malformed")),
             GeneralName::URI(uri) => Err(unsupported(&format!("the URI `{}`", excerpt(uri)))),
             GeneralName::RFC822Name(address) => Err(unsupported(&format!("the email address `{}`", excerpt(address)))),
             _ => Err(unsupported("this type of subject alternative name")),
@@ -112,8 +113,10 @@ impl IpRange {
         let range = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
         match range {
             Some(range) if range == range.trunc() => Ok(Self(range)),
-            Some(range) => Err(invalid(format!("IP range `{range}` has host bits set: use `{}`", range.trunc()))),
-            None => Err(invalid(format!("invalid IP range `{}`: use the form `10.1.0.0/16`", excerpt(text)))),
+            Some(range) => {
+                Err(Refusal::invalid(format!("IP range `{range}` has host bits set: use `{}`", range.trunc())))
+            }
+            None => Err(Refusal::invalid(format!("invalid IP range `{}`: use the form `10.1.0.0/16`", excerpt(text)))),
         }
     }
 

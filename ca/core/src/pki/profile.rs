@@ -8,9 +8,9 @@ use types::limits::{
     UNSTORED_LEAF_TTL_MAX, VAULT_NAME_BYTES_MAX, VAULT_ROLE_BYTES_MAX,
 };
 use types::wildcard::matches_pattern;
-use types::{Cause, Millis, Reason, Refusal};
+use types::{Cause, Millis, Reason, Refusal, named_enum};
 
-use super::{CertificateName, IpRange, Subject, invalid};
+use super::{CertificateName, IpRange, Subject};
 use crate::parsed::KeyKind;
 use crate::{DnsName, RequestedKey};
 
@@ -53,24 +53,28 @@ pub struct Profile {
     pub vault_settings: String,
 }
 
-/// An extended key usage.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Usage {
-    /// TLS server authentication.
-    Server,
-    /// TLS client authentication.
-    Client,
+named_enum! {
+    /// An extended key usage.
+    #[derive(Serialize, Deserialize)]
+    pub enum Usage {
+        /// TLS server authentication.
+        Server = "server",
+        /// TLS client authentication.
+        Client = "client",
+    }
 }
 
-/// The algorithm of a certificate's public key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum LeafKeyType {
-    /// RSA or RSA-PSS with 2,048 to 8,192 bits.
-    Rsa,
-    /// ECDSA on P-256, P-384 or P-521.
-    Ecdsa,
-    /// Ed25519.
-    Ed25519,
+named_enum! {
+    /// The algorithm of a certificate's public key.
+    #[derive(Serialize, Deserialize)]
+    pub enum LeafKeyType {
+        /// RSA or RSA-PSS with 2,048 to 8,192 bits.
+        Rsa = "rsa",
+        /// ECDSA on P-256, P-384 or P-521.
+        Ecdsa = "ecdsa",
+        /// Ed25519.
+        Ed25519 = "ed25519",
+    }
 }
 
 impl Default for Profile {
@@ -132,7 +136,7 @@ impl Profile {
         } else {
             return Subject::parse_for_profile(&self.subject).map(drop);
         };
-        Err(invalid(format!("invalid certificate profile: {problem}")))
+        Err(Refusal::invalid(format!("invalid certificate profile: {problem}")))
     }
 
     /// Returns whether a certificate with this lifetime, or else the default one, is left out of the inventory.
@@ -158,7 +162,7 @@ impl Profile {
         if !(1..=CERTIFICATE_NAMES_MAX).contains(&names.len()) || repeats(names) {
             let message =
                 format!("a certificate needs 1 to {CERTIFICATE_NAMES_MAX} distinct DNS names or IP addresses");
-            return Err(invalid(message));
+            return Err(Refusal::invalid(message));
         }
         for name in names {
             let problem = match name {
@@ -185,12 +189,14 @@ impl Profile {
     pub fn check_key(&self, key: &RequestedKey) -> Result<(), Refusal> {
         if LeafKeyType::from_kind(key.kind()).is_some_and(|key_type| self.key_types.contains(&key_type)) {
             return match self.min_key_bits.filter(|bits| key.bits() < *bits as usize) {
-                Some(bits) => Err(invalid(format!("the profile does not allow this key: use at least {bits} bits"))),
+                Some(bits) => {
+                    Err(Refusal::invalid(format!("the profile does not allow this key: use at least {bits} bits")))
+                }
                 None => Ok(()),
             };
         }
         let allowed: Vec<_> = self.key_types.iter().map(|key_type| key_type.as_str()).collect();
-        Err(invalid(format!("the profile does not allow this type of key: use {}", allowed.join(" or "))))
+        Err(Refusal::invalid(format!("the profile does not allow this type of key: use {}", allowed.join(" or "))))
     }
 
     /// Returns the highest valid [`Self::min_key_bits`]. Sizes of different key types cannot be compared.
@@ -203,34 +209,7 @@ impl Profile {
     }
 }
 
-impl Usage {
-    /// Every usage.
-    pub const ALL: [Self; 2] = [Self::Server, Self::Client];
-
-    /// Returns `server` or `client`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Server => "server",
-            Self::Client => "client",
-        }
-    }
-}
-
 impl LeafKeyType {
-    /// Every type.
-    pub const ALL: [Self; 3] = [Self::Rsa, Self::Ecdsa, Self::Ed25519];
-
-    /// Returns `rsa`, `ecdsa` or `ed25519`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Rsa => "rsa",
-            Self::Ecdsa => "ecdsa",
-            Self::Ed25519 => "ed25519",
-        }
-    }
-
     pub(super) const fn from_kind(kind: KeyKind) -> Option<Self> {
         match kind {
             KeyKind::Rsa | KeyKind::RsaPss => Some(Self::Rsa),
@@ -238,18 +217,6 @@ impl LeafKeyType {
             KeyKind::Ed25519 => Some(Self::Ed25519),
             KeyKind::Other => None,
         }
-    }
-}
-
-impl std::fmt::Display for Usage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl std::fmt::Display for LeafKeyType {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

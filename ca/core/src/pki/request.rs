@@ -7,7 +7,7 @@ use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
 
-use super::{CertificateName, excerpt, invalid};
+use super::{CertificateName, excerpt};
 use crate::RequestedKey;
 
 const ASKS_FOR_CA: &str = "it asks for a CA certificate, which profiles do not issue";
@@ -68,7 +68,7 @@ fn or_common_name(names: Vec<CertificateName>, common_name: Option<CertificateNa
 
 /// Checks the extensions, and returns the alternative names and the common name if `uses_names` is set.
 fn parse_names(der: &[u8], uses_names: bool) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
-    let refuse = |problem: &str| invalid(format!("invalid certificate request: {problem}"));
+    let refuse = |problem: &str| Refusal::invalid(format!("invalid certificate request: {problem}"));
     if der.len() > CSR_BYTES_MAX {
         return Err(refuse(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
     }

@@ -6,7 +6,7 @@ use types::limits::ISSUER_SUBJECT_BYTES_MAX;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::der::{self, IA5_STRING, PRINTABLE_STRING, UTF8_STRING};
-use super::{excerpt, invalid};
+use super::excerpt;
 use crate::parsed::encode_tlv;
 
 /// A distinguished name. As in RFC 4514, the text lists the most specific attribute first, and the
@@ -23,7 +23,9 @@ impl Subject {
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         let subject = Self::parse_attributes(text, "CN=Example Issuing CA,O=Example,C=US")?;
         if !subject.has_common_name() {
-            return Err(invalid("invalid subject: it has no CN; use the form `CN=Example Issuing CA,O=Example,C=US`"));
+            return Err(Refusal::invalid(
+                "invalid subject: it has no CN; use the form `CN=Example Issuing CA,O=Example,C=US`",
+            ));
         }
         Ok(subject)
     }
@@ -48,7 +50,9 @@ impl Subject {
         }
         let subject = Self::parse_attributes(text, "OU=Payments,O=Example")?;
         if subject.has_common_name() {
-            return Err(invalid("a profile's subject cannot have a CN, which is each certificate's first DNS name"));
+            return Err(Refusal::invalid(
+                "a profile's subject cannot have a CN, which is each certificate's first DNS name",
+            ));
         }
         Ok(subject)
     }
@@ -68,7 +72,7 @@ impl Subject {
     }
 
     fn parse_attributes(text: &str, example: &str) -> Result<Self, Refusal> {
-        let refuse = |problem: &str| invalid(format!("invalid subject: {problem}; use the form `{example}`"));
+        let refuse = |problem: &str| Refusal::invalid(format!("invalid subject: {problem}; use the form `{example}`"));
         let attributes: Result<Vec<_>, String> = split(text).iter().map(|part| parse_attribute(part)).collect();
         let subject = Self(attributes.map_err(|problem| refuse(&problem))?);
         if subject.to_string().len() > ISSUER_SUBJECT_BYTES_MAX {

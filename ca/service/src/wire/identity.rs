@@ -6,8 +6,8 @@ use kernel::wire::time::{duration, parse_duration, time, timestamp};
 use proto::ca::v1 as wire;
 use state::{EntryBody, State, rows};
 use types::{
-    AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Principal, Reason, Refusal, SpiffeId, Time,
-    TrustDomain, limits,
+    AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Principal, Refusal, SpiffeId, Time, TrustDomain,
+    limits,
 };
 
 /// Maximum number of agents listed for an authority that is waiting for acknowledgments.
@@ -51,9 +51,7 @@ fn parse_mesh_mode(mode: i32) -> Result<Option<MeshMode>, Refusal> {
         Ok(wire::MeshMode::Monitor) => Ok(Some(MeshMode::Monitor)),
         Ok(wire::MeshMode::Enforce) => Ok(Some(MeshMode::Enforce)),
         Ok(wire::MeshMode::EnforceExtendedPaths) => Ok(Some(MeshMode::EnforceExtendedPaths)),
-        Err(_) => {
-            Err(Refusal::new(Reason::InvalidArgument, "`mesh` must be MESH_MODE_MONITOR, MESH_MODE_ENFORCE or unset"))
-        }
+        Err(_) => Err(Refusal::invalid("`mesh` must be MESH_MODE_MONITOR, MESH_MODE_ENFORCE or unset")),
     }
 }
 
@@ -104,8 +102,7 @@ pub fn parse_entry_body(wire: &wire::Entry) -> Result<EntryBody, Refusal> {
 /// Returns `InvalidArgument` if the name is malformed.
 pub(crate) fn parse_trust_domain(text: &str) -> Result<TrustDomain, Refusal> {
     let truncated: String = text.chars().take(120).collect();
-    let invalid =
-        |error| Refusal::new(Reason::InvalidArgument, format!("`{truncated}` is not a valid trust domain: {error}"));
+    let invalid = |error| Refusal::invalid(format!("`{truncated}` is not a valid trust domain: {error}"));
     TrustDomain::parse(text).map_err(invalid)
 }
 
@@ -141,10 +138,9 @@ pub(crate) fn apply_entry_update(
     request: &wire::UpdateEntryRequest,
     current: wire::Entry,
 ) -> Result<EntryBody, Refusal> {
-    let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
     let mask = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     if mask.is_empty() {
-        return Err(invalid(format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}")));
+        return Err(Refusal::invalid(format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}")));
     }
     let (requested, mut updated) = (request.entry.clone().unwrap_or_default(), current);
     for path in mask {
@@ -160,7 +156,7 @@ pub(crate) fn apply_entry_update(
             "federates_with" => updated.federates_with.clone_from(&requested.federates_with),
             "mesh" => updated.mesh = requested.mesh,
             other => {
-                return Err(invalid(format!(
+                return Err(Refusal::invalid(format!(
                     "`update_mask` cannot include `{other}`: the supported fields are {UPDATABLE_FIELDS}"
                 )));
             }

@@ -11,7 +11,7 @@ use state::rows::{
     Certificate, CertificateIssuer, CertificateIssuerState, CertificateIssuerVersion, CertificateProfile,
 };
 use types::limits::PROFILE_RULES_MAX;
-use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
+use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Refusal, Time};
 
 /// Converts an issuer, without the certificate requests and chains of its versions.
 pub(crate) fn issuer_summary(
@@ -260,7 +260,7 @@ fn parse_set<T: Ord>(
     // Count before removing duplicates, because a longer list has been truncated.
     if items.len() > PROFILE_RULES_MAX {
         let message = format!("`{field}` can have at most {PROFILE_RULES_MAX} items");
-        return Err(Refusal::new(Reason::InvalidArgument, message));
+        return Err(Refusal::invalid(message));
     }
     items.sort();
     items.dedup();
@@ -268,7 +268,7 @@ fn parse_set<T: Ord>(
 }
 
 fn unknown_value(field: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, format!("`{field}` has an unknown value"))
+    Refusal::invalid(format!("`{field}` has an unknown value"))
 }
 
 #[cfg(test)]

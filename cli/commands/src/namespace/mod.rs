@@ -96,7 +96,7 @@ fn parse_memory(text: &str) -> Result<OptionalLimit, String> {
 fn parse_override(text: &str) -> Result<(Limit, Option<u64>), String> {
     let (name, value) =
         text.split_once('=').ok_or("expected NAME=VALUE, for example namespace_calls_per_second=500")?;
-    let limit = Limit::parse(name).map_err(|refusal| refusal.message)?;
+    let limit = Limit::parse_name(name).map_err(|refusal| refusal.message)?;
     match value {
         "default" => return Ok((limit, None)),
         "none" => return Err("`none` is ambiguous: use `unlimited`, or `default` to remove the override".to_owned()),

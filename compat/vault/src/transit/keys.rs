@@ -145,16 +145,15 @@ pub(super) fn new_key(
     is_derived: bool,
     is_convergent: bool,
 ) -> Result<wire::CreateKeyRequest, Refusal> {
-    let invalid = |message: &str| Refusal::new(Reason::InvalidArgument, message);
     let key_type = key_type.unwrap_or("aes256-gcm96");
     let algorithm = vault::parse_type(key_type)
         .and_then(|algorithm| wire::Algorithm::from_str_name(&format!("ALGORITHM_{algorithm}")))
-        .ok_or_else(|| invalid(&format!("unknown key type `{key_type:.64}`: the default is `aes256-gcm96`")))?;
+        .ok_or_else(|| Refusal::invalid(format!("unknown key type `{key_type:.64}`: the default is `aes256-gcm96`")))?;
     let derivation = match (is_derived, is_convergent) {
         (false, false) => wire::Derivation::Unspecified,
         (true, false) => wire::Derivation::Derived,
         (true, true) => wire::Derivation::Convergent,
-        (false, true) => return Err(invalid("convergent encryption requires derivation to be enabled")),
+        (false, true) => return Err(Refusal::invalid("convergent encryption requires derivation to be enabled")),
     };
     let (algorithm, derivation) = (algorithm.into(), derivation.into());
     Ok(wire::CreateKeyRequest { algorithm, derivation, deletion_protection: true, ..Default::default() })

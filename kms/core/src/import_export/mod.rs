@@ -81,7 +81,7 @@ impl Recipient {
         let public = asymmetric::canonical_rsa_spki(input);
         let public = public.or_else(|| asymmetric::canonical_rsa_spki(&crate::public_key::from_pem(input)?));
         public.map(Self).ok_or_else(|| {
-            refusals::invalid_argument(
+            Refusal::invalid(
                 "the recipient's public key must be an RSA key of 2,048 to 8,192 bits in PEM or DER (SubjectPublicKeyInfo)",
             )
         })
@@ -117,18 +117,18 @@ impl NewMaterial {
     ) -> Result<Self, Refusal> {
         if algorithm.purpose() == Purpose::Import {
             let message = "a wrapping key cannot be imported: create it in the cluster";
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         let (secret, public) = match (algorithm.key_type(), format) {
             (None, KeyFormat::Raw) => (lock_secret(input.expose())?, Vec::new()),
             (None, KeyFormat::Jwk) => (lock_secret(secret_from_jwk(algorithm, input.expose())?.expose())?, Vec::new()),
             (None, KeyFormat::Pkcs8) => {
-                return Err(refusals::invalid_argument(format!(
+                return Err(Refusal::invalid(format!(
                     "{algorithm} is a symmetric algorithm: use the raw or JWK format"
                 )));
             }
             (Some(_), KeyFormat::Raw) => {
-                return Err(refusals::invalid_argument(format!(
+                return Err(Refusal::invalid(format!(
                     "a private key for {algorithm} cannot use the raw format: use PKCS#8 or JWK"
                 )));
             }
@@ -147,7 +147,7 @@ impl NewMaterial {
                 let bytes = if min == max { min.to_string() } else { format!("{min} to {max}") };
                 let message =
                     format!("a key for {algorithm} must be {bytes} bytes long, got {}", secret.expose().len());
-                Err(refusals::invalid_argument(message))
+                Err(Refusal::invalid(message))
             }
             _ if algorithm.hmac_key_bytes() == 0 => Ok(Self { secret, public, origin }),
             _ => Ok(Self {
@@ -161,7 +161,7 @@ impl NewMaterial {
 
 pub(crate) fn lock_secret(secret: &[u8]) -> Result<LockedBytes, Refusal> {
     if secret.is_empty() || secret.len() > LockedBytes::BYTES_MAX {
-        return Err(refusals::invalid_argument("the key is empty or too long"));
+        return Err(Refusal::invalid("the key is empty or too long"));
     }
     LockedBytes::new(secret).map_err(lock_failure)
 }
@@ -176,7 +176,7 @@ fn invalid_private_key(algorithm: Algorithm, format: KeyFormat) -> Refusal {
         Some(KeyType::MlDsa(_)) => "the parameter set is wrong, the key does not include its seed",
         _ => "the curve or size is wrong, the RSA exponent is not 65,537",
     };
-    refusals::invalid_argument(format!(
+    Refusal::invalid(format!(
         "not a valid {format} of a private key for {algorithm}: {causes}, or the key is corrupt or encrypted"
     ))
 }
@@ -223,7 +223,7 @@ impl<'a> Jwk<'a> {
 
 fn secret_from_jwk(algorithm: Algorithm, input: &[u8]) -> Result<SecretBytes, Refusal> {
     let secret = Jwk::parse(algorithm, input).filter(|jwk| jwk.kty == "oct").and_then(|jwk| decode_member(jwk.k));
-    secret.ok_or_else(|| refusals::invalid_argument(format!("not a valid JWK of type `oct` for {algorithm}")))
+    secret.ok_or_else(|| Refusal::invalid(format!("not a valid JWK of type `oct` for {algorithm}")))
 }
 
 fn key_pair_from_jwk(algorithm: Algorithm, kind: KeyType, input: &[u8]) -> Option<crypto::asymmetric::EncodedKeyPair> {

@@ -126,7 +126,7 @@ impl Key {
         vault::check_nonce_limit(algorithm, derivation, usage)?;
         if exportable && algorithm.purpose() == Purpose::Import {
             let message = "a wrapping key cannot be exportable: exporting it would expose every key imported under it";
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         let masking = MaskingSettings::for_new_key(algorithm, masking)?;
         check_automatic_rotation(algorithm, rotation_period.is_some() || !usage.rotate_after.is_unlimited())?;
@@ -316,7 +316,7 @@ impl Key {
                 "the minimum version must be between 1 and the primary version ({}), got {requested_min}",
                 self.primary
             );
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         let usage = self.usage.with_change(usage, self.algorithm)?;
         vault::check_nonce_limit(self.algorithm, self.derivation(), usage)?;
@@ -526,7 +526,7 @@ fn check_budget(algorithm: Algorithm, budget: Option<Budget>) -> Result<(), Refu
     ];
     if !reversible.into_iter().any(|purpose| algorithm.supports(purpose)) {
         let message = format!("{algorithm} keys neither decrypt nor unmask, so they cannot have a budget: omit it");
-        return Err(refusals::invalid_argument(message));
+        return Err(Refusal::invalid(message));
     }
     budget.check()
 }
@@ -536,7 +536,7 @@ fn check_description(text: &str) -> Result<(), Refusal> {
         return Err(refusals::too_long("the description", KEY_DESCRIPTION_BYTES_MAX));
     }
     if text.contains(|character: char| character.is_control() && !character.is_ascii_whitespace()) {
-        return Err(refusals::invalid_argument("the description has a control character: remove it"));
+        return Err(Refusal::invalid("the description has a control character: remove it"));
     }
     Ok(())
 }
@@ -544,7 +544,7 @@ fn check_description(text: &str) -> Result<(), Refusal> {
 /// Refuses automatic rotation of a masking key.
 fn check_automatic_rotation(algorithm: Algorithm, is_requested: bool) -> Result<(), Refusal> {
     if is_requested && algorithm.purpose().is_masking() {
-        return Err(refusals::invalid_argument(format!(
+        return Err(Refusal::invalid(format!(
             "{algorithm} keys cannot rotate automatically, because values masked with different versions do not match: \
              rotate the key manually, then run `chancery privacy remask`"
         )));
@@ -560,7 +560,7 @@ fn build_schedule(
     primary: PrimaryVersion,
 ) -> Result<Option<Rotation>, Refusal> {
     if period.is_none() && jitter != Millis::ZERO {
-        return Err(refusals::invalid_argument("a rotation jitter requires a rotation period: set both"));
+        return Err(Refusal::invalid("a rotation jitter requires a rotation period: set both"));
     }
     period.map(|period| Rotation::new(period, jitter, min_periods.rotation, primary)).transpose()
 }

@@ -430,7 +430,7 @@ fn backup_restore_exhausts_versions_with_usage_limit() {
     let usage_limit = UsageLimits { uses: Some(10_000), bytes: None };
     let (mut key, version) = key_with_policy(UsagePolicy { usage_limit, ..UsagePolicy::default() });
     let mut row = granted_usage(0);
-    let amount = Usage::single_use(5);
+    let amount = Usage { uses: 1, bytes: 5 };
     assert_eq!(key.grant_quota(1, &version, &mut row, amount, 3, Time(2_000)).map(|block| block.uses), Ok(416));
     key.skip_lost_versions(1, Revision(6));
     let refusal = key
@@ -458,7 +458,7 @@ fn quota_is_granted_only_for_usable_versions() {
     let usage_limit = UsageLimits { uses: Some(10_000), bytes: None };
     let (mut key, mut version) = key_with_policy(UsagePolicy { usage_limit, ..UsagePolicy::default() });
     let grant = |key: &Key, version: &KeyVersion| {
-        key.grant_quota(1, version, &mut granted_usage(0), Usage::single_use(5), 3, Time(2_000))
+        key.grant_quota(1, version, &mut granted_usage(0), Usage { uses: 1, bytes: 5 }, 3, Time(2_000))
             .map_err(|refusal| refusal.reason)
     };
     assert!(grant(&key, &version).is_ok());

@@ -7,7 +7,7 @@ use super::{ChangeStamp, Key};
 use crate::vault::{Derivation, RANDOM_NONCES_MAX, ROTATE_AFTER_USES, VaultName, VaultSettings};
 use crate::{
     Algorithm, ImportedMaterial, KeyVersion, Origin, Primitive, RotationCause, UsagePolicy, VersionUsage,
-    WrappedMaterial, refusals,
+    WrappedMaterial,
 };
 
 impl Key {
@@ -50,7 +50,7 @@ impl Key {
         if number >= min {
             return Ok(());
         }
-        Err(refusals::invalid_argument(format!(
+        Err(Refusal::invalid(format!(
             "version {number} is below the key's minimum encryption version, {min}: omit the version"
         )))
     }
@@ -84,7 +84,7 @@ impl Key {
             return Err(Refusal::new(Reason::PreconditionFailed, message));
         }
         if number > KEY_VERSIONS_MAX {
-            return Err(refusals::invalid_argument(format!("an imported version can be at most {KEY_VERSIONS_MAX}")));
+            return Err(Refusal::invalid(format!("an imported version can be at most {KEY_VERSIONS_MAX}")));
         }
         let cause = if self.version_count == 0 { RotationCause::Created } else { RotationCause::Operator };
         let activated = active_since.min(stamp.now);
@@ -124,7 +124,7 @@ impl Key {
         if min_encryption_version.is_some_and(|min| min > self.primary) {
             let message =
                 format!("the minimum encryption version can be at most the primary version, {}", self.primary);
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         let updated = VaultSettings {
             name: name.unwrap_or_else(|| self.vault_name().cloned()),
@@ -146,7 +146,7 @@ pub(super) fn check_nonce_limit(
     if !has_random_nonces(algorithm, derivation) || limits.any(|uses| uses <= ROTATE_AFTER_USES) {
         return Ok(());
     }
-    Err(refusals::invalid_argument(format!(
+    Err(Refusal::invalid(format!(
         "{algorithm} keys have random nonces, so they must rotate after at most {ROTATE_AFTER_USES} uses"
     )))
 }

@@ -127,7 +127,7 @@ impl TemplateCipher {
 
     fn mismatch(&self, problem: &str) -> Refusal {
         let template = self.template.as_str();
-        refusals::invalid_argument(format!("the value does not match the `{template}` template: {problem}"))
+        Refusal::invalid(format!("the value does not match the `{template}` template: {problem}"))
     }
 }
 

@@ -5,7 +5,7 @@ use types::Refusal;
 use types::limits::REVEAL_CHARS_MAX;
 
 use super::Template;
-use crate::{Algorithm, Primitive, refusals};
+use crate::{Algorithm, Primitive};
 
 /// How a key masks values. This is fixed at creation, so that a caller cannot choose what a partial view shows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl MaskingSettings {
     /// Checks the settings requested for a new key and applies the defaults. Returns `None` exactly if the algorithm is
     /// not for masking.
     pub(crate) fn for_new_key(algorithm: Algorithm, requested: Option<Self>) -> Result<Option<Self>, Refusal> {
-        let refuse = |problem: &str| Err(refusals::invalid_argument(format!("{algorithm} keys {problem}")));
+        let refuse = |problem: &str| Err(Refusal::invalid(format!("{algorithm} keys {problem}")));
         let settings = match (algorithm.primitive(), requested) {
             (Primitive::Ff1 | Primitive::Siv, requested) => requested.unwrap_or_default(),
             (Primitive::Token, Some(settings)) if settings != Self::TOKEN => {

@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 use types::Refusal;
 use types::limits::{FF1_ALPHABET_CHARS_MAX, FF1_SEPARATORS_MAX, FF1_VALUE_CHARS_MAX};
 
-use crate::refusals;
-
 /// Maximum number of digits and letters in a national ID. 26 to this power still fits in a `u128`.
 const NATIONAL_ID_CHARS_MAX: usize = 27;
 
@@ -79,22 +77,18 @@ impl Template {
         let (alphabet, separators) = (self.alphabet(), self.separators());
         if !(2..=FF1_ALPHABET_CHARS_MAX).contains(&alphabet.chars().count()) {
             let message = format!("the custom template needs an alphabet of 2 to {FF1_ALPHABET_CHARS_MAX} characters");
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         if separators.chars().count() > FF1_SEPARATORS_MAX {
-            return Err(refusals::invalid_argument(format!(
-                "a template can have at most {FF1_SEPARATORS_MAX} separators"
-            )));
+            return Err(Refusal::invalid(format!("a template can have at most {FF1_SEPARATORS_MAX} separators")));
         }
         let mut seen = BTreeSet::new();
         for character in alphabet.chars().chain(separators.chars()) {
             if character.is_control() {
-                return Err(refusals::invalid_argument(
-                    "the alphabet and separators cannot contain control characters",
-                ));
+                return Err(Refusal::invalid("the alphabet and separators cannot contain control characters"));
             }
             if !seen.insert(character) {
-                return Err(refusals::invalid_argument(format!(
+                return Err(Refusal::invalid(format!(
                     "`{character}` appears twice in the alphabet and separators: list each character once, without ranges"
                 )));
             }

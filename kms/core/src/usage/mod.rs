@@ -8,9 +8,9 @@ use types::limits::{
     ROTATE_AFTER_BYTES_MIN, ROTATE_AFTER_USES_MIN, UNARY_PLAINTEXT_BYTES_MAX, USAGE_BLOCK_BYTES_MAX,
     USAGE_BLOCK_DIVISOR, USAGE_BLOCK_USES_MAX, USAGE_LIMIT_MAX,
 };
-use types::{Millis, Reason, Refusal, Time};
+use types::{Millis, Reason, Refusal, Time, named_enum};
 
-use crate::{Algorithm, Purpose, refusals};
+use crate::{Algorithm, Purpose};
 
 /// Minimum observation time before the usage rate is used for a forecast.
 pub const MIN_FORECAST_WINDOW: Millis = Millis::from_secs(60);
@@ -75,26 +75,21 @@ pub struct VersionUsage {
     pub blocks: u64,
 }
 
-/// How close a version is to its usage limit.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum UsageLevel {
-    /// Less than 80% of the limit has been granted.
-    Low,
-    /// At least 80% of the limit has been granted.
-    Warning,
-    /// At least 95% of the limit has been granted.
-    Critical,
-    /// The entire limit has been granted.
-    Exhausted,
+named_enum! {
+    /// How close a version is to its usage limit.
+    pub enum UsageLevel {
+        /// Less than 80% of the limit has been granted.
+        Low = "low",
+        /// At least 80% of the limit has been granted.
+        Warning = "warning",
+        /// At least 95% of the limit has been granted.
+        Critical = "critical",
+        /// The entire limit has been granted.
+        Exhausted = "exhausted",
+    }
 }
 
 impl Usage {
-    /// Returns the usage of a single operation on `bytes` bytes.
-    #[must_use]
-    pub const fn single_use(bytes: usize) -> Self {
-        Self { uses: 1, bytes: bytes as u64 }
-    }
-
     /// Adds both fields, saturating on overflow.
     #[must_use]
     pub const fn saturating_add(self, other: Self) -> Self {
@@ -192,7 +187,7 @@ impl UsagePolicy {
         if self.is_counted() && matches!(algorithm.purpose(), Purpose::AsymmetricDecrypt | Purpose::Import) {
             let message =
                 format!("{algorithm} keys cannot have usage limits: encryption with the public key is not counted");
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         if !rotate_after.is_unlimited()
             && let Some(hard_limit) = usage_limit.bytes.filter(|hard_limit| *hard_limit < ROTATE_AFTER_BYTES_MIN)
@@ -200,24 +195,24 @@ impl UsagePolicy {
             let message = format!(
                 "a usage limit of {hard_limit} bytes would rotate the key too often: use at least {ROTATE_AFTER_BYTES_MIN}"
             );
-            return Err(refusals::invalid_argument(message));
+            return Err(Refusal::invalid(message));
         }
         for (unit, threshold, min_threshold, hard_limit) in [
             ("uses", rotate_after.uses, ROTATE_AFTER_USES_MIN, usage_limit.uses),
             ("bytes", rotate_after.bytes, ROTATE_AFTER_BYTES_MIN, usage_limit.bytes),
         ] {
             if threshold.into_iter().chain(hard_limit).any(|limit| limit > USAGE_LIMIT_MAX) {
-                return Err(refusals::invalid_argument(format!(
+                return Err(Refusal::invalid(format!(
                     "a limit of more than {USAGE_LIMIT_MAX} {unit} is too large: omit it for unlimited use"
                 )));
             }
             if hard_limit == Some(0) {
-                return Err(refusals::invalid_argument(format!(
+                return Err(Refusal::invalid(format!(
                     "a usage limit of 0 {unit} would make the key unusable: disable the key instead"
                 )));
             }
             if let Some(threshold) = threshold.filter(|threshold| *threshold < min_threshold) {
-                return Err(refusals::invalid_argument(format!(
+                return Err(Refusal::invalid(format!(
                     "a rotation threshold of {threshold} {unit} is too low: use at least {min_threshold}"
                 )));
             }
@@ -226,7 +221,7 @@ impl UsagePolicy {
             {
                 let message =
                     format!("a rotation threshold of {threshold} {unit} exceeds the usage limit of {hard_limit}");
-                return Err(refusals::invalid_argument(message));
+                return Err(Refusal::invalid(message));
             }
         }
         Ok(())
@@ -318,19 +313,6 @@ impl VersionUsage {
         };
         let (uses, bytes) = (estimate(limits.uses, self.granted.uses), estimate(limits.bytes, self.granted.bytes));
         uses.into_iter().chain(bytes).min()
-    }
-}
-
-impl UsageLevel {
-    /// Returns the name used in metrics and audit records.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Low => "low",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-            Self::Exhausted => "exhausted",
-        }
     }
 }
 

@@ -68,7 +68,7 @@ impl Binding {
             return Err(refusals::too_long("the additional authenticated data", AAD_BYTES_MAX));
         }
         if !aad.is_empty() && key.algorithm.key_type().is_some() {
-            return Err(refusals::invalid_argument("an RSA key cannot authenticate associated data: omit it"));
+            return Err(Refusal::invalid("an RSA key cannot authenticate associated data: omit it"));
         }
         let (derivation, mut pairs) = (key.derivation(), context.iter());
         let context = match (derivation, pairs.next(), pairs.next()) {
@@ -76,7 +76,7 @@ impl Binding {
             (Derivation::None, ..) => {
                 let message = "this key has one of Vault's algorithms and is not derived, so it cannot bind an \
                                encryption context: use associated data";
-                return Err(refusals::invalid_argument(message));
+                return Err(Refusal::invalid(message));
             }
             (_, Some((CONTEXT_KEY, value)), None) if !value.is_empty() => {
                 STANDARD.decode(value).map_err(|_| missing_context())?
@@ -92,7 +92,7 @@ impl Binding {
     /// Returns `LimitExceeded` if it is too long, and `InvalidArgument` if encrypting it could reuse a nonce.
     pub fn check_plaintext(&self, algorithm: Algorithm, plaintext: &[u8]) -> Result<(), Refusal> {
         if self.derivation == Derivation::Convergent && !self.aad.is_empty() {
-            return Err(refusals::invalid_argument(
+            return Err(Refusal::invalid(
                 "a convergent key cannot encrypt with associated data, because equal plaintexts with different data \
                  would reuse a nonce: put the data in the context",
             ));
@@ -186,7 +186,7 @@ fn split(ciphertext: &[u8]) -> Option<(u32, &str)> {
 }
 
 fn missing_context() -> Refusal {
-    refusals::invalid_argument(
+    Refusal::invalid(
         "missing 'context' for key derivation: this key needs `context`, in base64, and no other encryption context",
     )
 }

@@ -8,7 +8,7 @@ use types::limits::{VAULT_IMPORT_BYTES_MAX, VAULT_IMPORT_VERSIONS_MAX};
 use types::{Refusal, Time};
 
 use crate::import_export::{lock_secret, unwrap_secret};
-use crate::{Algorithm, KeyFormat, KeyMaterial, NewMaterial, Origin, refusals};
+use crate::{Algorithm, KeyFormat, KeyMaterial, NewMaterial, Origin};
 
 /// One version of a key, as Vault stores it.
 #[derive(Debug)]
@@ -100,13 +100,11 @@ pub fn unwrap_versions(
     algorithm: Algorithm,
 ) -> Result<Vec<CheckedVersion>, Refusal> {
     if !algorithm.is_vault() {
-        return Err(refusals::invalid_argument(format!("{algorithm} keys cannot be imported with numbered versions")));
+        return Err(Refusal::invalid(format!("{algorithm} keys cannot be imported with numbered versions")));
     }
     let (encoded, origin) = unwrap_secret(wrapping, wrapped, VAULT_IMPORT_BYTES_MAX)?;
     let versions = decode_versions(encoded.expose()).ok_or_else(|| {
-        refusals::invalid_argument(format!(
-            "the key is truncated, or has more than {VAULT_IMPORT_VERSIONS_MAX} versions"
-        ))
+        Refusal::invalid(format!("the key is truncated, or has more than {VAULT_IMPORT_VERSIONS_MAX} versions"))
     })?;
     versions.iter().map(|version| version.check(algorithm, origin)).collect()
 }
@@ -117,9 +115,7 @@ impl ImportedVersion {
         let in_version =
             |refusal: Refusal| Refusal::new(refusal.reason, format!("version {number}: {}", refusal.message));
         if self.hmac_key.len() != hmac_key_bytes {
-            return Err(in_version(refusals::invalid_argument(format!(
-                "its HMAC key must have {hmac_key_bytes} bytes"
-            ))));
+            return Err(in_version(Refusal::invalid(format!("its HMAC key must have {hmac_key_bytes} bytes"))));
         }
         let parsed = NewMaterial::parse(algorithm, KeyFormat::default_for(algorithm), &self.secret, origin);
         let NewMaterial { secret, public, origin } = parsed.map_err(in_version)?;

@@ -10,11 +10,11 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 use types::limits::VAULT_NAME_BYTES_MAX;
-use types::{Refusal, Revision};
+use types::{Refusal, Revision, named_enum};
 
 pub use self::cipher::{Binding, CONTEXT_KEY, VaultCipher, ciphertext_version, decrypt, derive_key_pair, encrypt};
 pub use self::import::{CheckedVersion, ImportedVersion, decode_versions, encode_versions, unwrap_versions};
-use crate::{Algorithm, Primitive, refusals};
+use crate::{Algorithm, Primitive};
 
 /// The label of the keys that were imported into a mount or created in it, so that a role can cover them all. Its value
 /// is the [`unique_name`] of the mount's path.
@@ -61,16 +61,18 @@ pub struct VaultName {
     pub path: String,
 }
 
-/// How a key uses the context of a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Derivation {
-    /// The key is used directly, and takes no context.
-    #[default]
-    None,
-    /// Each context has its own key.
-    Derived,
-    /// Each context has its own key, and the nonce is derived from the plaintext.
-    Convergent,
+named_enum! {
+    /// How a key uses the context of a request. Audit records use its name.
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum Derivation {
+        /// The key is used directly, and takes no context.
+        #[default]
+        None = "",
+        /// Each context has its own key.
+        Derived = "derived",
+        /// Each context has its own key, and the nonce is derived from the plaintext.
+        Convergent = "convergent",
+    }
 }
 
 impl VaultSettings {
@@ -104,20 +106,10 @@ impl Derivation {
         match (self, algorithm) {
             (Self::None, _) | (Self::Derived, Algorithm::VaultEd25519) => Ok(()),
             _ if matches!(algorithm.primitive(), Primitive::VaultEncrypt(_)) => Ok(()),
-            _ => Err(refusals::invalid_argument(format!(
+            _ => Err(Refusal::invalid(format!(
                 "{algorithm} keys cannot be {}: use one of Vault's AES or ChaCha20 algorithms",
                 self.as_str()
             ))),
-        }
-    }
-
-    /// Returns the name in audit records, which is empty for [`Self::None`].
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "",
-            Self::Derived => "derived",
-            Self::Convergent => "convergent",
         }
     }
 }
@@ -144,7 +136,7 @@ pub fn check_key_name(name: &str) -> Result<(), Refusal> {
     if has_valid_ends && name.len() <= VAULT_NAME_BYTES_MAX && name.chars().all(|c| is_word(c) || "-.".contains(c)) {
         return Ok(());
     }
-    Err(refusals::invalid_argument(format!(
+    Err(Refusal::invalid(format!(
         "invalid key name `{name:.80}`: use 1 to {VAULT_NAME_BYTES_MAX} letters, digits and `_`, with `-` and `.` only \
          between them"
     )))

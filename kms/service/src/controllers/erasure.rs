@@ -23,11 +23,7 @@ const REST_FACTOR: u32 = 3;
 /// Performs due erasures until the node is sealed or stopped. Failed attempts are retried and keep their progress.
 pub(crate) async fn run(unsealed: Arc<UnsealedNode>) {
     let mut delay = TICK_INTERVAL;
-    loop {
-        tokio::select! {
-            () = unsealed.stop.cancelled() => return,
-            () = tokio::time::sleep(delay) => {}
-        }
+    while unsealed.stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
         delay = TICK_INTERVAL;
         let state = unsealed.state();
         let due = state.erasure_due(unsealed.node, state.time());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crypto::{Secret, SecretBytes};
 use kms::envelope::DATA_KEY_BYTES;
 use proto::kms::v1::{DecryptRequest, EncryptRequest, GenerateDataKeyRequest};
-use types::{Reason, Refusal};
+use types::Refusal;
 
 use super::{AssociatedData, DataKey, DecryptOutput, EnvelopeError, KeyProvider, UsageMeter, check_not_vault};
 use crate::recipient::RecipientKey;
@@ -126,7 +126,7 @@ fn check_namespace(key: &str, associated_data: &AssociatedData) -> Result<(), Re
                 "key `{key}` is not in namespace `{}`: use namespace `{key_namespace}` in the associated data",
                 associated_data.namespace
             );
-            Err(Refusal::new(Reason::InvalidArgument, message))
+            Err(Refusal::invalid(message))
         }
         _ => Ok(()), // The server reports malformed names.
     }
@@ -138,6 +138,8 @@ pub(super) fn context_map(associated_data: &AssociatedData) -> BTreeMap<String, 
 
 #[cfg(test)]
 mod tests {
+    use types::Reason;
+
     use super::*;
 
     #[test]

@@ -186,8 +186,7 @@ impl AssociatedData {
         namespace: &str,
         context: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, Refusal> {
-        let namespace = NamespaceName::parse(namespace)
-            .map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))?;
+        let namespace = NamespaceName::parse(namespace).map_err(|error| Refusal::invalid(error.to_string()))?;
         Ok(Self { namespace, context: EncryptionContext::new(context)?, aad: Vec::new() })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
-use types::Time;
+use types::{Time, named_enum};
 
 use super::{Algorithm, DISCLAIMER, Report, VERSION, remove_empty};
 
@@ -36,21 +36,22 @@ pub struct KeyAsset {
     pub properties: Vec<(&'static str, String)>,
 }
 
-/// The states of NIST SP 800-57 part 1, section 7.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeyState {
-    /// The key is not in use yet.
-    PreActivation,
-    /// The key is in use.
-    Active,
-    /// The key cannot be used, but can become active again.
-    Suspended,
-    /// The key no longer signs or encrypts.
-    Deactivated,
-    /// The key may be known to an attacker.
-    Compromised,
-    /// The key material is gone.
-    Destroyed,
+named_enum! {
+    /// The states of NIST SP 800-57 part 1, section 7.
+    pub enum KeyState {
+        /// The key is not in use yet.
+        PreActivation = "pre-activation",
+        /// The key is in use.
+        Active = "active",
+        /// The key cannot be used, but can become active again.
+        Suspended = "suspended",
+        /// The key no longer signs or encrypts.
+        Deactivated = "deactivated",
+        /// The key may be known to an attacker.
+        Compromised = "compromised",
+        /// The key material is gone.
+        Destroyed = "destroyed",
+    }
 }
 
 /// A self-signed CA certificate of the inventory.
@@ -98,19 +99,6 @@ impl KeyAsset {
             },
             "properties": properties,
         })
-    }
-}
-
-impl KeyState {
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::PreActivation => "pre-activation",
-            Self::Active => "active",
-            Self::Suspended => "suspended",
-            Self::Deactivated => "deactivated",
-            Self::Compromised => "compromised",
-            Self::Destroyed => "destroyed",
-        }
     }
 }
 

@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn refusals_round_trip_through_status() {
-        for reason in Reason::ALL {
+        for reason in &Reason::ALL {
             let cause = (*reason == Reason::PreconditionFailed).then_some(Cause::EtagMismatch);
             let original = Refusal::new(*reason, "test message").with_cause(cause);
             let status = status(&original);
@@ -108,7 +108,7 @@ mod tests {
         let page = include_str!("../../../../docs/spec/errors.md");
         let listed: Vec<_> = page.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(listed.len(), Reason::ALL.len(), "docs/spec/errors.md");
-        for (line, reason) in listed.iter().zip(Reason::ALL) {
+        for (line, reason) in listed.iter().zip(&Reason::ALL) {
             let code = format!("{:?}", code(*reason)).to_lowercase();
             let mut cells = line.split('|').map(|cell| cell.trim().trim_matches('`'));
             let (name, documented_code) =

@@ -50,6 +50,12 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
             continue;
         }
         for item in syn::parse_file(&std::fs::read_to_string(&path).expect("reads")).expect("parses").items {
+            let item = match item {
+                Item::Macro(item) if source(&item.mac.path).ends_with("named_enum") => {
+                    item.mac.parse_body().expect("is an enum")
+                }
+                item => item,
+            };
             let (name, attrs, mut lines) = match &item {
                 Item::Struct(item) => (&item.ident, &item.attrs, describe_fields(&item.fields)),
                 Item::Enum(item) => {
@@ -64,16 +70,6 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
                     let names =
                         tokens.filter(|text| text.starts_with(char::is_alphabetic) || text.starts_with("[serde"));
                     definitions.insert((package, "Command".to_owned()), names.collect());
-                    continue;
-                }
-                Item::Macro(item) if item.mac.path.is_ident("named_enum") => {
-                    let name = item.mac.tokens.clone().into_iter().find_map(|token| match token {
-                        proc_macro2::TokenTree::Ident(name) => Some(name.to_string()),
-                        _ => None,
-                    });
-                    let text = item.mac.span().source_text().unwrap_or_default();
-                    let variants = text.lines().map(str::trim).filter(|line| line.ends_with("\","));
-                    definitions.insert((package, name.expect("has a name")), variants.map(str::to_owned).collect());
                     continue;
                 }
                 _ => continue,
@@ -116,8 +112,8 @@ fn stored_types_are_unchanged() {
     let stored_name = |action| state::codec::decode(&state::codec::encode(action)).expect("is stored as a string");
     let actions: BTreeSet<String> = Action::ALL.iter().map(stored_name).collect();
     definitions.insert(("types", "Action".to_owned()), actions.into_iter().collect());
-    definitions.insert(("types", "Reason".to_owned()), variants(Reason::ALL));
-    definitions.insert(("types", "ProblemType".to_owned()), variants(types::ProblemType::ALL));
+    definitions.insert(("types", "Reason".to_owned()), variants(&Reason::ALL));
+    definitions.insert(("types", "ProblemType".to_owned()), variants(&types::ProblemType::ALL));
     definitions.insert(("kms", "Algorithm".to_owned()), variants(kms::Algorithm::ALL));
     let text: String = definitions
         .iter()

@@ -9,7 +9,7 @@ use kernel::request_fields;
 use proto::access::v1 as wire;
 use state::{Command, PostureCommand, Reply, State};
 use types::limits::{POSTURE_CHANGE_INTERVAL_MIN, POSTURE_REFRESH_INTERVAL_MIN};
-use types::{Millis, Posture, PostureReport, Reason, Refusal};
+use types::{Millis, Posture, PostureReport, Refusal};
 
 use crate::AccessFeature;
 
@@ -46,7 +46,7 @@ impl Mutation<AccessFeature> for wire::ReportPostureRequest {
 
 fn parse(request: &wire::ReportPostureRequest) -> Result<Posture, Refusal> {
     let proto::ca::v1::Posture { os, os_version, kernel_version, disk_encrypted, secure_boot } =
-        request.posture.clone().ok_or_else(|| Refusal::new(Reason::InvalidArgument, "`posture` is required"))?;
+        request.posture.clone().ok_or_else(|| Refusal::invalid("`posture` is required"))?;
     let posture = Posture { os, os_version, kernel_version, disk_encrypted, secure_boot };
     posture.check().map(|()| posture)
 }

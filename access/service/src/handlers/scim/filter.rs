@@ -5,7 +5,7 @@ use state::{ScimAttribute, State};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use types::limits::SCIM_FILTER_BYTES_MAX;
-use types::{IdentityProviderName, Millis, Reason, Refusal, Time};
+use types::{IdentityProviderName, Millis, Refusal, Time};
 
 /// A SCIM resource type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,11 +215,13 @@ fn compare(value: &str, operator: &CompareOp, wanted: &str) -> bool {
 }
 
 fn invalid(advice: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, format!("the filter is invalid: {advice}"))
+    Refusal::invalid(format!("the filter is invalid: {advice}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use types::Reason;
+
     use super::*;
 
     #[test]

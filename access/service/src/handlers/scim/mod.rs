@@ -113,7 +113,7 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
         let (provider, id) = (resource_name::identity_provider(&self.parent)?, id_or_new(&self.id, context)?);
         if self.add_members.len().max(self.remove_members.len()) > MEMBERS_MAX {
             let message = format!("the request lists more than {MEMBERS_MAX} members: split it");
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         let change = ScimGroupChange {
             display_name: self.display_name.as_deref().map(display_name),
@@ -246,8 +246,7 @@ fn list_target(parent: &str) -> Result<Target, Refusal> {
 
 /// Splits `identityProviders/{provider}{collection}{id}`.
 fn parse_name<'a>(name: &'a str, collection: &str) -> Result<(IdentityProviderName, &'a str), Refusal> {
-    let invalid =
-        || Refusal::new(Reason::InvalidArgument, format!("`name` must be `identityProviders/PROVIDER{collection}ID`"));
+    let invalid = || Refusal::invalid(format!("`name` must be `identityProviders/PROVIDER{collection}ID`"));
     let (parent, id) = name.rsplit_once(collection).ok_or_else(invalid)?;
     Ok((resource_name::identity_provider(parent)?, id))
 }

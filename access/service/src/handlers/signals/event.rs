@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use state::{SecurityEvent, SignalChange};
 use types::limits::{SECURITY_EVENT_SUBJECTS_MAX, USER_NAME_BYTES_MAX};
-use types::{IdentityProviderName, Millis, Principal, Reason, Refusal, RiskLevel, Signals, Time};
+use types::{IdentityProviderName, Millis, Principal, Refusal, RiskLevel, Signals, Time};
 
 const TYPE_PREFIX: &str = "https://schemas.openid.net/secevent/";
 const SESSION_REVOKED: &str = "caep/event-type/session-revoked";
@@ -132,7 +132,7 @@ fn parse_time(value: &Value) -> Option<Time> {
 }
 
 fn invalid(reason: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, format!("the security event cannot be applied: {reason}"))
+    Refusal::invalid(format!("the security event cannot be applied: {reason}"))
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ impl Mutation<AccessFeature> for wire::SetRiskRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let invalid = || Refusal::new(Reason::InvalidArgument, "`risk` must be `low`, `medium` or `high`");
+        let invalid = || Refusal::invalid("`risk` must be `low`, `medium` or `high`");
         let risk = RiskLevel::parse(&self.risk).ok_or_else(invalid)?;
         Ok(Command::Signal(SignalCommand::SetRisk { principal: parse_principal(&self.principal)?, risk }))
     }
@@ -99,7 +99,7 @@ fn rejected(provider: &IdentityProviderName, reason: &str) -> Refusal {
 
 fn parse_principal(text: &str) -> Result<Principal, Refusal> {
     let message = "`principal` must be `operators/NAME`, `users/PROVIDER/NAME`, `agents/NAME` or a SPIFFE ID";
-    Principal::parse(text).ok_or_else(|| Refusal::new(Reason::InvalidArgument, message))
+    Principal::parse(text).ok_or_else(|| Refusal::invalid(message))
 }
 
 fn record(principal: &Principal, row: &Signals) -> wire::SignalRecord {

@@ -126,7 +126,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
         let latest = context.state.bundle_sequence();
         if self.sequence > latest {
             let message = format!("bundle {} does not exist yet: the latest is {latest}", self.sequence);
-            return Err(Refusal::new(Reason::InvalidArgument, message));
+            return Err(Refusal::invalid(message));
         }
         Ok(Command::Agent(AgentCommand::AckBundle {
             agent,

@@ -56,7 +56,7 @@ impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let id = SpkiHash::from_hex(&self.id.to_ascii_lowercase()).ok_or_else(|| {
             let message = "`id` must be the 64 hexadecimal digits that `chancery ca root describe` shows";
-            Refusal::new(Reason::InvalidArgument, message)
+            Refusal::invalid(message)
         })?;
         Ok(Command::ApiTls(ApiTlsCommand::Activate(id)))
     }

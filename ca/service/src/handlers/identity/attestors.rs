@@ -91,8 +91,7 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
             TrustSource::Aws(AwsSigners { certificates })
         }
         None => {
-            return Err(Refusal::new(
-                Reason::InvalidArgument,
+            return Err(Refusal::invalid(
                 "the attestor has no trust anchor: set `issuer`, `roots`, `kubernetes` or `aws`",
             ));
         }
@@ -113,7 +112,7 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
     if is_for_issuer && has_condition("email=") && !has_condition("email_verified=true") {
         let message = "an email address proves nothing unless the issuer has verified it: add the condition \
                        `email_verified=true`, or use the `sub` claim instead";
-        return Err(Refusal::new(Reason::InvalidArgument, message));
+        return Err(Refusal::invalid(message));
     }
     Ok(attestor)
 }

@@ -66,14 +66,13 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
         self,
         context: &query::QueryContext<'_>,
     ) -> Result<(wire::IssueCertificateResponse, Detail), Refusal> {
-        let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
         let ns = resource_name::namespace(&self.parent)?;
         context.state.namespace(&ns).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &ns))?;
         let (purpose, profile) = match self.profile() {
             wire::CertificateProfile::Server => (Purpose::Server, Profile::Server),
             wire::CertificateProfile::Client => (Purpose::Client, Profile::Client),
             wire::CertificateProfile::Unspecified => {
-                return Err(invalid("`profile` is missing: specify server or client".to_owned()));
+                return Err(Refusal::invalid("`profile` is missing: specify server or client"));
             }
         };
         let (dns_names, addresses) = parse_names(&self)?;
@@ -130,7 +129,7 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
 fn parse_names(request: &wire::IssueCertificateRequest) -> Result<(Vec<DnsName>, Vec<IpAddr>), Refusal> {
     let parse_address = |text: &String| match text.parse::<IpAddr>() {
         Ok(address) => Ok(address.to_canonical()),
-        Err(_) => Err(Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid IP address"))),
+        Err(_) => Err(Refusal::invalid(format!("`{text}` is not a valid IP address"))),
     };
     let dns_names = request.dns_names.iter().map(|name| DnsName::parse_input(name)).collect::<Result<_, _>>()?;
     Ok((dns_names, request.ip_addresses.iter().map(parse_address).collect::<Result<_, _>>()?))

@@ -19,7 +19,7 @@ use proto::ca::v1 as wire;
 use proto::rpc::ServerStreaming;
 use state::{Command, EntryBody, EntryCommand, Reply, State};
 use types::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
-use types::{EntryName, NamespaceName, Reason, Refusal, ResourceKind};
+use types::{EntryName, NamespaceName, Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
@@ -39,7 +39,7 @@ fn entry_response(state: &State, full_name: &str) -> Result<wire::Entry, Refusal
 }
 
 fn require_entry(entry: Option<&wire::Entry>) -> Result<&wire::Entry, Refusal> {
-    entry.ok_or_else(|| Refusal::new(Reason::InvalidArgument, "`entry` is missing"))
+    entry.ok_or_else(|| Refusal::invalid("`entry` is missing"))
 }
 
 fn entry_settings(body: EntryBody) -> Settings {

@@ -11,7 +11,7 @@ use kernel::request_fields;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{Command, ExternalAuthoritiesCommand, ExternalSource, Reply, State};
-use types::{Reason, Refusal};
+use types::Refusal;
 
 use crate::CaFeature;
 
@@ -55,7 +55,7 @@ impl Mutation<CaFeature> for wire::SetExternalAuthoritiesRequest {
         let source = match (self.document.as_str(), self.synchronize) {
             ("", is_synchronized) => is_synchronized.then_some(ExternalSource::Sync),
             (document, false) => Some(ExternalSource::Document(document.to_owned())),
-            (_, true) => return Err(Refusal::new(Reason::InvalidArgument, "set either `document` or `synchronize`")),
+            (_, true) => return Err(Refusal::invalid("set either `document` or `synchronize`")),
         };
         context.require_etag(&self.etag, ExternalAuthoritiesCommand::Set { source, allows_api: self.api_access }.into())
     }

@@ -16,7 +16,7 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{Command, FederationCommand, Reply, State, rows};
-use types::{Reason, Refusal, ResourceKind, SpiffeId, TrustDomain};
+use types::{Refusal, ResourceKind, SpiffeId, TrustDomain};
 
 use crate::CaFeature;
 use crate::wire::identity::parse_trust_domain;
@@ -50,20 +50,19 @@ fn to_wire(state: &State, name: &TrustDomain, row: &rows::Federation) -> wire::R
 /// Parses the endpoint's URL, profile and SPIFFE ID. None of them may be inferred from another (SPIFFE Federation
 /// §5.1).
 fn endpoint(relationship: &wire::Relationship) -> Result<Option<Endpoint>, Refusal> {
-    let invalid = |text: &str| Refusal::new(Reason::InvalidArgument, text);
     let profile = match (relationship.endpoint_profile(), relationship.endpoint_spiffe_id.as_str()) {
         (wire::EndpointProfile::Unspecified, "") if relationship.endpoint_url.is_empty() => return Ok(None),
         (wire::EndpointProfile::Unspecified, _) => {
-            return Err(invalid("`endpoint_profile` is required when an endpoint is configured"));
+            return Err(Refusal::invalid("`endpoint_profile` is required when an endpoint is configured"));
         }
         (wire::EndpointProfile::HttpsWeb, "") => EndpointProfile::Web,
         (wire::EndpointProfile::HttpsWeb, _) => {
-            return Err(invalid("`endpoint_spiffe_id` is only valid with the HTTPS_SPIFFE profile"));
+            return Err(Refusal::invalid("`endpoint_spiffe_id` is only valid with the HTTPS_SPIFFE profile"));
         }
         (wire::EndpointProfile::HttpsSpiffe, id) => {
             let id = SpiffeId::parse(id).ok().filter(|id| !id.path().is_empty());
             EndpointProfile::Spiffe(id.ok_or_else(|| {
-                invalid("`endpoint_spiffe_id` must be the SPIFFE ID of the endpoint server, including a path")
+                Refusal::invalid("`endpoint_spiffe_id` must be the SPIFFE ID of the endpoint server, including a path")
             })?)
         }
     };

@@ -14,26 +14,25 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
 use state::{Command, Reply, RevocationAction, RevocationCommand};
-use types::{Reason, Refusal, ResourceKind};
+use types::{Refusal, ResourceKind};
 
 use crate::CaFeature;
 use crate::wire::identity as ca;
 
 /// Parses the SPIFFE ID or serial number that selects the SVIDs a request applies to.
 fn parse_subject(spiffe_id: &str, serial: &str) -> Result<RevocationTarget, Refusal> {
-    let invalid = |text: &str| Refusal::new(Reason::InvalidArgument, text);
     match (spiffe_id, serial) {
-        ("", "") => Err(invalid("either `spiffe_id` or `serial` is required")),
+        ("", "") => Err(Refusal::invalid("either `spiffe_id` or `serial` is required")),
         // OpenSSL prints serial numbers in uppercase, and with colons in `x509 -text`.
         ("", serial) => Serial::from_hex(&serial.replace(':', "").to_ascii_lowercase())
             .map(RevocationTarget::Serial)
-            .ok_or_else(|| invalid("`serial` must be a serial number of 40 hexadecimal digits")),
+            .ok_or_else(|| Refusal::invalid("`serial` must be a serial number of 40 hexadecimal digits")),
         (ids, "") => {
             // The scheme and the trust domain are case-insensitive; the path is not.
             let (prefix, path) = ids.split_at(ids.match_indices('/').nth(2).map_or(ids.len(), |(start, _)| start));
             RevocationTarget::parse(&(prefix.to_ascii_lowercase() + path))
         }
-        _ => Err(invalid("set only one of `spiffe_id` and `serial`")),
+        _ => Err(Refusal::invalid("set only one of `spiffe_id` and `serial`")),
     }
 }
 

@@ -23,7 +23,7 @@ use state::{CertificateCommand, Command, Page, Reply, SignedCertificate, State};
 use types::limits::CERTIFICATE_FILE_BYTES_MAX;
 use types::{NamespaceName, Reason, Refusal, ResourceKind, Time};
 
-use super::{invalid, prepare_command, prepared_command};
+use super::{prepare_command, prepared_command};
 use crate::CaFeature;
 use crate::wire::pki::certificate_summary;
 
@@ -104,7 +104,7 @@ impl Query<CaFeature> for wire::ListCertificatesRequest {
 fn revoke(state: &State, request: &wire::RevokeCertificateRequest) -> Result<Command, Refusal> {
     let namespace = resource_name::namespace(&request.parent)?;
     let reason = u8::try_from(request.reason).ok().and_then(RevocationReason::from_code);
-    let reason = reason.ok_or_else(|| invalid("`reason` is not a supported revocation reason"))?;
+    let reason = reason.ok_or_else(|| Refusal::invalid("`reason` is not a supported revocation reason"))?;
     let (serial, presented) = match (request.serial.is_empty(), request.certificate.is_empty()) {
         (false, true) => (resource_name::serial(&request.serial)?, None),
         (true, false) => {
@@ -120,7 +120,7 @@ fn revoke(state: &State, request: &wire::RevokeCertificateRequest) -> Result<Com
             }
             (presented.serial, Some(Box::new(presented)))
         }
-        _ => return Err(invalid("set either `serial` or `certificate`")),
+        _ => return Err(Refusal::invalid("set either `serial` or `certificate`")),
     };
     Ok(Command::Certificate(CertificateCommand::Revoke { namespace, serial, reason, presented }))
 }
@@ -129,7 +129,7 @@ fn revoke(state: &State, request: &wire::RevokeCertificateRequest) -> Result<Com
 fn verify_presented(state: &State, file: &[u8]) -> Result<SignedCertificate, Refusal> {
     check_size("certificate", file)?;
     let certificates = crypto::pki_file::certificates(file);
-    let certificates = certificates.map_err(|error| invalid(format!("cannot use `certificate`: {error}")))?;
+    let certificates = certificates.map_err(|error| Refusal::invalid(format!("cannot use `certificate`: {error}")))?;
     let der = certificates.into_iter().next().unwrap_or_default();
     let info = ca::pki::inspect(&der)?;
     let mut versions = state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values());
@@ -152,7 +152,7 @@ fn verify_presented(state: &State, file: &[u8]) -> Result<SignedCertificate, Ref
 
 pub(super) fn check_size(field: &str, file: &[u8]) -> Result<(), Refusal> {
     if file.len() > CERTIFICATE_FILE_BYTES_MAX {
-        return Err(invalid(format!("`{field}` must have at most {CERTIFICATE_FILE_BYTES_MAX} bytes")));
+        return Err(Refusal::invalid(format!("`{field}` must have at most {CERTIFICATE_FILE_BYTES_MAX} bytes")));
     }
     Ok(())
 }

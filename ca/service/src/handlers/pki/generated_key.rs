@@ -10,8 +10,6 @@ use kms::Algorithm;
 use proto::ca::v1 as wire;
 use types::{NamespaceName, Refusal};
 
-use super::invalid;
-
 /// The type of a key to generate.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GeneratedKeyType {
@@ -33,7 +31,7 @@ impl GeneratedKeyType {
 
         let key_type = match (Family::try_from(request.generated_key_type), request.generated_key_bits) {
             (Ok(Family::Unspecified), 0) => return Ok(None),
-            _ if !request.csr.is_empty() => return Err(invalid("set either `csr` or `generated_key_type`")),
+            _ if !request.csr.is_empty() => return Err(Refusal::invalid("set either `csr` or `generated_key_type`")),
             (Ok(Family::Rsa), 0 | 2_048) => Self::Rsa(Algorithm::RsaPkcs12048Sha256),
             (Ok(Family::Rsa), 3_072) => Self::Rsa(Algorithm::RsaPkcs13072Sha256),
             (Ok(Family::Rsa), 4_096) => Self::Rsa(Algorithm::RsaPkcs14096Sha256),
@@ -42,7 +40,7 @@ impl GeneratedKeyType {
             (Ok(Family::Ecdsa), 521) => Self::Curve(KeyType::P521),
             (Ok(Family::Ed25519), 0) => Self::Curve(KeyType::Ed25519),
             _ => {
-                return Err(invalid(
+                return Err(Refusal::invalid(
                     "cannot generate this key: use RSA with 2048, 3072 or 4096 bits, ECDSA with 256, 384 or 521 bits, \
                      or Ed25519, or else send a CSR",
                 ));

@@ -31,7 +31,6 @@ use types::{Action, CertificateProfileName, Millis, NamespaceName, Reason, Refus
 
 use super::certificates::{check_size, describe, replied_serial};
 use super::generated_key::{GeneratedKey, GeneratedKeyType};
-use super::invalid;
 use crate::CaFeature;
 use crate::handlers::identity::svid::recheck_before_signing;
 
@@ -299,11 +298,11 @@ fn cost(request: &wire::CreateCertificateRequest) -> Cost {
 /// Returns the names in the request itself, in order and without duplicates.
 fn requested_names(request: &wire::CreateCertificateRequest) -> Result<Vec<CertificateName>, Refusal> {
     if request.dns_names.len() + request.ip_addresses.len() > CERTIFICATE_NAMES_MAX {
-        return Err(invalid(format!("a certificate can have at most {CERTIFICATE_NAMES_MAX} names")));
+        return Err(Refusal::invalid(format!("a certificate can have at most {CERTIFICATE_NAMES_MAX} names")));
     }
     let parse_address = |text: &String| match text.parse::<IpAddr>() {
         Ok(address) => Ok(CertificateName::Ip(address.to_canonical())),
-        Err(_) => Err(invalid("`ip_addresses` must contain only IPv4 and IPv6 addresses")),
+        Err(_) => Err(Refusal::invalid("`ip_addresses` must contain only IPv4 and IPv6 addresses")),
     };
     let dns_names = request.dns_names.iter().map(|text| CertificateName::parse_dns(text));
     let mut names = Vec::new();
@@ -322,5 +321,5 @@ fn requested_ttl(request: &wire::CreateCertificateRequest) -> Result<Option<Mill
 
 fn decode_csr(file: &[u8]) -> Result<Vec<u8>, Refusal> {
     check_size("csr", file)?;
-    crypto::pki_file::certificate_request(file).map_err(|error| invalid(format!("cannot use `csr`: {error}")))
+    crypto::pki_file::certificate_request(file).map_err(|error| Refusal::invalid(format!("cannot use `csr`: {error}")))
 }

@@ -18,9 +18,9 @@ use state::{CertificateIssuerCommand, Command, State};
 use types::limits::CHAIN_CANDIDATES_MAX;
 use types::{Refusal, ResourceKind};
 
+use super::CommandBuilder;
 use super::issuer_versions::rsa_algorithm;
 use super::issuers::{parse_settings, required};
-use super::{CommandBuilder, invalid};
 use crate::wire::pki::parse_issuer_key_type;
 
 /// Returns the function that unwraps the key, verifies the chain and the CRL, and builds the command.
@@ -32,14 +32,16 @@ pub(super) async fn builder(
     let issuer = required(request.issuer.as_ref())?;
     let (name, settings) = (resource_name::certificate_issuer(&issuer.name)?, parse_settings(issuer)?);
     if request.self_signed || request.ttl.is_some() || !issuer.subject.is_empty() {
-        return Err(invalid("an imported CA already has a certificate: omit `subject`, `self_signed` and `ttl`"));
+        return Err(Refusal::invalid(
+            "an imported CA already has a certificate: omit `subject`, `self_signed` and `ttl`",
+        ));
     }
     let wire::ImportedCa { private_key, files, crl } = imported.clone();
     let (Some(wrapped), Some(key_type)) = (private_key, parse_issuer_key_type(issuer.key_type)?) else {
-        return Err(invalid("an imported CA needs `private_key`, and its type in `issuer.key_type`"));
+        return Err(Refusal::invalid("an imported CA needs `private_key`, and its type in `issuer.key_type`"));
     };
     if !(1..=CHAIN_CANDIDATES_MAX).contains(&files.len()) {
-        return Err(invalid(format!("`files` must have from 1 to {CHAIN_CANDIDATES_MAX} items")));
+        return Err(Refusal::invalid(format!("`files` must have from 1 to {CHAIN_CANDIDATES_MAX} items")));
     }
     // The wrapping key may just have been created through another node. Using it needs the lease.
     unsealed.fresh_state().await?;
@@ -47,7 +49,9 @@ pub(super) async fn builder(
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
         let (key, now) = (unwrap_key(keyring, state, &wrapped, key_type)?, clock::now());
         if !Chain::certifies(&files, key.spki_der())? {
-            return Err(invalid("none of the certificates is for the private key: pass the CA's own key and chain"));
+            return Err(Refusal::invalid(
+                "none of the certificates is for the private key: pass the CA's own key and chain",
+            ));
         }
         let chain = Chain::validate(&files, key.spki_der(), now)?;
         let entries = read_crl(&crl, &chain, now)?.into_iter();
@@ -78,7 +82,7 @@ fn unwrap_key(
     let format = match WireFormat::try_from(wrapped.format) {
         Ok(WireFormat::Unspecified | WireFormat::Pkcs8) => KeyFormat::Pkcs8,
         Ok(WireFormat::Jwk) => KeyFormat::Jwk,
-        _ => return Err(invalid("the format of `private_key` must be PKCS8 or JWK")),
+        _ => return Err(Refusal::invalid("the format of `private_key` must be PKCS8 or JWK")),
     };
     let curve =
         if key_type == IssuerKeyType::EcdsaP384 { Algorithm::EcdsaP384Sha384 } else { Algorithm::EcdsaP256Sha256 };

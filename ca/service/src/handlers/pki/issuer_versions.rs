@@ -27,7 +27,7 @@ use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATIO
 use types::{Millis, Reason, Refusal, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
-use super::{CommandBuilder, invalid, issuer_import, prepare_command, prepared_command};
+use super::{CommandBuilder, issuer_import, prepare_command, prepared_command};
 use crate::CaFeature;
 use crate::wire::pki::parse_issuer_key_type;
 
@@ -134,7 +134,9 @@ impl NewVersion {
         let root = match (self_signed, ttl.map(|ttl| parse_duration("ttl", ttl)).transpose()?) {
             (true, ttl) => Some((ttl.unwrap_or(ISSUER_ROOT_TTL_DEFAULT), unsealed.clock_monitor.signing_time()?)),
             (false, None) => None,
-            (false, Some(_)) => return Err(invalid("`ttl` requires `self_signed`: otherwise the upstream CA sets it")),
+            (false, Some(_)) => {
+                return Err(Refusal::invalid("`ttl` requires `self_signed`: otherwise the upstream CA sets it"));
+            }
         };
         // RSA keys share the bounded queue of the key service, which keeps the key of a call that timed out.
         let key = match rsa_algorithm(key_type) {
@@ -235,7 +237,7 @@ fn generation_cost(key_type: Option<IssuerKeyType>) -> Cost {
 /// Validates a chain for the newest version whose key it certifies, and checks that it suits the issuer's profiles.
 fn import(state: &State, name: &str, files: &[Vec<u8>], now: Time) -> Result<Command, Refusal> {
     if !(1..=CHAIN_CANDIDATES_MAX).contains(&files.len()) {
-        return Err(invalid(format!("`files` must have from 1 to {CHAIN_CANDIDATES_MAX} items")));
+        return Err(Refusal::invalid(format!("`files` must have from 1 to {CHAIN_CANDIDATES_MAX} items")));
     }
     let (name, row) = find(state, name)?;
     let mut certified: Option<(u32, &CertificateIssuerVersion)> = None;

@@ -17,7 +17,6 @@ use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
 use types::{CertificateIssuerName, Refusal, ResourceKind};
 
-use super::invalid;
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
 use crate::{CaFeature, crls};
 
@@ -42,7 +41,7 @@ impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
         let (name, row) = find(context.state, &issuer.name)?;
         let (requested, mut settings) = (parse_settings(issuer)?, row.settings.clone());
         let paths = self.update_mask.as_ref().map_or(&[][..], |mask| mask.paths.as_slice());
-        let invalid_mask = || invalid("`update_mask` must name `url`, `crl_lifetime` or both");
+        let invalid_mask = || Refusal::invalid("`update_mask` must name `url`, `crl_lifetime` or both");
         if !(1..=UPDATE_PATHS_MAX).contains(&paths.len()) {
             return Err(invalid_mask());
         }
@@ -128,7 +127,7 @@ pub(super) fn target(name: &str) -> Result<Target, Refusal> {
 }
 
 pub(super) fn required(issuer: Option<&wire::CertificateIssuer>) -> Result<&wire::CertificateIssuer, Refusal> {
-    issuer.ok_or_else(|| invalid("`issuer` is required"))
+    issuer.ok_or_else(|| Refusal::invalid("`issuer` is required"))
 }
 
 /// Looks up an issuer by its resource name.

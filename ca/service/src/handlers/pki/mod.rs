@@ -18,7 +18,7 @@ use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::mutation::{MutationContext, Prepared};
 use state::{Command, State};
-use types::{NamespaceName, Reason, Refusal};
+use types::{NamespaceName, Refusal};
 
 /// A function that builds a command, and may take milliseconds of CPU time.
 pub(super) type CommandBuilder = Box<dyn FnOnce(&Keyring, &State) -> Result<Command, Refusal> + Send>;
@@ -38,8 +38,4 @@ pub(super) async fn prepare_command(
 
 pub(super) fn prepared_command(context: &MutationContext<'_>) -> Result<Command, Refusal> {
     context.prepared.get::<Command>().cloned().ok_or_else(|| internal("the command was not prepared"))
-}
-
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message.into())
 }

@@ -16,7 +16,6 @@ use state::{CertificateProfileCommand, Command, Reply, State};
 use types::limits::PROFILE_RULES_MAX;
 use types::{CertificateProfileName, Refusal, ResourceKind};
 
-use super::invalid;
 use crate::CaFeature;
 use crate::wire::pki;
 
@@ -110,7 +109,7 @@ fn cluster_target(name: &str) -> Result<Target, Refusal> {
 }
 
 fn required(request: &wire::SetCertificateProfileRequest) -> Result<&wire::PkiProfile, Refusal> {
-    request.profile.as_ref().ok_or_else(|| invalid("`profile` is required"))
+    request.profile.as_ref().ok_or_else(|| Refusal::invalid("`profile` is required"))
 }
 
 fn describe(state: &State, name: &str) -> Result<wire::PkiProfile, Refusal> {

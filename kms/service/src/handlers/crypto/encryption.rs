@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ::kms::{Binding, Ciphertext, CiphertextKind, EncryptionContext, Key, KeyMaterial, UnaryCipher, vault};
+use ::kms::{
+    Binding, Ciphertext, CiphertextKind, EncryptionContext, Key, KeyMaterial, UnaryCipher, invalid_ciphertext, vault,
+};
 use audit::{BatchItem, Detail};
 use crypto::{SecretBytes, entropy};
 use kernel::common::resource_name;
@@ -19,7 +21,7 @@ use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal, limits};
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
 };
-use super::key_material::{MaterialCache, invalid_ciphertext, is_key_missing, may_be_lagging, require_version};
+use super::key_material::{MaterialCache, is_key_missing, may_be_lagging, require_version};
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use super::recipient::Recipient;
 use super::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
@@ -121,7 +123,7 @@ fn chosen_version(
     let row = find_key(&context.state, key.0, key.1)?;
     if !row.algorithm.is_vault() && version != row.primary {
         let text = format!("{} keys encrypt only with their primary version: omit the version", row.algorithm);
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     Ok(Some(version))
 }
@@ -229,10 +231,7 @@ async fn generate_data_keys(
 ) -> Result<BatchOutput<wire::GenerateDataKeyResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
     if without_plaintext && !recipient_public_key.is_empty() {
-        return Err(Refusal::new(
-            Reason::InvalidArgument,
-            "set only one of `without_plaintext` and `recipient_public_key`",
-        ));
+        return Err(Refusal::invalid("set only one of `without_plaintext` and `recipient_public_key`"));
     }
     let recipient = Recipient::parse(recipient_public_key)?;
     // Shorter keys are insecure, but AWS allows them.
@@ -244,7 +243,7 @@ async fn generate_data_keys(
             let max_bytes = limits::DATA_KEY_BYTES_MAX;
             let text =
                 format!("`length_bytes` must be between {min_bytes} and {max_bytes}, or 0 for the default of 32");
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
     };
     let mut next_data_key = entropy::secrets(items.len(), length);
@@ -389,7 +388,7 @@ async fn re_encrypt(
         if unchanged_version == Some(version) && !source_data.aad.is_empty() {
             let text =
                 "removing the associated data of a convergent ciphertext would reuse its nonce: rotate the key first";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let source_pseudonym = pseudonyms.pseudonym(source_data)?;
         Ok(PlaintextItem { plaintext, associated_data, source_version: Some(version), source_pseudonym })
@@ -441,7 +440,7 @@ fn parse_ciphertext(ciphertext: &[u8], kind: CiphertextKind) -> Result<Ciphertex
             "the ciphertext is an envelope file: use the CLI or an SDK, which sends only the data key to the server"
         }
     };
-    Err(Refusal::new(Reason::InvalidArgument, text))
+    Err(Refusal::invalid(text))
 }
 
 /// Returns the name of the key in namespace `ns` that a ciphertext refers to. A key in another namespace gets the same
@@ -477,7 +476,7 @@ fn decryption_target(state: &StateView, parent: &str, name: &str, ciphertext: &[
     }
     let target = Target::resolve_key(state, name)?;
     if *target.namespace()? != resource_name::namespace(parent)? {
-        return Err(Refusal::new(Reason::InvalidArgument, "the key is not in the namespace `parent`"));
+        return Err(Refusal::invalid("the key is not in the namespace `parent`"));
     }
     Ok(target)
 }

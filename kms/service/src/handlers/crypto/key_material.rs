@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use ::kms::wrapping::MaterialWrapContext;
-use ::kms::{Key, KeyMaterial, KeyVersion, VersionState};
+use ::kms::{Key, KeyMaterial, KeyVersion, VersionState, invalid_ciphertext};
 use kernel::keystore::keyring::namespace_kek;
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::query::QueryContext;
 use kernel::pipeline::target::Target;
 use state::State;
-use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
+use types::{KeyId, KeyName, NamespaceName, Refusal};
 
 use crate::handlers::keys::find_key;
 
@@ -93,7 +93,7 @@ pub(crate) fn material_in(
     key_name: &KeyName,
     number: u32,
 ) -> Result<Arc<KeyMaterial>, Refusal> {
-    let (key, row) = usable_version_in(state, ns, key_name, number)?;
+    let (key, row) = usable_version(state, ns, key_name, number)?;
     unwrap_material(unsealed, state, (ns, key), (number, row))
 }
 
@@ -139,25 +139,15 @@ pub(crate) fn require_version<'a>(
     key: &KeyName,
     number: u32,
 ) -> Result<(&'a Key, &'a KeyVersion), Refusal> {
-    usable_version(context, ns, key, number).inspect_err(|refusal| {
+    usable_version(&context.state, ns, key, number).inspect_err(|refusal| {
         if denied_version(context, (ns, key), number, refusal).is_some() {
             context.denied_versions.add(ns, key, number, 1);
         }
     })
 }
 
-/// Returns the key and version, if that version is currently usable.
+/// Returns the key and version, if that version is usable in `state`.
 pub(crate) fn usable_version<'a>(
-    context: &'a QueryContext<'_>,
-    ns: &NamespaceName,
-    key_name: &KeyName,
-    number: u32,
-) -> Result<(&'a Key, &'a KeyVersion), Refusal> {
-    usable_version_in(&context.state, ns, key_name, number)
-}
-
-/// Like [`usable_version`], for the given state.
-pub(crate) fn usable_version_in<'a>(
     state: &'a State,
     ns: &NamespaceName,
     key_name: &KeyName,
@@ -184,8 +174,4 @@ pub(crate) fn may_be_lagging(version: Option<&KeyVersion>) -> bool {
 pub(crate) fn is_key_missing(state: &StateView, full_name: &str) -> bool {
     Target::resolve_key(state, full_name)
         .is_ok_and(|target| target.key().map_or(true, |(ns, key)| state.key(&ns, &key).is_none()))
-}
-
-pub(crate) fn invalid_ciphertext() -> Refusal {
-    Refusal::new(Reason::InvalidCiphertext, "ciphertext or context does not verify")
 }

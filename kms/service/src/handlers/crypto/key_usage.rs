@@ -180,7 +180,7 @@ async fn try_consume(
     let KeyUse { action, key: (namespace, name), version, .. } = key_use;
     let key = find_key(&context.state, namespace, name).map_err(QuotaError::Refused)?;
     let number = version.unwrap_or(key.primary);
-    let (key, row) = usable_version(context, namespace, name, number).map_err(QuotaError::Refused)?;
+    let (key, row) = usable_version(&context.state, namespace, name, number).map_err(QuotaError::Refused)?;
     key.check_may_protect_with(number).map_err(QuotaError::Refused)?;
     // A use with the wrong purpose is not counted, because the operation itself rejects it.
     if !key.usage.is_counted() || !supports(key, action) {
@@ -206,7 +206,7 @@ fn recheck_after_wait<'a>(
     let current = QueryContext { state: context.unsealed.state(), ..*context };
     let KeyUse { target, key: (ns, key), .. } = key_use;
     reauthorize(&current, target, (ns, key))?;
-    usable_version(&current, ns, key, number)?;
+    usable_version(&current.state, ns, key, number)?;
     Ok((current, number))
 }
 

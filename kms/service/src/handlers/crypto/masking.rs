@@ -123,7 +123,7 @@ impl Query<KmsFeature> for wire::RemaskRequest {
         let destination = masker(context, settings, "version", self.version, &self.tweak)?;
         if self.version == self.source_version {
             let text = "`version` equals `source_version`: name the version to convert the values to";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let remask = |masked: Zeroizing<String>| {
             let clear = Zeroizing::new(source.unmask(&masked)?);
@@ -196,7 +196,7 @@ fn check_version_exists(context: &QueryContext<'_>, field: &str, version: u32) -
             "`{field}` is required, because each version masks a value differently and a rotation would break joins: \
              `chancery key versions` lists the versions"
         );
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     let key = target_key(context)?;
     if context.state.key_version(&key.id, version).is_some() {
@@ -227,7 +227,7 @@ fn masker(
 fn redact(context: &QueryContext<'_>, version: u32, values: usize) -> Result<(wire::UnmaskResponse, Detail), Refusal> {
     check_version_exists(context, "version", version)?;
     let (ns, key) = context.target.key()?;
-    usable_version(context, &ns, &key, version)?;
+    usable_version(&context.state, &ns, &key, version)?;
     let results = vec![wire::MaskingResult { value: PLACEHOLDER.to_owned(), error: None }; values];
     let detail = Detail::new().count("items", values as u64).text("view", "redacted");
     Ok((wire::UnmaskResponse { results, view: wire::UnmaskView::Redacted.into() }, detail))

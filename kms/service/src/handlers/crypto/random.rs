@@ -8,7 +8,7 @@ use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
 use transport::checksums::Checksummed;
-use types::{Reason, Refusal, ResourceKind, limits};
+use types::{Refusal, ResourceKind, limits};
 
 use crate::KmsFeature;
 
@@ -24,7 +24,7 @@ impl Query<KmsFeature> for wire::GenerateRandomRequest {
         let length = usize::try_from(self.length_bytes).unwrap_or(usize::MAX);
         if !(1..=limits::RANDOM_BYTES_MAX).contains(&length) {
             let text = format!("`length_bytes` must be between 1 and {}", limits::RANDOM_BYTES_MAX);
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let data = crypto::entropy::secret_bytes(length).dangerous_into_vec();
         let mut response = wire::GenerateRandomResponse { data, data_crc32c: None };

@@ -39,7 +39,7 @@ impl SignInput {
         match digest {
             None => Ok(Self::Message(SecretBytes::from_vec(message))),
             Some(digest) if message.is_empty() => Ok(Self::Digest(digest)),
-            Some(_) => Err(Refusal::new(Reason::InvalidArgument, "set only one of `message` and `digest`")),
+            Some(_) => Err(Refusal::invalid("set only one of `message` and `digest`")),
         }
     }
 
@@ -94,7 +94,7 @@ fn require_explicit_version(
     if version == 0 {
         let text =
             "`version` is missing: specify the key version that the signature, MAC or ciphertext was created with";
-        return Err(Refusal::new(Reason::InvalidArgument, text));
+        return Err(Refusal::invalid(text));
     }
     check_version_exists(context, key, version).map(|()| version)
 }
@@ -195,15 +195,13 @@ fn signature_format(number: i32) -> Result<SignatureFormat, Refusal> {
         Ok(wire::SignatureFormat::Unspecified) => Ok(SignatureFormat::Default),
         Ok(wire::SignatureFormat::Der) => Ok(SignatureFormat::Der),
         Ok(wire::SignatureFormat::Raw) => Ok(SignatureFormat::Raw),
-        Err(_) => {
-            Err(Refusal::new(Reason::InvalidArgument, format!("unknown `signature_format` {number}; use DER or RAW")))
-        }
+        Err(_) => Err(Refusal::invalid(format!("unknown `signature_format` {number}; use DER or RAW"))),
     }
 }
 
 fn hash_function(number: i32) -> Result<Option<AnyHash>, Refusal> {
     use wire::HashFunction as Wire;
-    let unknown = |_| Refusal::new(Reason::InvalidArgument, format!("unknown `hash_function` {number}"));
+    let unknown = |_| Refusal::invalid(format!("unknown `hash_function` {number}"));
     Ok(Some(match Wire::try_from(number).map_err(unknown)? {
         Wire::Unspecified => return Ok(None),
         Wire::Sha1 => AnyHash::Sha1,
@@ -223,14 +221,13 @@ fn signature_options(
     options: Option<wire::SignatureOptions>,
 ) -> Result<(SignatureOptions, Option<Vec<u8>>), Refusal> {
     key.algorithm.signature_scheme()?;
-    let invalid = |text: &str| Refusal::new(Reason::InvalidArgument, text);
     let wire::SignatureOptions { hash_function: hash, rsa_padding, pss_salt_length, derivation_context } =
         options.unwrap_or_default();
-    let padding = wire::RsaPadding::try_from(rsa_padding).map_err(|_| invalid("unknown `rsa_padding`"))?;
+    let padding = wire::RsaPadding::try_from(rsa_padding).map_err(|_| Refusal::invalid("unknown `rsa_padding`"))?;
     let salt = match (pss_salt_length, u16::try_from(pss_salt_length)) {
         (0, _) => None,
         (-1, _) => Some(PssSalt::Longest),
-        (_, bytes) => Some(PssSalt::Bytes(bytes.map_err(|_| invalid("`pss_salt_length` is out of range"))?)),
+        (_, bytes) => Some(PssSalt::Bytes(bytes.map_err(|_| Refusal::invalid("`pss_salt_length` is out of range"))?)),
     };
     let is_pss = (padding != wire::RsaPadding::Unspecified).then_some(padding == wire::RsaPadding::Pss);
     Ok((SignatureOptions { hash: hash_function(hash)?, is_pss, salt }, checked_context(key, derivation_context)?))
@@ -246,7 +243,7 @@ pub(crate) fn checked_context(key: &Key, context: Vec<u8>) -> Result<Option<Vec<
             format!("missing 'context' for key derivation: this key needs 1 to {CONTEXT_TEXT_BYTES_MAX} bytes")
         }
     };
-    Err(Refusal::new(Reason::InvalidArgument, text))
+    Err(Refusal::invalid(text))
 }
 
 /// Converts the wire value 0 to `None`, which selects the primary version.
@@ -332,7 +329,7 @@ async fn verify(
             let check = |material: &KeyMaterial| check(&derive_key_pair(material, &derivation)?.1);
             check(&*materials.get_for_input(version, |material| check(material).is_ok())?)?;
         } else {
-            let (_, version_row) = usable_version(context, &ns, &key, version).inspect_err(|refusal| {
+            let (_, version_row) = usable_version(&context.state, &ns, &key, version).inspect_err(|refusal| {
                 let denied = denied_version(context, (&ns, &key), version, refusal);
                 if denied.is_some_and(|(_, denied)| check(&denied.public).is_ok()) {
                     context.denied_versions.add(&ns, &key, version, 1);

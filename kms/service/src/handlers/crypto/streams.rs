@@ -282,16 +282,12 @@ async fn with_idle_timeout<T>(future: impl Future<Output = T>) -> Result<T, Refu
     })
 }
 
-fn invalid(text: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, text)
-}
-
 fn missing_start() -> Refusal {
-    invalid("`start` is missing from the first message")
+    Refusal::invalid("`start` is missing from the first message")
 }
 
 fn duplicate_start() -> Refusal {
-    invalid("`start` is only allowed in the first message: start a new stream")
+    Refusal::invalid("`start` is only allowed in the first message: start a new stream")
 }
 
 /// The receiving ends of the stream task's response channel and completion signal.
@@ -399,7 +395,7 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamReque
         if first.ciphertext.len() < HEADER_BYTES {
             let text =
                 format!("the first message must contain at least the first {HEADER_BYTES} bytes of the ciphertext");
-            return Err(invalid(&text));
+            return Err(Refusal::invalid(text));
         }
         let ns = resource_name::namespace(&start.parent)?;
         let key = ciphertext_key_name(&context.state, &ns, &first.ciphertext, CiphertextKind::Stream)?;

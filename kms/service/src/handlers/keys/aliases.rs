@@ -15,7 +15,7 @@ use kernel::wire::page;
 use proto::kms::v1 as wire;
 use state::rows::Alias;
 use state::{AliasCommand, Command, Reply, State};
-use types::{AliasName, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
+use types::{AliasName, KeyName, NamespaceName, Refusal, ResourceKind};
 
 use crate::{KmsFeature, wire as kms};
 
@@ -41,7 +41,7 @@ fn parse_key_in_namespace(ns: &NamespaceName, full_name: &str) -> Result<KeyName
     }
     let text =
         format!("`{full_name}` is in another namespace: an alias must point to a key under namespaces/{ns}/keys/");
-    Err(Refusal::new(Reason::InvalidArgument, text))
+    Err(Refusal::invalid(text))
 }
 
 impl Mutation<KmsFeature> for wire::CreateAliasRequest {

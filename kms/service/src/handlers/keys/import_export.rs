@@ -31,7 +31,7 @@ use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, R
 use super::{
     added_version_response, check_key_etag, find_key, into_pre_active, key_settings, prepared_material, target,
 };
-use crate::handlers::crypto::key_material::{material_in, require_version, usable_version_in};
+use crate::handlers::crypto::key_material::{material_in, require_version, usable_version};
 use crate::handlers::crypto::key_usage::reauthorize;
 use crate::handlers::crypto::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
 use crate::key_generation::next_version_command;
@@ -123,7 +123,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
         check_imported(context, &namespace, self.material.as_ref())?;
         if let Some(versions) = context.prepared.get::<Vec<CheckedVersion>>() {
             if self.pre_active {
-                return Err(invalid("numbered versions cannot be imported as pre-active"));
+                return Err(Refusal::invalid("numbered versions cannot be imported as pre-active"));
             }
             let key = find_key(context.state, &namespace, &name)?;
             let versions = wrap_versions(context, &namespace, key.id, key.algorithm, versions)?;
@@ -144,18 +144,14 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
 fn create_request(request: &wire::ImportKeyRequest) -> Result<&wire::CreateKeyRequest, Refusal> {
     match &request.key {
         Some(key) if key.request_id.is_empty() && !key.validate_only => Ok(key),
-        Some(_) => Err(invalid("set `request_id` and `validate_only` on the request, not on its `key`")),
-        None => Err(invalid("`key` is missing: specify the key to create")),
+        Some(_) => Err(Refusal::invalid("set `request_id` and `validate_only` on the request, not on its `key`")),
+        None => Err(Refusal::invalid("`key` is missing: specify the key to create")),
     }
 }
 
 /// Replaces a wrapped key with its SHA-256 digest, because the wrapped key itself could be replayed in another import.
 fn replace_with_digest(material: &mut wire::WrappedKey) {
     material.wrapped_key = crypto::hash::sha256(&material.wrapped_key).to_vec();
-}
-
-fn invalid(message: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message)
 }
 
 fn import_to_prepared(unsealed: &UnsealedNode, material: Result<Prepared, Refusal>) -> Result<Prepared, ProposalError> {
@@ -172,8 +168,8 @@ async fn unwrap_imported(
     imported: Option<&wire::WrappedKey>,
     algorithm: Algorithm,
 ) -> Result<Prepared, Refusal> {
-    let imported =
-        imported.ok_or_else(|| invalid("`material` is missing: wrap the key with the public key of a wrapping key"))?;
+    let imported = imported
+        .ok_or_else(|| Refusal::invalid("`material` is missing: wrap the key with the public key of a wrapping key"))?;
     let has_versions = imported.format() == wire::KeyFormat::VaultVersions;
     let format = (!has_versions).then(|| kms::parse_format(imported.format, algorithm)).transpose()?;
     // A newly elected leader may not have applied the wrapping key yet, so use a linearizable read before refusing.
@@ -244,20 +240,20 @@ fn check_imported(
 fn check_wrapping_key(state: &State, namespace: &NamespaceName, imported: &wire::WrappedKey) -> Result<(), Refusal> {
     let (ns, name) = resource_name::key(&imported.wrapping_key)?;
     if ns != *namespace {
-        return Err(invalid(
+        return Err(Refusal::invalid(
             "the wrapping key is in another namespace: use a wrapping key in the same namespace as the imported key",
         ));
     }
     let (key, number) = (find_key(state, &ns, &name)?, imported.wrapping_version);
     if number == 0 {
-        return Err(invalid(
+        return Err(Refusal::invalid(
             "`wrapping_version` is missing: specify the version whose public key wrapped the material",
         ));
     }
     if state.key_version(&key.id, number).is_none() {
         return Err(Refusal::not_found(ResourceKind::KeyVersion, &number));
     }
-    usable_version_in(state, &ns, &name, number).map(drop)
+    usable_version(state, &ns, &name, number).map(drop)
 }
 
 /// Runs as a query, and creates the approval if the export is refused for lack of one.
@@ -368,7 +364,9 @@ async fn consume_approval(
         return Ok(None);
     }
     if request.version == 0 {
-        return Err(invalid("`version` is missing: an export that requires approval must name a specific version"));
+        return Err(Refusal::invalid(
+            "`version` is missing: an export that requires approval must name a specific version",
+        ));
     }
     let principal = &context.caller.principal;
     let consumed = match find_consumed_approval(&context.state, principal, request) {

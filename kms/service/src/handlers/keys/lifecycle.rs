@@ -13,7 +13,7 @@ use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
-use types::{Action, Reason, Refusal};
+use types::{Action, Refusal};
 
 use super::{check_key_etag, key_response, key_response_with_receipts, target};
 use crate::KmsFeature;
@@ -43,7 +43,7 @@ impl Mutation<KmsFeature> for wire::DestroyKeyRequest {
         if self.disable {
             if !self.force || self.erase_now || version.is_some() {
                 let text = "`disable` needs `force`, and is not allowed with `version` or `erase_now`";
-                return Err(Refusal::new(Reason::InvalidArgument, text));
+                return Err(Refusal::invalid(text));
             }
             return Ok(Command::Key(KeyCommand::DisableAndDestroy { namespace, name }));
         }
@@ -83,7 +83,7 @@ impl Mutation<KmsFeature> for wire::ActivateKeyVersionRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
         if self.version == 0 {
-            return Err(Refusal::new(Reason::InvalidArgument, "`version` is missing: specify the version to activate"));
+            return Err(Refusal::invalid("`version` is missing: specify the version to activate"));
         }
         Ok(Command::Key(KeyCommand::ActivateVersion { namespace, name, version: self.version }))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ::audit::{BatchItem, BatchSummary, Detail, add_subjects};
 use ::kms::subject::SUBJECT_KEY_VERSION;
-use ::kms::{Ciphertext, UnaryCipher};
+use ::kms::{Ciphertext, UnaryCipher, invalid_ciphertext};
 use crypto::SecretBytes;
 use kernel::common::resource_name;
 use kernel::node::rate_limits::Cost;
@@ -26,7 +26,6 @@ use super::namespace_target;
 use crate::KmsFeature;
 use crate::handlers::crypto::batch_items::{ItemResults, check_batch_size, item_error, map_items};
 use crate::handlers::crypto::encryption::{AssociatedData, ContextPseudonyms};
-use crate::handlers::crypto::key_material::invalid_ciphertext;
 use crate::handlers::crypto::recipient::Recipient;
 
 /// A valid input item.

@@ -78,7 +78,7 @@ fn namespace_target(parent: &str) -> Result<Target, Refusal> {
 fn parse_subject_in(namespace: &NamespaceName, name: &str) -> Result<SubjectHash, Refusal> {
     match resource_name::subject(name)? {
         (actual, subject) if actual == *namespace => Ok(subject),
-        _ => Err(Refusal::new(Reason::InvalidArgument, format!("`{name}` is not in namespace `{namespace}`"))),
+        _ => Err(Refusal::invalid(format!("`{name}` is not in namespace `{namespace}`"))),
     }
 }
 

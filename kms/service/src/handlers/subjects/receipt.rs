@@ -47,7 +47,7 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
             && SubjectKeys::open(&unsealed.keyring, state, &namespace)?.hash(id)? != subject
         {
             let text = "`subject_id` is not the ID of this subject: get its name from LookupSubjects";
-            return Err(Refusal::new(Reason::InvalidArgument, text));
+            return Err(Refusal::invalid(text));
         }
         let row =
             state.subject(&namespace, subject).ok_or_else(|| Refusal::not_found(ResourceKind::Subject, &subject))?;

@@ -42,10 +42,9 @@ impl CacheLimits {
     pub(super) fn validate(&self) -> Result<(), Refusal> {
         let Self { capacity, max_age, max_messages, max_bytes } = *self;
         let check_range = |field: &str, value: u64, max: u64| match value {
-            0 => Err(Refusal::new(
-                Reason::InvalidArgument,
-                format!("cache limit `{field}` must not be 0: to disable caching, do not use a cache"),
-            )),
+            0 => Err(Refusal::invalid(format!(
+                "cache limit `{field}` must not be 0: to disable caching, do not use a cache"
+            ))),
             _ if value > max => Err(Refusal::new(
                 Reason::LimitExceeded,
                 format!("cache limit `{field}` is {value}, but the maximum is {max}"),

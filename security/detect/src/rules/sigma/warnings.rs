@@ -40,7 +40,7 @@ static SAMPLES: LazyLock<[Samples; 2]> = LazyLock::new(|| {
     let mut results = vec![sample(Action::TcpConnect, Outcome::Allow, "", &["would_deny"])];
     for action in [Action::Decrypt, Action::TcpConnect] {
         results.push(sample(action, Outcome::Allow, "", &[]));
-        for reason in Reason::ALL {
+        for reason in &Reason::ALL {
             results.extend([Outcome::Deny, Outcome::Fail].map(|outcome| sample(action, outcome, reason.as_str(), &[])));
         }
     }

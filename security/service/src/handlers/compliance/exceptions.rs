@@ -17,7 +17,7 @@ use types::{CheckName, ExceptionName, Millis, Refusal, ResourceKind};
 
 use super::status::find_check;
 use crate::SecurityFeature;
-use crate::handlers::security::detection::{invalid, page_by_name};
+use crate::handlers::security::detection::page_by_name;
 
 impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
     request_fields!(dry);
@@ -27,14 +27,15 @@ impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let check = CheckName::parse(find_check(&self.check)?.id).map_err(|error| invalid(error.to_string()))?;
-        let duration = self.duration.as_ref().ok_or_else(|| invalid("`duration` is required"))?;
+        let check =
+            CheckName::parse(find_check(&self.check)?.id).map_err(|error| Refusal::invalid(error.to_string()))?;
+        let duration = self.duration.as_ref().ok_or_else(|| Refusal::invalid("`duration` is required"))?;
         let duration = parse_duration("duration", duration)?;
         if duration == Millis::ZERO || duration > EXCEPTION_DURATION_MAX {
-            return Err(invalid(format!("`duration` must be positive and at most {EXCEPTION_DURATION_MAX}")));
+            return Err(Refusal::invalid(format!("`duration` must be positive and at most {EXCEPTION_DURATION_MAX}")));
         }
         if !matches!(self.resource.as_str(), "" | "cluster") && !self.resource.contains('/') {
-            return Err(invalid(
+            return Err(Refusal::invalid(
                 "`resource` must be a full name as `chancery security compliance check` prints it, such as \
                  `namespaces/default/keys/orders`",
             ));

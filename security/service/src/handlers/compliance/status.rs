@@ -16,7 +16,6 @@ use types::{NodeId, Refusal};
 
 use crate::SecurityFeature;
 use crate::assessment::assess;
-use crate::handlers::security::detection::invalid;
 
 const DISCLAIMER: &str = "These results cover only Chancery's technical controls. They are not a certification, and do \
                           not show that an organization complies with a framework.";
@@ -65,7 +64,7 @@ impl Query<SecurityFeature> for wire::GetComplianceStatusRequest {
 pub(super) fn find_check(id: &str) -> Result<&'static Check, Refusal> {
     Check::find(id).ok_or_else(|| {
         let id: String = id.chars().take(64).collect();
-        invalid(format!("unknown check `{id}`: `chancery security compliance check` lists the checks"))
+        Refusal::invalid(format!("unknown check `{id}`: `chancery security compliance check` lists the checks"))
     })
 }
 
@@ -74,7 +73,7 @@ pub(super) fn find_framework(id: &str) -> Result<Option<&'static Framework>, Ref
     let framework = Framework::find(id);
     if framework.is_none() && !id.is_empty() {
         let known: Vec<&str> = Framework::all().iter().map(|known| known.id.as_str()).collect();
-        return Err(invalid(format!("unknown framework: choose one of {}", known.join(", "))));
+        return Err(Refusal::invalid(format!("unknown framework: choose one of {}", known.join(", "))));
     }
     Ok(framework)
 }
@@ -83,12 +82,15 @@ pub(super) fn find_framework(id: &str) -> Result<Option<&'static Framework>, Ref
 fn selected_framework(request: &wire::GetComplianceStatusRequest) -> Result<Option<&'static Framework>, Refusal> {
     let framework = find_framework(&request.framework)?;
     if request.checks.len() > Check::all().count() {
-        return Err(invalid("`checks` has more items than there are checks: remove the duplicates"));
+        return Err(Refusal::invalid("`checks` has more items than there are checks: remove the duplicates"));
     }
     for id in &request.checks {
         find_check(id)?;
         if let Some(framework) = framework.filter(|framework| !framework.covers(id)) {
-            return Err(invalid(format!("framework `{}` does not cite check `{id}`: omit one of them", framework.id)));
+            return Err(Refusal::invalid(format!(
+                "framework `{}` does not cite check `{id}`: omit one of them",
+                framework.id
+            )));
         }
     }
     Ok(framework)

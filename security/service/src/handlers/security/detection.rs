@@ -20,7 +20,7 @@ use proto::security::v1 as wire;
 use state::rows::Authored;
 use state::{Command, DetectionCommand, Page, Reply, State};
 use types::detection::{Window, WindowKind};
-use types::{IndicatorListName, KeyName, NamespaceName, Principal, Reason, Refusal, ResourceKind, WindowName};
+use types::{IndicatorListName, KeyName, NamespaceName, Principal, Refusal, ResourceKind, WindowName};
 
 use super::rules::existing_rule;
 use crate::SecurityFeature;
@@ -35,7 +35,7 @@ impl Mutation<SecurityFeature> for wire::SetIndicatorListRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = list_name(&self.name)?;
         let indicators = detect::rules::parse_indicators(&self.text)
-            .map_err(|error| invalid(format!("indicator list `{name}` is invalid: {error}")))?;
+            .map_err(|error| Refusal::invalid(format!("indicator list `{name}` is invalid: {error}")))?;
         context.require_etag(&self.etag, DetectionCommand::SetIndicatorList { name, indicators }.into())
     }
 
@@ -204,10 +204,6 @@ pub(crate) fn page_by_name<M: prost::Message + Clone>(
     Ok((result.items, page::token(result.next), detail))
 }
 
-pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message)
-}
-
 /// Returns the target of every call about canaries. Naming the key would show the audit record to the readers of its
 /// namespace, and let that namespace's policies decide the call.
 fn canaries_target() -> Target {
@@ -225,12 +221,12 @@ fn window_name(name: &str) -> Result<WindowName, Refusal> {
 fn parse_window(request: &wire::CreateWindowRequest, state: &State) -> Result<Window, Refusal> {
     let kind = match request.kind.as_str() {
         "" => WindowKind::Maintenance,
-        text => WindowKind::parse(text).ok_or_else(|| invalid("`kind` must be `maintenance` or `drill`"))?,
+        text => WindowKind::parse(text).ok_or_else(|| Refusal::invalid("`kind` must be `maintenance` or `drill`"))?,
     };
     let subject = request.subject.clone();
     // A misspelled subject would silently match nothing.
     if !subject.ends_with('*') && Principal::parse(&subject).is_none() && subject.parse::<IpAddr>().is_err() {
-        return Err(invalid(
+        return Err(Refusal::invalid(
             "`subject` must be a principal, such as `operators/alice` or a SPIFFE ID, or a prefix followed by `*`",
         ));
     }
@@ -238,11 +234,11 @@ fn parse_window(request: &wire::CreateWindowRequest, state: &State) -> Result<Wi
     if kind == WindowKind::Maintenance
         && let Some(rule) = rules.iter().find(|rule| detect::rules::is_mandatory(rule))
     {
-        return Err(invalid(format!("rule `{rule}` always runs: remove it from the maintenance window")));
+        return Err(Refusal::invalid(format!("rule `{rule}` always runs: remove it from the maintenance window")));
     }
     // Records of changes carry cluster time, which is a little behind this node's clock.
     let start = request.start_time.as_ref().map_or(Ok(state.time()), |start| time("start_time", start))?;
-    let duration = request.duration.as_ref().ok_or_else(|| invalid("`duration` is required"))?;
+    let duration = request.duration.as_ref().ok_or_else(|| Refusal::invalid("`duration` is required"))?;
     let end = start.after(parse_duration("duration", duration)?);
     Ok(Window { kind, subject, rules, start, end, reason: request.reason.clone() })
 }

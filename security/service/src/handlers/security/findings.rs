@@ -17,7 +17,6 @@ use state::{Command, FindingCommand, FindingId, Page, Reply, State};
 use types::detection::{Evidence, EvidenceSource, Verdict};
 use types::{NamespaceName, Refusal, ResourceKind, Scope};
 
-use super::detection::invalid;
 use super::responses;
 use crate::SecurityFeature;
 
@@ -81,7 +80,7 @@ impl Mutation<SecurityFeature> for wire::ResolveFindingRequest {
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let verdict = Verdict::parse(&self.verdict)
-            .ok_or_else(|| invalid("`verdict` must be `malicious`, `benign` or `drill`"))?;
+            .ok_or_else(|| Refusal::invalid("`verdict` must be `malicious`, `benign` or `drill`"))?;
         Ok(FindingCommand::Resolve { id: finding_id(&self.name)?, verdict, comment: self.comment.clone() }.into())
     }
 
@@ -92,7 +91,7 @@ impl Mutation<SecurityFeature> for wire::ResolveFindingRequest {
 
 fn finding_id(name: &str) -> Result<FindingId, Refusal> {
     let id = name.strip_prefix("findings/").and_then(|id| id.parse().ok());
-    id.ok_or_else(|| invalid("`name` must have the form findings/{id}, such as `findings/42`"))
+    id.ok_or_else(|| Refusal::invalid("`name` must have the form findings/{id}, such as `findings/42`"))
 }
 
 /// Returns a finding with its evidence and chart. `reader` is the namespace that the call is limited to.

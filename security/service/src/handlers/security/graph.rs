@@ -46,7 +46,7 @@ impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
         let max_edges = match usize::try_from(self.max_edges) {
             Ok(0) => EDGES_DEFAULT,
             Ok(requested) => requested.min(EDGES_MAX),
-            Err(_) => return Err(Refusal::new(Reason::InvalidArgument, "`max_edges` must not be negative")),
+            Err(_) => return Err(Refusal::invalid("`max_edges` must not be negative")),
         };
         let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {

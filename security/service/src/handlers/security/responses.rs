@@ -14,7 +14,7 @@ use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::rows::{Finding, Response, ResponseState};
 use state::{Command, FindingId, Page, Reply, ResponseCommand, State};
-use types::{NamespaceName, Reason, Refusal, ResourceKind};
+use types::{NamespaceName, Refusal, ResourceKind};
 
 use super::findings::source_name;
 use crate::SecurityFeature;
@@ -110,5 +110,5 @@ fn newest_first(
 
 fn parse_name(name: &str) -> Result<FindingId, Refusal> {
     let id = name.strip_prefix("responses/").and_then(|id| id.parse().ok());
-    id.ok_or_else(|| Refusal::new(Reason::InvalidArgument, "`name` must be `responses/ID`, such as `responses/412`"))
+    id.ok_or_else(|| Refusal::invalid("`name` must be `responses/ID`, such as `responses/412`"))
 }

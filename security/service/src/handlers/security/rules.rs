@@ -22,7 +22,7 @@ use state::{Command, DetectionCommand, Reply, State};
 use types::limits::{RULE_BYTES_MAX, RULES_MAX};
 use types::{Reason, Refusal, ResourceKind, RuleName};
 
-use super::detection::{invalid, page_by_name};
+use super::detection::page_by_name;
 use crate::SecurityFeature;
 
 /// Validation results by rule name and the hash of the text.
@@ -67,7 +67,9 @@ impl Mutation<SecurityFeature> for wire::DeleteRuleRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = rule_name(&self.name)?;
         if context.state.rule(&name).is_none() && is_shipped(&name) {
-            return Err(invalid(format!("rule `{name}` is shipped with Chancery and cannot be deleted: disable it")));
+            return Err(Refusal::invalid(format!(
+                "rule `{name}` is shipped with Chancery and cannot be deleted: disable it"
+            )));
         }
         context.require_etag(&self.etag, DetectionCommand::DeleteRule(name).into())
     }
@@ -118,13 +120,13 @@ fn is_shipped(name: &RuleName) -> bool {
 
 fn check_rule(name: &RuleName, text: &str) -> Result<(), Refusal> {
     if is_shipped(name) {
-        return Err(invalid(format!("`{name}` is the name of a shipped rule: choose another name")));
+        return Err(Refusal::invalid(format!("`{name}` is the name of a shipped rule: choose another name")));
     }
     if text.len() > RULE_BYTES_MAX {
         let message = format!("rule `{name}` is larger than {RULE_BYTES_MAX} bytes: split it into several");
         return Err(Refusal::new(Reason::LimitExceeded, message));
     }
-    validate(name, text).map(drop).map_err(|error| invalid(format!("rule `{name}` is invalid: {error}")))
+    validate(name, text).map(drop).map_err(|error| Refusal::invalid(format!("rule `{name}` is invalid: {error}")))
 }
 
 fn validate(name: &RuleName, text: &str) -> Result<CheckedRule, RuleError> {

@@ -16,7 +16,6 @@ use state::{Command, DetectionCommand, Reply, State};
 use types::Refusal;
 use types::detection::ResponseMode;
 
-use super::detection::invalid;
 use super::rules::{existing_rule, rule_name};
 use crate::SecurityFeature;
 
@@ -40,8 +39,8 @@ impl Mutation<SecurityFeature> for wire::UpdateSecuritySettingsRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let mut settings = context.state.security_settings();
         if let Some(mode) = &self.mode {
-            settings.mode =
-                ResponseMode::parse(mode).ok_or_else(|| invalid("`mode` must be `off`, `monitor` or `enforce`"))?;
+            settings.mode = ResponseMode::parse(mode)
+                .ok_or_else(|| Refusal::invalid("`mode` must be `off`, `monitor` or `enforce`"))?;
         }
         settings.contained_max = self.max_contained.unwrap_or(settings.contained_max);
         if let Some(length) = &self.response_duration {
@@ -61,10 +60,10 @@ impl Mutation<SecurityFeature> for wire::UpdateSecuritySettingsRequest {
         for name in &self.disable_rules {
             let rule = existing_rule(context.state, name)?;
             if detect::rules::is_mandatory(&rule) {
-                return Err(invalid(format!("rule `{rule}` always runs and cannot be disabled")));
+                return Err(Refusal::invalid(format!("rule `{rule}` always runs and cannot be disabled")));
             }
             if enabled.contains(name) {
-                return Err(invalid(format!("rule `{rule}` is both enabled and disabled: choose one")));
+                return Err(Refusal::invalid(format!("rule `{rule}` is both enabled and disabled: choose one")));
             }
             settings.disabled_rules.insert(rule);
         }

@@ -53,7 +53,7 @@ impl HashCache {
     /// # Errors
     /// Fails if the file's metadata cannot be read.
     pub(crate) fn cached(&self, file: &File) -> io::Result<Option<[u8; 32]>> {
-        Ok(self.lock().get(FileVersion::from_metadata(&file.metadata()?)))
+        Ok(self.cached.lock().get(FileVersion::from_metadata(&file.metadata()?)))
     }
 
     /// Returns the SHA-256 of `file`, or `None` if it exceeds the size limit. Blocks while reading.
@@ -66,19 +66,15 @@ impl HashCache {
             tracing::warn!(bytes = version.size, "an executable is too large to hash");
             return Ok(None);
         }
-        if let Some(hash) = self.lock().get(version) {
+        if let Some(hash) = self.cached.lock().get(version) {
             return Ok(Some(hash));
         }
         let hash = hash_file(&mut file)?;
         if FileVersion::from_metadata(&file.metadata()?) != version {
             return Err(io::Error::other("the executable changed while it was hashed"));
         }
-        self.lock().insert(version, hash);
+        self.cached.lock().insert(version, hash);
         Ok(Some(hash))
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Lru> {
-        self.cached.lock()
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ca::Selector;
-use parking_lot::MutexGuard;
 use serde::Deserialize;
 use tokio::sync::{Mutex, watch};
 use transport::https;
@@ -66,19 +65,19 @@ impl PodCache {
         if self.needs_refresh(id) {
             // If the container is in the cached pod list, use its cached selectors instead of waiting for a request in
             // progress.
-            let is_listed = self.cached().selectors.containers_by_id.contains_key(id);
+            let is_listed = self.cached.lock().selectors.containers_by_id.contains_key(id);
             let guard = if is_listed { self.fetch_lock.try_lock().ok() } else { Some(self.fetch_lock.lock().await) };
             if guard.is_some() && self.needs_refresh(id) {
                 self.refresh().await;
             }
         }
-        self.cached().selectors.of_container(id)
+        self.cached.lock().selectors.of_container(id)
     }
 
     /// Returns the selectors of a pod in the cached list. The kubelet lists a pod before it starts, but a container
     /// only once its `postStart` hook has finished and its siblings have started.
     pub(crate) fn pod_selectors(&self, uid: &str) -> Option<BTreeSet<Selector>> {
-        self.cached().selectors.pods_by_uid.get(uid).map(|selectors| BTreeSet::clone(selectors))
+        self.cached.lock().selectors.pods_by_uid.get(uid).map(|selectors| BTreeSet::clone(selectors))
     }
 
     /// Fetches the pod list periodically, and reports whether the last of these requests succeeded.
@@ -95,7 +94,7 @@ impl PodCache {
     /// Replaces the cached list, and returns whether that succeeded. The caller must hold `fetch_lock`.
     async fn refresh(&self) -> bool {
         let result = self.fetch().await;
-        let mut cached = self.cached();
+        let mut cached = self.cached.lock();
         // Set `fetched_at` after the request ends, so that waiting callers do not each retry an unresponsive kubelet.
         cached.fetched_at = Some(Instant::now());
         match result {
@@ -112,14 +111,10 @@ impl PodCache {
     }
 
     fn needs_refresh(&self, id: &str) -> bool {
-        let cached = self.cached();
+        let cached = self.cached.lock();
         let max_age =
             if cached.selectors.containers_by_id.contains_key(id) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         cached.fetched_at.is_none_or(|fetched_at| fetched_at.elapsed() >= max_age)
-    }
-
-    fn cached(&self) -> MutexGuard<'_, CachedPods> {
-        self.cached.lock()
     }
 
     async fn fetch(&self) -> Result<PodSelectors, String> {
@@ -336,7 +331,7 @@ mod tests {
     async fn retries_until_kubelet_lists_container() {
         let server = FakeKubelet::start().await;
         let pods = PodCache::new(server.settings.clone());
-        let set_cache_age = |ago: Duration| pods.cached().fetched_at = Instant::now().checked_sub(ago);
+        let set_cache_age = |ago: Duration| pods.cached.lock().fetched_at = Instant::now().checked_sub(ago);
         let both = tokio::join!(pods.container_selectors(CONTAINER), pods.container_selectors(CONTAINER));
         assert_eq!(
             (both, server.auth_headers().len()),

@@ -15,15 +15,11 @@ pub struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self::new()
+        Self { delay: BACKOFF_INITIAL }
     }
 }
 
 impl Backoff {
-    pub(crate) fn new() -> Self {
-        Self { delay: BACKOFF_INITIAL }
-    }
-
     /// Returns to the initial delay, after a success.
     pub fn reset(&mut self) {
         self.delay = BACKOFF_INITIAL;

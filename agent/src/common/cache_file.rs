@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes, kdf, wrap};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use transport::private_file;
 use types::limits::AGENT_CACHE_BYTES_MAX;
 
@@ -45,7 +45,7 @@ impl Cache {
 
     /// Switches later writes to an encryption key derived from the agent's new private key.
     pub(crate) fn set_agent_key(&self, agent_key: &SecretBytes) {
-        *self.key() = Self::derive_key(agent_key);
+        *self.key.lock() = Self::derive_key(agent_key);
     }
 
     fn derive_key(agent_key: &SecretBytes) -> Secret<32> {
@@ -64,14 +64,6 @@ impl Cache {
         (self.path.with_extension(name), [PURPOSE, name.as_bytes()].concat())
     }
 
-    fn key(&self) -> MutexGuard<'_, Secret<32>> {
-        self.key.lock()
-    }
-
-    fn disabled(&self) -> MutexGuard<'_, bool> {
-        self.disabled.lock()
-    }
-
     /// Decrypts the file and parses it with `decode`. Returns `None` if the file is missing, unreadable or was written
     /// with another key.
     pub(crate) fn load<T>(&self, file: CacheFile, decode: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
@@ -84,7 +76,7 @@ impl Cache {
                 return None;
             }
         };
-        let decrypted = wrap::unwrap(self.key().expose(), &purpose, &ciphertext).ok();
+        let decrypted = wrap::unwrap(self.key.lock().expose(), &purpose, &ciphertext).ok();
         let cached = decrypted.and_then(|plaintext| decode(plaintext.expose()));
         if cached.is_none() {
             tracing::warn!(path = %path.display(), "cannot decode the cache file, which another agent or version wrote; starting without cached state");
@@ -95,7 +87,7 @@ impl Cache {
     /// Deletes the files and disables writes until `enable` is called. Used when the cluster rejects this agent. SVIDs
     /// in memory are not affected here; they last at most until they expire or the agent stops.
     pub(crate) fn invalidate(&self) {
-        let mut disabled = self.disabled();
+        let mut disabled = self.disabled.lock();
         *disabled = true;
         for file in [CacheFile::State, CacheFile::Tokens, CacheFile::Mesh, CacheFile::Traffic] {
             if let Err(error) = private_file::remove(&self.locate(file).0) {
@@ -126,17 +118,17 @@ impl Cache {
 
     /// Enables writes again, because the cluster has accepted this agent.
     pub(crate) fn enable(&self) {
-        *self.disabled() = false;
+        *self.disabled.lock() = false;
     }
 
     /// Encrypts `plaintext` and replaces the file. Does nothing if writes are disabled.
     pub(crate) fn save(&self, file: CacheFile, plaintext: &SecretBytes) -> Result<(), String> {
         let (path, purpose) = self.locate(file);
-        let disabled = self.disabled();
+        let disabled = self.disabled.lock();
         if *disabled {
             return Ok(());
         }
-        let ciphertext = wrap::wrap(self.key().expose(), crypto::entropy::array(), &purpose, plaintext.expose());
+        let ciphertext = wrap::wrap(self.key.lock().expose(), crypto::entropy::array(), &purpose, plaintext.expose());
         let ciphertext = ciphertext.map_err(|error| error.to_string())?;
         if ciphertext.len() as u64 > AGENT_CACHE_BYTES_MAX {
             return Err(format!(

@@ -22,7 +22,7 @@ pub(crate) async fn watch_cluster<U: Upstream>(
     cache: Option<Arc<Cache>>,
     is_connected: Arc<AtomicBool>,
 ) {
-    let mut backoff = Backoff::new();
+    let mut backoff = Backoff::default();
     loop {
         let result = watch_once(&*upstream, &events, &mut backoff, cache.as_deref(), &is_connected).await;
         is_connected.store(false, Ordering::Relaxed);
@@ -71,7 +71,7 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
     subscribers: Arc<Subscribers>,
 ) {
     let mut acknowledged = None;
-    let mut backoff = Backoff::new();
+    let mut backoff = Backoff::default();
     loop {
         let latest = {
             let view = view.borrow_and_update();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use types::limits::PUSH_TIMEOUT;
@@ -44,7 +44,7 @@ impl Subscribers {
     /// Registers a new stream.
     pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
         let evicted = CancellationToken::new();
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         let id = streams.next_id;
         streams.next_id += 1;
         streams.by_id.insert(id, Subscriber { progress: BundleProgress::default(), evicted: evicted.clone() });
@@ -55,11 +55,11 @@ impl Subscribers {
     /// [`PUSH_TIMEOUT`] are evicted, so a stuck process can delay the agent's acknowledgment of a bundle but not block
     /// it.
     pub(crate) async fn wait_for_delivery(&self, progress: BundleProgress) {
-        let first_new_id = self.lock().next_id; // later subscribers get the new bundle in their first message
+        let first_new_id = self.streams.lock().next_id; // later subscribers get the new bundle in their first message
         let all_delivered = async {
             loop {
                 let changed = self.changed.notified();
-                if !self.lock().by_id.range(..first_new_id).any(|(_, stream)| stream.progress < progress) {
+                if !self.streams.lock().by_id.range(..first_new_id).any(|(_, stream)| stream.progress < progress) {
                     return;
                 }
                 changed.await;
@@ -71,7 +71,7 @@ impl Subscribers {
     }
 
     fn evict(&self, first_new_id: u64, progress: BundleProgress) {
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         let stuck: Vec<u64> = streams
             .by_id
             .range(..first_new_id)
@@ -83,16 +83,12 @@ impl Subscribers {
             stream.evicted.cancel();
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.streams.lock()
-    }
 }
 
 impl Subscription {
     /// Records that the workload has reached `progress`.
     pub(crate) fn mark_delivered(&self, progress: BundleProgress) {
-        if let Some(stream) = self.subscribers.lock().by_id.get_mut(&self.id) {
+        if let Some(stream) = self.subscribers.streams.lock().by_id.get_mut(&self.id) {
             stream.progress = stream.progress.max(progress);
         }
         self.subscribers.changed.notify_waiters();
@@ -106,7 +102,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.subscribers.lock().by_id.remove(&self.id);
+        self.subscribers.streams.lock().by_id.remove(&self.id);
         self.subscribers.changed.notify_waiters();
     }
 }

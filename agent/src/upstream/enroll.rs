@@ -131,7 +131,7 @@ impl Enrollment {
 /// # Errors
 /// Fails if the directory is unusable, if there is no join token or evidence, or if the cluster rejects it.
 pub(crate) async fn enroll(config: &Config, mut join_token: Option<JoinToken>) -> Result<Enrollment, AgentError> {
-    let mut backoff = Backoff::new();
+    let mut backoff = Backoff::default();
     loop {
         match try_enroll(config, &mut join_token).await {
             Err(AgentError::Cluster(error)) if error.is_outage() => {

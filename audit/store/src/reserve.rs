@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
 /// Minimum amount released at a time, because file systems free whole blocks.
@@ -49,7 +49,7 @@ impl Reserve {
 
     /// Returns the remaining size of the reserve in bytes.
     pub(super) fn remaining_bytes(&self) -> u64 {
-        self.lock().remaining_bytes
+        self.state.lock().remaining_bytes
     }
 
     /// Returns the size of the full reserve in bytes.
@@ -59,7 +59,7 @@ impl Reserve {
 
     /// Releases space for `bytes` bytes to the file system. Returns false if nothing could be released.
     pub(super) fn release(&self, bytes: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let remaining = state.remaining_bytes.saturating_sub(bytes.max(CHUNK_BYTES));
         if state.remaining_bytes == 0 || state.file.set_len(remaining).is_err() {
             self.exhausted.store(true, Ordering::Relaxed);
@@ -75,14 +75,14 @@ impl Reserve {
         if !self.exhausted.load(Ordering::Relaxed) {
             return false;
         }
-        let is_full = free_bytes(&self.lock().file) < RESUME_FREE_BYTES;
+        let is_full = free_bytes(&self.state.lock().file) < RESUME_FREE_BYTES;
         self.exhausted.store(is_full, Ordering::Relaxed);
         is_full
     }
 
     /// Refills a depleted reserve if the disk has twice its size free. Cheap to call often.
     pub(super) fn refill(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.remaining_bytes < self.target_bytes && state.last_refill_attempt.elapsed() >= REFILL_INTERVAL {
             state.last_refill_attempt = Instant::now();
             self.refill_now(&mut state);
@@ -99,10 +99,6 @@ impl Reserve {
             // Release the blocks that the failed attempt allocated, and keep the previous reserve.
             let _ = state.file.set_len(remaining_bytes);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ReserveFile> {
-        self.state.lock()
     }
 }
 
@@ -141,7 +137,7 @@ mod tests {
         assert!(reserve.release(5 * CHUNK_BYTES));
         assert_eq!((reserve.remaining_bytes(), blocks()), (0, 0));
         assert!(!reserve.release(1), "the reserve is exhausted");
-        reserve.refill_now(&mut reserve.lock());
+        reserve.refill_now(&mut reserve.state.lock());
         assert_eq!(reserve.remaining_bytes(), 3 * CHUNK_BYTES);
         drop(reserve);
         assert_eq!(Reserve::open(&path, 2 * CHUNK_BYTES).expect("opens").remaining_bytes(), 2 * CHUNK_BYTES);

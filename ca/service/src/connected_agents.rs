@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kernel::node::unsealed::UnsealedNode;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use proto::member::v1::FindAgentRequest;
 use types::SpkiHash;
 
@@ -26,23 +26,19 @@ pub struct StreamGuard {
 
 impl ConnectedAgents {
     pub(crate) fn register(self: &Arc<Self>, key: SpkiHash) -> StreamGuard {
-        *self.lock().entry(key).or_default() += 1;
+        *self.0.lock().entry(key).or_default() += 1;
         StreamGuard { agents: Arc::clone(self), key }
     }
 
     /// Returns whether the agent with this key has a stream to this node.
     pub fn contains(&self, key: SpkiHash) -> bool {
-        self.lock().contains_key(&key)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SpkiHash, usize>> {
-        self.0.lock()
+        self.0.lock().contains_key(&key)
     }
 }
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let mut streams = self.agents.lock();
+        let mut streams = self.agents.0.lock();
         if let Some(count) = streams.remove(&self.key).filter(|count| *count > 1) {
             streams.insert(self.key, count - 1);
         }

@@ -121,16 +121,19 @@ pub async fn get(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
     send(ClientBuilder::new(), request, None).await
 }
 
-/// Like [`get`], but connects to one of `addresses` instead of resolving `host`. A proxy still resolves the host itself.
+/// Like [`get`], or like [`post_form`] if there is a `form`, but connects to one of `addresses` instead of resolving
+/// `host`. A proxy still resolves the host itself.
 ///
 /// # Errors
 /// Fails in the same cases as [`get`].
-pub async fn get_at(
+pub async fn send_to(
     request: GetRequest<'_>,
+    form: Option<Vec<u8>>,
     host: &str,
     addresses: &[std::net::SocketAddr],
 ) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, None).await
+    let content = form.map(|body| Content { media_type: FORM, body });
+    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, content).await
 }
 
 /// Like [`get`], but never uses a proxy. Use it for services on the same host, such as the kubelet.
@@ -147,24 +150,6 @@ pub async fn get_direct(request: GetRequest<'_>) -> Result<HttpResponse, HttpsEr
 /// Fails in the same cases as [`get`].
 pub async fn post_form(request: GetRequest<'_>, form: Vec<u8>) -> Result<HttpResponse, HttpsError> {
     send(ClientBuilder::new(), request, Some(Content { media_type: FORM, body: form })).await
-}
-
-/// Like [`post_form`], but connects like [`get_at`].
-///
-/// # Errors
-/// Fails in the same cases as [`get`].
-pub async fn post_form_at(
-    request: GetRequest<'_>,
-    form: Vec<u8>,
-    host: &str,
-    addresses: &[std::net::SocketAddr],
-) -> Result<HttpResponse, HttpsError> {
-    send(
-        ClientBuilder::new().resolve_to_addrs(host, addresses),
-        request,
-        Some(Content { media_type: FORM, body: form }),
-    )
-    .await
 }
 
 /// Like [`get_direct`], but posts `json`.

@@ -122,7 +122,7 @@ impl Client {
             Some(document) => document,
             None => fetch_trust_document(&config, None).await?,
         };
-        let pins: PinSet = document.pins().collect();
+        let pins = PinSet::new(document.pins());
         let tls = tls::client_config(&config.credentials, PinnedServerVerifier::new(pins.clone()))
             .map(Arc::new)
             .map_err(|error| Error::Setup(error.to_string()))?;

@@ -253,7 +253,7 @@ impl FileWriter {
 pub(crate) async fn run_delivery(context: WorkloadContext, writer: FileWriter) {
     let writer = Arc::new(writer);
     let (mut views, mut subscription) = (ViewReader::new(context.view.clone()), context.subscribers.subscribe());
-    let mut backoff = Backoff::new();
+    let mut backoff = Backoff::default();
     loop {
         let latest = tokio::select! {
             // The files were not written in time, so the agent stopped waiting for them before acknowledging the

@@ -51,7 +51,7 @@ pub(crate) async fn report_remaining<U: Upstream>(upstream: &U, mesh: &MeshHandl
 
 /// Acknowledges an update as soon as it is enforced, without waiting for a report of decisions. Never returns.
 async fn send_acknowledgments<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
-    let (mut sequences, mut sent, mut backoff) = (mesh.0.to_acknowledge.subscribe(), 0, Backoff::new());
+    let (mut sequences, mut sent, mut backoff) = (mesh.0.to_acknowledge.subscribe(), 0, Backoff::default());
     loop {
         // `mesh` owns the sender, so the wait cannot fail.
         let acknowledged = sequences.wait_for(|sequence| *sequence != sent).await.map_or(sent, |sequence| *sequence);
@@ -69,7 +69,7 @@ async fn send_acknowledgments<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
 }
 
 async fn report_periodically<U: Upstream>(upstream: &U, mesh: &MeshHandle, has_ticked: &AtomicBool) {
-    let (mut backoff, mut reported) = (Backoff::new(), BTreeMap::new());
+    let (mut backoff, mut reported) = (Backoff::default(), BTreeMap::new());
     let (mut with_allowed, mut revisions_due) = (false, Instant::now());
     loop {
         tokio::time::sleep(DENIAL_INTERVAL).await;

@@ -196,7 +196,7 @@ async fn new_stream_replaces_the_data_unless_it_is_older() {
         let first = MeshUpdate { sequence, stream_age: Millis::ZERO, trust_domain, changes, acknowledge: false };
         let heartbeat = MeshUpdate { changes: Vec::new(), ..first.clone() };
         let upstream = ScriptedUpstream { updates: vec![first, heartbeat], ..ScriptedUpstream::default() };
-        let result = watch_once(&upstream, &mesh, &mut newest, &mut Backoff::new()).await;
+        let result = watch_once(&upstream, &mesh, &mut newest, &mut Backoff::default()).await;
         let rejection = mesh.current().expect("has a policy").peer_rejection(&id("web/a"), None);
         assert_eq!((result.is_ok(), rejection.is_some()), (is_accepted, is_closed), "sequence {sequence}");
     }
@@ -211,7 +211,7 @@ async fn requested_acknowledgment_is_sent_at_once_and_retried() {
     let answers = Mutex::new(VecDeque::from([Err(UpstreamError::Unavailable("away".to_owned())), Ok(Vec::new())]));
     let upstream =
         Arc::new(ScriptedUpstream { updates: vec![first, heartbeat], answers, ..ScriptedUpstream::default() });
-    assert_eq!(watch_once(&*upstream, &mesh, &mut 0, &mut Backoff::new()).await, Ok(()));
+    assert_eq!(watch_once(&*upstream, &mesh, &mut 0, &mut Backoff::default()).await, Ok(()));
     let report = report_traffic(Arc::clone(&upstream), mesh);
     assert!(tokio::time::timeout(Duration::from_millis(900), report).await.is_err(), "the task never returns");
     assert_eq!(*upstream.acknowledged.lock(), [7, 7]);

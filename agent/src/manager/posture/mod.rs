@@ -31,7 +31,7 @@ pub(crate) async fn report_posture<U: Upstream>(
     config: PostureConfig,
     view: watch::Receiver<Arc<View>>,
 ) {
-    let mut backoff = Backoff::new();
+    let mut backoff = Backoff::default();
     let mut reported: Option<Reported> = None;
     loop {
         let root = config.root.clone();

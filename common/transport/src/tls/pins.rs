@@ -34,9 +34,3 @@ impl PinSet {
         self.0.read().clone()
     }
 }
-
-impl FromIterator<SpkiHash> for PinSet {
-    fn from_iter<I: IntoIterator<Item = SpkiHash>>(keys: I) -> Self {
-        Self::new(keys)
-    }
-}

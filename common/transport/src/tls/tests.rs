@@ -51,7 +51,7 @@ async fn handshake(
 }
 
 fn pins(keys: &[&Identity]) -> PinSet {
-    keys.iter().map(|identity| identity.spki()).collect()
+    PinSet::new(keys.iter().map(|identity| identity.spki()))
 }
 
 #[tokio::test]

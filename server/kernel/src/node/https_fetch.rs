@@ -148,10 +148,7 @@ async fn send_for_provider(
             "`{host}` has a link-local address, or an internal one and is not the identity provider's host"
         ));
     }
-    let response = match form {
-        Some(form) => https::post_form_at(request, form, host, &addresses).await,
-        None => https::get_at(request, host, &addresses).await,
-    };
+    let response = https::send_to(request, form, host, &addresses).await;
     response.map_err(
         |error| {
             if addresses.is_empty() { format!("cannot resolve `{host}`: {error}") } else { error.to_string() }

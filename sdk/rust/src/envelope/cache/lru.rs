@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::super::EnvelopeError;
 
@@ -81,14 +81,14 @@ impl<V: Send + Sync + 'static> LruCache<V> {
 
     /// Removes all entries. Loads in flight still complete for their waiters, but their results are not cached.
     pub(super) fn clear(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.entries.clear();
         inner.loads.clear();
     }
 
     /// Returns the number of cached entries.
     pub(super) fn len(&self) -> usize {
-        self.lock().entries.len()
+        self.inner.lock().entries.len()
     }
 
     fn lookup<T>(
@@ -98,7 +98,7 @@ impl<V: Send + Sync + 'static> LruCache<V> {
         load: &impl Fn() -> BoxFuture<'static, Result<V, EnvelopeError>>,
     ) -> Lookup<T, V> {
         let now = (self.clock)();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.evict_expired(now, self.max_age);
         inner.sequence += 1;
         let sequence = inner.sequence;
@@ -128,7 +128,7 @@ impl<V: Send + Sync + 'static> LruCache<V> {
 
     /// Caches the result of load `load_sequence`, unless the cache was cleared after it started.
     fn finish_load(&self, id: CacheKey, load_sequence: u64, requested_at: Duration, result: &LoadResult<V>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.loads.get(&id).is_none_or(|(current, _)| *current != load_sequence) {
             return;
         }
@@ -142,10 +142,6 @@ impl<V: Send + Sync + 'static> LruCache<V> {
         inner.sequence += 1;
         let last_used = inner.sequence;
         inner.entries.insert(id, CacheEntry { value: Arc::clone(value), requested_at, last_used });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner<V>> {
-        self.inner.lock()
     }
 }
 

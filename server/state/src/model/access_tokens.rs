@@ -163,21 +163,22 @@ pub struct LoginLink {
     pub is_redeemed: bool,
 }
 
-/// The purpose of a token. Each kind has its own limits.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AccessTokenKind {
-    /// A user's login.
-    Login,
-    /// A token that a principal created for itself.
-    Created,
-    /// The token of an identity provider's SCIM client.
-    Scim,
-    /// A program's login with a login role.
-    RoleLogin,
-    /// An AppRole secret ID of a login role.
-    SecretId,
-    /// A long-lived token of a login role.
-    FixedToken,
+types::named_enum! {
+    /// The purpose of a token. Each kind has its own limits.
+    pub enum AccessTokenKind {
+        /// A user's login.
+        Login = "login",
+        /// A token that a principal created for itself.
+        Created = "token",
+        /// The token of an identity provider's SCIM client.
+        Scim = "scim",
+        /// A program's login with a login role.
+        RoleLogin = "role-login",
+        /// An AppRole secret ID of a login role.
+        SecretId = "secret-id",
+        /// A long-lived token of a login role.
+        FixedToken = "fixed-token",
+    }
 }
 
 impl TokenOrigin {
@@ -251,19 +252,6 @@ impl TokenGrant {
 }
 
 impl AccessTokenKind {
-    /// Returns the name that the API and audit records use.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Login => "login",
-            Self::Created => "token",
-            Self::Scim => "scim",
-            Self::RoleLogin => "role-login",
-            Self::SecretId => "secret-id",
-            Self::FixedToken => "fixed-token",
-        }
-    }
-
     /// Returns whether only an admin can replace such a token. Its revocation is journaled, so that a restore can keep
     /// the others.
     #[must_use]

@@ -186,15 +186,17 @@ pub struct AcmeAccount {
     pub last_used: Time,
 }
 
-/// The status of an account (RFC 8555 §7.1.6). An account never becomes valid again.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum AcmeAccountStatus {
-    /// It may send requests.
-    Valid,
-    /// The client deactivated it.
-    Deactivated,
-    /// An admin or a restore deactivated it.
-    Revoked,
+types::named_enum! {
+    /// The status of an account (RFC 8555 §7.1.6). An account never becomes valid again.
+    #[derive(Serialize, Deserialize)]
+    pub enum AcmeAccountStatus {
+        /// It may send requests.
+        Valid = "valid",
+        /// The client deactivated it.
+        Deactivated = "deactivated",
+        /// An admin or a restore deactivated it.
+        Revoked = "revoked",
+    }
 }
 
 /// An order with its authorizations, which no other order shares.
@@ -254,23 +256,24 @@ pub struct AcmeFailure {
     pub detail: String,
 }
 
-/// The status of an order, an authorization or a challenge (RFC 8555 §7.1.6). It is computed, never stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AcmeStatus {
-    /// It waits for the client or for a validation.
-    Pending,
-    /// The challenge is being validated.
-    Processing,
-    /// The order can be finalized.
-    Ready,
-    /// It has succeeded.
-    Valid,
-    /// It has failed.
-    Invalid,
-    /// The client deactivated the authorization.
-    Deactivated,
-    /// The authorization has expired.
-    Expired,
+types::named_enum! {
+    /// The status of an order, an authorization or a challenge (RFC 8555 §7.1.6). It is computed, never stored.
+    pub enum AcmeStatus {
+        /// It waits for the client or for a validation.
+        Pending = "pending",
+        /// The challenge is being validated.
+        Processing = "processing",
+        /// The order can be finalized.
+        Ready = "ready",
+        /// It has succeeded.
+        Valid = "valid",
+        /// It has failed.
+        Invalid = "invalid",
+        /// The client deactivated the authorization.
+        Deactivated = "deactivated",
+        /// The authorization has expired.
+        Expired = "expired",
+    }
 }
 
 impl AcmeOrder {
@@ -320,33 +323,5 @@ impl AcmeAuthorization {
     pub fn processing(&self) -> Option<&AcmeChallenge> {
         let challenge = self.challenge.as_ref().filter(|_| !self.is_deactivated);
         challenge.filter(|challenge| challenge.state == AcmeChallengeState::Processing)
-    }
-}
-
-impl AcmeAccountStatus {
-    /// Returns the name that ACME uses.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Valid => "valid",
-            Self::Deactivated => "deactivated",
-            Self::Revoked => "revoked",
-        }
-    }
-}
-
-impl AcmeStatus {
-    /// Returns the name that ACME uses.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Processing => "processing",
-            Self::Ready => "ready",
-            Self::Valid => "valid",
-            Self::Invalid => "invalid",
-            Self::Deactivated => "deactivated",
-            Self::Expired => "expired",
-        }
     }
 }

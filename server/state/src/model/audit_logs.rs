@@ -45,23 +45,14 @@ pub enum AuditCommand {
     },
 }
 
-/// Why records are pruned.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum PruneCause {
-    /// The records reached the maximum age.
-    Age,
-    /// The logs reached their size limit.
-    Size,
-}
-
-impl PruneCause {
-    /// Returns the name used in audit records.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Age => "age",
-            Self::Size => "size",
-        }
+types::named_enum! {
+    /// Why records are pruned.
+    #[derive(Serialize, Deserialize)]
+    pub enum PruneCause {
+        /// The records reached the maximum age.
+        Age = "age",
+        /// The logs reached their size limit.
+        Size = "size",
     }
 }
 

@@ -48,31 +48,17 @@ pub struct ComplianceException {
     pub expires: Time,
 }
 
-/// The status of a check at the leader's last assessment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum CheckStatus {
-    /// The control is in place.
-    Pass,
-    /// The control is not in place, and exceptions do not cover the whole failure.
-    Fail,
-    /// The control is not in place, and exceptions cover the whole failure.
-    Excepted,
-    /// There was not enough data to decide.
-    NotAssessed,
-}
-
-impl CheckStatus {
-    /// Every status.
-    pub const ALL: [Self; 4] = [Self::Pass, Self::Fail, Self::Excepted, Self::NotAssessed];
-
-    /// Returns the name used in audit records and metrics.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Fail => "fail",
-            Self::Excepted => "excepted",
-            Self::NotAssessed => "not-assessed",
-        }
+types::named_enum! {
+    /// The status of a check at the leader's last assessment.
+    #[derive(Serialize, Deserialize)]
+    pub enum CheckStatus {
+        /// The control is in place.
+        Pass = "pass",
+        /// The control is not in place, and exceptions do not cover the whole failure.
+        Fail = "fail",
+        /// The control is not in place, and exceptions cover the whole failure.
+        Excepted = "excepted",
+        /// There was not enough data to decide.
+        NotAssessed = "not-assessed",
     }
 }

@@ -164,15 +164,17 @@ pub struct CertificateIssuerVersion {
     pub last_revoked: Option<Time>,
 }
 
-/// The state of an issuer version.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum CertificateIssuerState {
-    /// It waits for its chain, and signs nothing.
-    Pending,
-    /// It signs certificates and its CRL.
-    Active,
-    /// It signs only its CRL.
-    Retired,
+types::named_enum! {
+    /// The state of an issuer version.
+    #[derive(Serialize, Deserialize)]
+    pub enum CertificateIssuerState {
+        /// It waits for its chain, and signs nothing.
+        Pending = "pending",
+        /// It signs certificates and its CRL.
+        Active = "active",
+        /// It signs only its CRL.
+        Retired = "retired",
+    }
 }
 
 /// The key pair of an issuer version.
@@ -294,17 +296,5 @@ impl CertificateIssuer {
 
     fn find(&self, matches: impl Fn(&CertificateIssuerVersion) -> bool) -> Option<(u32, &CertificateIssuerVersion)> {
         self.versions.iter().find(|(_, version)| matches(version)).map(|(number, version)| (*number, version))
-    }
-}
-
-impl CertificateIssuerState {
-    /// Returns the state's user-facing name.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Active => "active",
-            Self::Retired => "retired",
-        }
     }
 }

@@ -33,10 +33,11 @@ test-ignored: test-tools
 # Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
 TEST_VENV = $(CURDIR)/target/tools/test-venv
 TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$$PATH"
+TEST_PACKAGES = age default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
 test-tools: $(TEST_VENV)/installed
-	apt-get update -qq
-	DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends --no-upgrade \
-		age default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
+	test "$$(dpkg-query --show --showformat='$${db:Status-Status}\n' $(TEST_PACKAGES) 2>&1 | sort -u)" = installed || \
+		{ apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
+		apt-get install -qq --yes --no-install-recommends --no-upgrade $(TEST_PACKAGES); }
 
 $(TEST_VENV)/installed: tests/interop/requirements.txt
 	python3 -m venv --clear $(TEST_VENV)

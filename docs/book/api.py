@@ -26,7 +26,9 @@ class Block:
 
 def generate(repository):
     registry = "".join(path.read_text() for path in repository.glob("*/*/src/operations.rs"))
-    routes = dict(re.findall(r'<_, (\w+::\w+)>\(\)\.http\("(.*?)"\)', registry))
+    routes = dict(re.findall(r'<_, (\w+::\w+)>\(\)\s*\.http\("(.*?)"\)', registry))
+    if len(routes) != registry.count(".http("):
+        sys.exit("docs/book/api.py cannot parse every `.http(` call in the operations.rs files")
     paths = sorted((repository / "proto/chancery").glob("*/v1/*.proto"))
     files = [parse(path) for path in paths if path.parents[1].name not in INTERNAL_PACKAGES]
     page_of = {(package(file), block.name): file.name for file in files for block in file.members}

@@ -169,7 +169,7 @@ class Workloads(unittest.TestCase):
 
     def rotate(self):
         """No call may fail, from the start of the rotation until every SVID is from a new CA."""
-        old = {authority["id"] for authority in self.cluster.json("ca", "status") if authority["state"] == "AUTHORITY_STATE_ACTIVE"}
+        old = {each["id"] for each in self.cluster.json("ca", "status") if each["state"] == "AUTHORITY_STATE_ACTIVE"}
         self.assertLessEqual(self.issuers(), old)
         with ThreadPoolExecutor() as background:
             rotation = background.submit(self.cluster.cli, "ca", "rotate", "--wait", "4m", timeout=300)

@@ -832,10 +832,8 @@ class SingleSignOn(ConsoleTest):
         create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
         shop.approve(shop.request_approval(*create))
         cluster.cli(*create)
-        wait_for(
-            "the provider's keys",
-            lambda: cluster.json("auth", "identity-provider", "describe", realm.name)["status"] == "IDENTITY_PROVIDER_STATUS_READY",
-        )
+        describe = lambda: cluster.json("auth", "identity-provider", "describe", realm.name)
+        wait_for("the provider's keys", lambda: describe()["status"] == "IDENTITY_PROVIDER_STATUS_READY")
         principal, name = f"users/{realm.name}/alice", self.add_key("shared")
         cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")
 

@@ -333,7 +333,8 @@ class SideBySide(ClusterCase):
         try:
             self.assertRaisesRegex(CommandFailed, "with 7:(?s:.*)cannot connect to SPIRE", self.migrate, "status")
             self.assertRaisesRegex(CommandFailed, "exited with 8:", self.migrate, "finish")
-            standby = next(each["id"] for each in cluster.json("ca", "status") if each["state"] == "AUTHORITY_STATE_PUBLISHED")
+            authorities = cluster.json("ca", "status")
+            standby = next(each["id"] for each in authorities if each["state"] == "AUTHORITY_STATE_PUBLISHED")
             cluster.cli("ca", "taint", standby, "--wait", "0s")
             reasons = lambda: "".join(each["blocked_reason"] for each in cluster.json("ca", "status"))
             wait_for("the new CA to wait for SPIRE", lambda: "external issuer" in reasons())

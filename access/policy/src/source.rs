@@ -94,8 +94,9 @@ fn outline_statement(tokens: &[(usize, &str)]) -> Result<Outline, Problem> {
 
 /// Finds [`Outline::unknown_name`]. A name that is written with an escape counts as unknown.
 fn unknown_name<'a>(words: &[&'a str]) -> Option<&'a str> {
+    // The type `Action` is built into Cedar, so the schema's text does not name it.
     static KNOWN: LazyLock<BTreeSet<&str>> =
-        LazyLock::new(|| tokenize(schema()).map(|(_, word)| word.trim_matches('"')).collect());
+        LazyLock::new(|| tokenize(schema()).map(|(_, word)| word.trim_matches('"')).chain(["Action"]).collect());
     let is_unknown = |position: usize, name: &str| match words.split_at(position) {
         // An annotation can be named like a keyword.
         ([.., "@", _], _) => false,

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use types::Reason;
 
 use crate::support::json_client::JsonClient;
+use crate::support::provider::TestProvider;
 use crate::support::{Cluster, wait_until};
 
 const NAMESPACE: &str = "namespaces/default";
@@ -107,5 +108,24 @@ async fn audit_record_names_the_denied_access_if_it_is_not_the_first() {
     let detail = denial_detail(&admin, "operators/app").await;
     assert_eq!(detail["denied_resource"], PAYROLL);
     assert_eq!(detail.get("cause"), None, "no response has raised the caller's risk level");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_role_login_is_counted_as_expired_only_if_its_jwt_is() {
+    let cluster = Cluster::form(1).await;
+    let (admin, corp) = (JsonClient::admin(&cluster), TestProvider::new("https://corp.example", "k1"));
+    let provider = json!({"name": "identityProviders/corp", "url": "https://corp.example", "jwks": corp.jwks()});
+    admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": provider})).await;
+
+    let current = corp.claims("alice", "audience");
+    let mut expired = current.clone();
+    expired["exp"] = json!(1);
+    for (claims, cause) in [(current, "invalid"), (expired, "expired")] {
+        let request = json!({"authPath": "jwt", "role": "missing", "jwt": corp.sign("JWT", &claims)});
+        assert_refused(&admin, "LoginRoleService.LoginWithRole", &request, Reason::TokenRejected, "").await;
+        let line = format!(r#"chancery_authentication_failures_total{{credential="login_role",cause="{cause}"}} 1"#);
+        assert!(cluster.metrics(0).await.contains(&line), "{line}");
+    }
     cluster.stop_all().await;
 }

@@ -79,6 +79,19 @@ fn rotation_is_due_when_either_limit_is_exhausted() {
 }
 
 #[test]
+fn scheduled_or_completed_destruction_frees_the_vault_name() {
+    let name = vault::VaultName { mount: Revision(1), path: "transit/orders".to_owned() };
+    let mut key = new_key(None);
+    key.vault = Some(Box::new(vault::VaultSettings { name: Some(name.clone()), ..Default::default() }));
+    key.schedule_destruction(kms::ScheduledDestruction { due: Time(9), urgent: false }, stamp(2));
+    assert_eq!(key.active_vault_name(), None);
+    key.restore(stamp(3)).expect("restores");
+    assert_eq!(key.active_vault_name(), Some(&name));
+    key.destroy(stamp(4));
+    assert_eq!((key.active_vault_name(), key.vault_name()), (None, Some(&name)));
+}
+
+#[test]
 fn vault_ciphertext_names_its_version() {
     for (ciphertext, expected) in
         [("vault:v7:AAAA", Some(7)), ("vault:v0:AAAA", Some(1)), ("vault:v:AAAA", None), ("v7:AAAA", None)]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use types::limits::POLICY_CACHE_BYTES_MAX;
 use types::{
     Action, CredentialKind, GroupName, Labels, Millis, NamespaceName, Posture, PostureReport, Principal, RiskLevel,
     Role, SpiffeId, Time, TrustDomain, UserId,
@@ -345,6 +346,21 @@ fn unread_attributes_do_not_defeat_the_cache() {
     assert_eq!((authorizer.slices.entry_count(), authorizer.decisions.entry_count()), (1, 1));
     assert_eq!(authorizer.context_read(&request), BTreeSet::from(["mfa"]));
     assert!(authorizer.reads("now") && !authorizer.reads("encryption_context"));
+}
+
+#[test]
+fn cache_holds_many_slices_and_counts_their_rules() {
+    const RULES: usize = 100;
+    let text = "permit (principal, action, resource) when { context.mfa };".repeat(RULES);
+    let authorizer = Authorizer::new(compile(None, text), None);
+    let mut request = Generator(1).request(Action::Encrypt);
+    let slices_max = POLICY_CACHE_BYTES_MAX / (RULES * size_of::<usize>());
+    for number in 0..=slices_max {
+        request.principal = Principal::parse(&format!("operators/o{number}")).expect("valid principal");
+        authorizer.context_read(&request);
+    }
+    let cached = authorizer.slices.entry_count();
+    assert!((2..=slices_max).contains(&cached), "{cached} slices are cached");
 }
 
 #[test]

@@ -142,6 +142,15 @@ fn string_that_can_never_match_is_rejected() {
 }
 
 #[test]
+fn text_after_a_template_variable_is_checked() {
+    let policy = |name: &str| forbid("CreateEntry", &format!(r#"context.settings.names.contains("{name}")"#));
+    assert_eq!(validate(None, &[document("p", &policy("{pod}.{pod_namespace}.example"))]), Ok(Vec::new()));
+    for name in ["{pod}.a_b.example", "{pod}..example", "{pod}.{ns}.a/b"] {
+        check_rejected(None, &policy(name), "p:2:", "can never match");
+    }
+}
+
+#[test]
 fn stored_policy_that_is_no_longer_valid_works_and_blocks_no_other() {
     let stored = when(r#"context.risk != "High""#);
     let documents = [document("stored", &stored), document("new", &when("true"))];
@@ -282,6 +291,15 @@ fn validation_work_is_bounded() {
     // Every statement is checked for each of the hundreds of types of request, and has thousands of tokens.
     let statement = format!("permit (principal, action, resource) when {{ [{}1].isEmpty() }};", "1,".repeat(3_900));
     let errors = validate(None, &[document("p", &statement.repeat(4))]).expect_err("too complex");
+    assert!(errors.iter().any(|error| error.message.contains("too complex")), "{errors:?}");
+}
+
+#[test]
+fn listed_actions_count_as_validation_work() {
+    // Cedar checks each listed action for every type of request, even if the scope matches only a few.
+    let statement = forbid(&["Seal"; 400].join(" "), "true");
+    let documents: Vec<Document> = (0..6).map(|number| document(&format!("p{number}"), &statement.repeat(8))).collect();
+    let errors = validate_change(None, &documents, None, &|_| false).expect_err("too complex");
     assert!(errors.iter().any(|error| error.message.contains("too complex")), "{errors:?}");
 }
 

@@ -112,6 +112,21 @@ async fn audit_record_names_the_denied_access_if_it_is_not_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn audit_record_names_a_second_action_that_is_denied_on_the_same_key() {
+    let (cluster, admin) = set_up().await;
+    let app = admin.enroll_operator("app").await;
+    admin.grant("operators/app", "key-user", CARDS).await;
+    let (ciphertext, _) = admin.ciphertexts(CARDS).await;
+    let policy = r#"forbid (principal, action == Action::"Encrypt", resource);"#;
+    admin.must("PolicyService.ApplyPolicies", &json!({"parent": "cluster", "changes": {"set": {"p": policy}}})).await;
+    let request = json!({"parent": NAMESPACE, "ciphertext": ciphertext});
+    assert_refused(&app, "CryptoService.ReEncrypt", &request, Reason::PermissionDenied, "forbidden").await;
+
+    assert_eq!(denial_detail(&admin, "operators/app").await["denied_action"], "Encrypt");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_role_login_is_counted_as_expired_only_if_its_jwt_is() {
     let cluster = Cluster::form(1).await;
     let (admin, corp) = (JsonClient::admin(&cluster), TestProvider::new("https://corp.example", "k1"));

@@ -2,13 +2,15 @@
 //! the cluster allows.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
+use audit::DetailValue;
 use state::{
     AgentCommand, Command, JoinKind, JoinTokenCommand, NodeChange, NodeCommand, NodeInfo, OperatorCommand, Reply,
     RoleCommand, SealKind,
 };
 use types::{AgentName, Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, TokenId};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::detection::record;
 
 const NODE_TOKEN: TokenId = TokenId([1; 16]);
 const AGENT_TOKEN: TokenId = TokenId([2; 16]);
@@ -93,6 +95,19 @@ fn revoking_token_or_creator_invalidates_token() {
         ]),
         [false, false]
     );
+}
+
+#[test]
+fn audit_record_counts_the_tokens_that_end_with_their_creator() {
+    let mut cluster = cluster_with_tokens();
+    for (command, expected) in [
+        (RoleCommand::Revoke(eve_admin_binding()), Some(DetailValue::Count(2))),
+        (RoleCommand::Grant(eve_admin_binding()), None),
+        (RoleCommand::Revoke(eve_admin_binding()), None),
+    ] {
+        let event = record(cluster.execute_as(root(), command));
+        assert_eq!(event.detail.get("join_tokens_revoked"), expected.as_ref());
+    }
 }
 
 #[test]

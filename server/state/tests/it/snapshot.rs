@@ -40,6 +40,17 @@ fn sample_state() -> State {
     cluster.state
 }
 
+/// Comparing hashes or bytes cannot find a field that is never written.
+#[test]
+fn optional_fields_of_a_key_are_stored() {
+    let (state, name) = (sample_state(), KeyName::parse("orders").expect("valid name"));
+    let mut key = state.key(&NamespaceName::default_namespace(), &name).expect("exists").clone();
+    key.exposed_through = 1;
+    key.description = "Orders".to_owned();
+    key.vault = Some(Box::new(kms::vault::VaultSettings { rotation_paused: true, ..Default::default() }));
+    assert_eq!(state::codec::decode::<kms::Key>(&state::codec::encode(&key)).expect("decodes"), key);
+}
+
 #[test]
 fn snapshot_round_trip_preserves_state() {
     for state in [State::new(), sample_state()] {

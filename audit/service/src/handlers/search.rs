@@ -203,9 +203,8 @@ fn is_within(resource: &str, namespace: &str) -> bool {
 
 fn parse_principal(text: &str) -> Result<Principal, Refusal> {
     Principal::parse(text).ok_or_else(|| {
-        let text =
-            format!("`{text}` is not a valid principal: use operators/{{name}}, agents/{{name}} or a full SPIFFE ID");
-        Refusal::invalid(text)
+        let forms = "operators/NAME, users/PROVIDER/NAME, identityProviders/NAME, agents/NAME, nodes/N or a SPIFFE ID";
+        Refusal::invalid(format!("`{text}` is not a valid principal: use {forms}"))
     })
 }
 

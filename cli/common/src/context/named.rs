@@ -43,7 +43,10 @@ impl NamedContexts {
         let dir = config_dir()?;
         let path = dir.join(FILE);
         let mut saved = match private_file::read(&path) {
-            Ok(content) => serde_json::from_slice(&content).map_err(|error| FileError::damaged(&path, error))?,
+            Ok(content) => serde_json::from_slice(&content).map_err(|error| {
+                Failure::from(FileError::damaged(&path, error))
+                    .hint("correct the file, or delete it and create the contexts again")
+            })?,
             Err(error) if error.is_missing() => Self { current: DEFAULT.to_owned(), contexts: BTreeMap::new() },
             Err(error) => return Err(error.into()),
         };

@@ -357,7 +357,7 @@ fn cache_holds_many_slices_and_counts_their_rules() {
     let slices_max = POLICY_CACHE_BYTES_MAX / (RULES * size_of::<usize>());
     for number in 0..=slices_max {
         request.principal = Principal::parse(&format!("operators/o{number}")).expect("valid principal");
-        authorizer.context_read(&request);
+        let _ = authorizer.context_read(&request);
     }
     let cached = authorizer.slices.entry_count();
     assert!((2..=slices_max).contains(&cached), "{cached} slices are cached");

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+// A dependency only for its `span-locations` feature, which `source_text` needs.
+use proc_macro2 as _;
 use syn::spanned::Spanned;
 use syn::{Attribute, Fields, Item};
 use types::{Action, Reason};

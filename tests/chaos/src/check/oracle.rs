@@ -109,7 +109,10 @@ fn find_phantom_versions(operations: &[Operation]) -> Vec<Violation> {
 
 fn find_duplicate_versions(operations: &[Operation]) -> Vec<Violation> {
     let mut seen = BTreeSet::new();
-    let written = operations.iter().filter(|operation| operation.is_write()).filter_map(Operation::version);
+    // A creation adds version 1. Its response is the current key, which another client may already have rotated.
+    let written = operations.iter().filter(|operation| operation.is_write()).filter_map(|operation| {
+        operation.version().map(|version| if operation.call == Call::Create { 1 } else { version })
+    });
     written
         .filter(|version| !seen.insert(*version))
         .map(|version| {
@@ -221,6 +224,14 @@ mod tests {
             history.push(operation);
             assert_violations(kinds, &history);
         }
+    }
+
+    #[test]
+    fn slow_creation_may_return_a_rotated_key() {
+        let mut history = vec![done_op(1, 0, 50, Call::Create, 2), done_op(2, 20, 40, Call::Rotate, 2)];
+        assert_violations(&[], &history);
+        history.push(done_op(3, 0, 60, Call::Create, 1));
+        assert_violations(&[ViolationKind::DuplicateVersion], &history);
     }
 
     #[test]

@@ -21,10 +21,17 @@ test-slow:
 	cargo test --workspace --locked --no-fail-fast --tests -- --ignored $(or $(SLOW_TESTS),$(error found no slow tests))
 	SEEDS=2000 cargo test --workspace --locked --test it seeds::invariants_hold_in_short_runs
 
+# Debian's age has no hybrid recipients. Installs age from conda-forge if micromamba is available, otherwise with Go.
+AGE_VERSION = 1.3.1
+AGE_PREFIX = $(CURDIR)/target/tools/age-$(AGE_VERSION)
+$(AGE_PREFIX)/bin/age:
+	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(AGE_PREFIX) -c conda-forge age=$(AGE_VERSION); } \
+		|| GOBIN=$(@D) go install filippo.io/age/cmd/age@v$(AGE_VERSION) filippo.io/age/cmd/age-keygen@v$(AGE_VERSION)
+
 # Runs every test that `cargo test` ignores: the slow ones, and those that need root or other programs. A missing
 # prerequisite fails. Functions named `regenerate_*` overwrite fixtures, and `child_process_main` is run by other tests.
 test-ignored: PROFILE = dev
-test-ignored: test-tools
+test-ignored: test-tools $(AGE_PREFIX)/bin/age
 	$(BUILD) --bin chancery
 	disk=$$(mktemp -d) && mount -t tmpfs -o size=4m tmpfs $$disk && trap "umount -l $$disk; rmdir $$disk" EXIT && \
 		CHANCERY_SMALL_DISK=$$disk $(TEST_ENV) cargo test --workspace --locked --no-fail-fast --tests -- \
@@ -32,8 +39,8 @@ test-ignored: test-tools
 
 # Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
 TEST_VENV = $(CURDIR)/target/tools/test-venv
-TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$$PATH"
-TEST_PACKAGES = age default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
+TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$(AGE_PREFIX)/bin:$$PATH"
+TEST_PACKAGES = default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
 test-tools: $(TEST_VENV)/installed
 	test "$$(dpkg-query --show --showformat='$${db:Status-Status}\n' $(TEST_PACKAGES) 2>&1 | sort -u)" = installed || \
 		{ apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
@@ -127,24 +134,35 @@ sdk-python-proto:
 
 # Runs the tier B simulation (docs/RELIABILITY.md): openraft and our adapters on a simulated network and disks, one
 # process per seed. A failing seed prints the command that replays it: `make sim SEEDS=1 SEED=n`. With ten or more
-# seeds, three are run again and must produce the same trace.
+# seeds, three are run again and must produce the same trace, and tier A's `sites` scenario runs with 100 times as many.
 # SIM_PROFILE=dev builds faster, runs slower, and disables openraft's internal state checks.
 SEEDS ?= 30
 SEED ?= 1
 SIM_PROFILE ?= sim
-SIM = target/sim/$(if $(filter dev,$(SIM_PROFILE)),debug,$(SIM_PROFILE))/sim-raft
+SIM = target/$(if $(filter dev,$(SIM_PROFILE)),debug,$(SIM_PROFILE))/sim-raft
 sim: sim-build
 	$(SIM) many $(SEEDS) $(SEED)
 	test $(SEEDS) -lt 10 || $(SIM) scripts 1 $(SEED)
 	test $(SEEDS) -lt 10 || $(SIM) twice 3 $(SEED)
+	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$$(($(SEEDS) * 100)) \
+		cargo test --locked --profile $(SIM_PROFILE) --package sim --test it sites:: -- --nocapture
 
 # Injects each deliberate bug in turn and checks that the simulation detects it within 100 seeds.
 sim-plants: sim-build
 	$(SIM) plants $(SEED)
 
-# Uses a separate target directory, because these flags would rebuild everything in the default one.
+# With SIM_PROFILE=dev, this has the flags and features of `.ci/run`, and reuses all its libraries except `raft`.
 sim-build:
-	RUSTFLAGS='--cfg chancery_sim --cfg tokio_unstable' cargo build --quiet --locked --package sim-raft --profile $(SIM_PROFILE) --target-dir target/sim
+	RUSTFLAGS='--cfg tokio_unstable' cargo build --locked --profile $(SIM_PROFILE) --bin sim-raft \
+		--features sim-raft/simulation $(if $(filter dev,$(SIM_PROFILE)),--workspace --example values,--package sim-raft)
+
+# Checks the design of continuous backup with the model checker spin (tests/model/README.md). Requires a C compiler. If
+# spin is missing, installs it, which requires root and Debian or Ubuntu.
+.PHONY: model
+model:
+	command -v spin >/dev/null || { apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
+		apt-get install -qq --yes --no-install-recommends spin; }
+	tests/model/run target/model
 
 # Builds the chancery, bench and chaos binaries.
 programs:

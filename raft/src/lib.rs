@@ -30,7 +30,7 @@ pub mod machine;
 pub mod member;
 pub mod peer;
 pub mod seed;
-#[cfg(chancery_sim)]
+#[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod status;
 

@@ -1,4 +1,4 @@
-//! Controls for builds with `--cfg chancery_sim` (tests/sim-raft): the simulated log disks, seeded randomness and
+//! Controls for builds with the `simulation` feature (tests/sim-raft): the simulated log disks, seeded randomness and
 //! injected bugs.
 //!
 //! Such a build replaces only `system/real.rs` and `storage/log/wal.rs`, each with the `simulated` module next to it. It

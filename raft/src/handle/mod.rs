@@ -452,7 +452,7 @@ impl<M: Machine> RaftHandle<M> {
         }
     }
 
-    #[cfg(chancery_sim)]
+    #[cfg(feature = "simulation")]
     pub(crate) fn raft(&self) -> &Raft<TypeConfig, Applier<M>> {
         &self.inner.raft
     }

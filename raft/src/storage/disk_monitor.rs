@@ -77,7 +77,7 @@ impl DiskMonitor {
 
     /// Measures free space and preallocates the active log file. Blocks briefly.
     pub(crate) fn refresh(&self) -> io::Result<DiskSpace> {
-        if cfg!(chancery_sim) {
+        if cfg!(feature = "simulation") {
             // Simulated disks do not fill up.
             *self.measurement() =
                 Measurement { disk_space: DiskSpace::Sufficient, free_bytes: u64::MAX, budget: u64::MAX };

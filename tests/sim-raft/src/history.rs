@@ -111,12 +111,10 @@ impl HistoryLog {
         let mut version_by_request: BTreeMap<RequestId, u32> = BTreeMap::new();
         let mut versions = final_state.key_versions(&key_row.id, None, usize::MAX).items;
         versions.sort_unstable_by_key(|(number, _)| *number);
-        let mut expected = 1;
-        for (number, row) in versions {
+        for (expected, (number, row)) in (1..).zip(versions) {
             if number != expected {
                 return Err(format!("key {key} skips from version {} to {number}", expected - 1));
             }
-            expected += 1;
             let creator = creating_request(&row.wrapped).ok_or("key version has no request ID")?;
             if let Some(other) = version_by_request.insert(creator, number) {
                 return Err(format!("request {creator} created versions {other} and {number} of key {key}"));

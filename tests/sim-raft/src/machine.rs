@@ -38,7 +38,7 @@ impl Machine for SimMachine {
                 without_request.proposal.request = None;
                 self.state.apply(&without_request)
             }
-            Some(InjectedBug::Diverge) if self.node == NodeId(2) && index % 97 == 0 => {
+            Some(InjectedBug::Diverge) if self.node == NodeId(2) && index.is_multiple_of(97) => {
                 let mut other = entry.clone();
                 other.index += 1;
                 self.state.apply(&other)

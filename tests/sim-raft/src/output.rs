@@ -3,7 +3,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this test program prints its results")]
 
 /// Prints a trace or summary line to stdout.
-#[cfg(chancery_sim)]
+#[cfg(feature = "simulation")]
 pub(crate) fn print_line(line: &str) {
     println!("{line}");
 }
@@ -14,7 +14,7 @@ pub(crate) fn print_error(line: &str) {
 }
 
 /// Enables `tracing` output, filtered by `RUST_LOG`. Used when a seed is replayed with `SIM_LOG=1`.
-#[cfg(chancery_sim)]
+#[cfg(feature = "simulation")]
 pub(crate) fn init_logging() {
     let _ = tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env()).try_init();
 }

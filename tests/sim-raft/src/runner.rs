@@ -15,7 +15,7 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(240);
 /// Each injected bug must be detected within this many seeds.
 const BUG_SEEDS_MAX: u64 = 100;
 /// Command prefix for replaying a script.
-const SCRIPT_REPLAY_COMMAND: &str = "make sim-build && target/sim/sim/sim-raft script";
+const SCRIPT_REPLAY_COMMAND: &str = "make sim-build && target/sim/sim-raft script";
 
 const USAGE: &str = "usage: sim-raft one SEED [BUG] | script NAME SEED [BUG] | many SEEDS BASE | scripts SEEDS BASE | twice SEEDS BASE | plants BASE [BUG]";
 

@@ -353,7 +353,8 @@ async fn run_admin(
         match rng::next_below(6) {
             _ if script.is_some() && !constant_transfers => {}
             _ if constant_transfers || rng::per_mille(400) => {
-                if admin.transfer(node).await {
+                let is_transferred = admin.transfer(node).await;
+                if is_transferred {
                     admin.recorder.count("transfers");
                 }
             }

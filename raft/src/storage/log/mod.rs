@@ -11,16 +11,16 @@ mod corruption_tests;
 pub(crate) mod fuzzing;
 mod open;
 mod record;
-#[cfg(chancery_sim)]
+#[cfg(feature = "simulation")]
 pub(crate) mod simulated;
 mod store;
 #[cfg(test)]
 mod tests;
-#[cfg(not(chancery_sim))]
+#[cfg(not(feature = "simulation"))]
 mod wal;
 mod watermark;
 
-#[cfg(chancery_sim)]
+#[cfg(feature = "simulation")]
 use simulated as wal;
 
 pub(crate) use open::open;

@@ -65,14 +65,16 @@ pub struct RotationContext<'a> {
 #[must_use]
 pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContext<'_>) -> Vec<DueAction> {
     use AuthorityState as S;
+    let has_space = check_bundle_capacity(authorities).is_ok();
+    let displaced = if has_space { None } else { root_to_displace(now, authorities, context) };
     let mut due = Vec::new();
     for authority in authorities {
         let step = match authority.state {
             S::Generated | S::Published if is_obsolete(authority, now, context) => Step::Retire,
-            S::Generated if check_bundle_capacity(authorities).is_ok() => Step::Publish,
+            S::Generated if has_space => Step::Publish,
             S::Published if check_activation(now, authority, authorities, context).is_ok() => Step::Activate,
             S::Active if must_drain(now, authority, authorities, context) => Step::Drain,
-            S::Draining if now >= trusted_until(authority) => Step::Retire,
+            S::Draining if now >= trusted_until(authority) || displaced == Some(authority.key) => Step::Retire,
             S::Tainted if is_replaced(authority, now, context) => Step::Retire,
             _ => continue,
         };
@@ -82,8 +84,29 @@ pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContex
     due.sort_by_key(|due| !matches!(due, DueAction::Step(_, Step::Activate)));
     let lacks_standby =
         |node: &&NodeId| !node_has_authority(authorities, **node, |a| is_standby(a) && !is_obsolete(a, now, context));
-    due.extend(context.voters.iter().filter(lacks_standby).map(|node| DueAction::Generate(*node)));
+    if has_space {
+        due.extend(context.voters.iter().filter(lacks_standby).map(|node| DueAction::Generate(*node)));
+    }
     due
+}
+
+/// Returns the draining root that must leave a full bundle early, because no root in the bundle can ever sign again.
+///
+/// Each lost voter leaves a draining root behind, so several restores in a day fill the bundle. Without space for a new
+/// root, nothing would be issued for up to [`AUTHORITY_DRAIN_PERIOD`]. The choice is the root that spent the least time
+/// signing SVIDs that may still be valid.
+fn root_to_displace(now: Time, authorities: &[Authority], context: RotationContext<'_>) -> Option<SpkiHash> {
+    use AuthorityState as S;
+    if authorities.iter().any(|authority| matches!(authority.state, S::Published | S::Active)) {
+        return None;
+    }
+    let valid_since = now.before(context.svid_ttl_max);
+    let signing_time = |authority: &Authority| {
+        let start = authority.activated.unwrap_or(now).max(valid_since);
+        authority.deactivated.unwrap_or(now).0.saturating_sub(start.0)
+    };
+    let draining = authorities.iter().filter(|authority| authority.state == S::Draining);
+    draining.min_by_key(|authority| (signing_time(authority), authority.deactivated)).map(|authority| authority.key)
 }
 
 /// Checks that an authority may start signing (invariant 8). `apply` repeats this check for every proposed activation.

@@ -248,6 +248,25 @@ fn full_bundle_blocks_publication() {
     assert!(due(NOW, &records, &[99], &[]).contains(&step(99, Step::Publish)));
 }
 
+#[test]
+fn restored_cluster_makes_space_in_a_bundle_of_draining_roots() {
+    let minutes = |n: u64| NOW.after(Millis::from_secs(60 * n));
+    let draining = |name, from, to| with_steps(active(1, name, minutes(from)), &[(Step::Drain, minutes(to))]);
+    let mut records: Vec<_> = (0..BUNDLE_ROOTS_MAX as u8).map(|name| draining(name, 0, 10)).collect();
+    records[7] = draining(7, 10, 11);
+    assert_eq!(due(minutes(12), &records, &[99], &[]), [step(7, Step::Retire)], "it signed for the shortest time");
+
+    records[3] = draining(3, 0, 5);
+    let later = minutes(5).after(SVID_TTL_DEFAULT);
+    assert_eq!(due(later, &records, &[99], &[]), [step(3, Step::Retire)], "its SVIDs have expired");
+
+    records[3].state = AuthorityState::Retired;
+    assert_eq!(due(later, &records, &[99], &[]), [DueAction::Generate(NodeId(99))]);
+
+    records.push(active(99, 99, later));
+    assert_eq!(due(later, &records, &[99], &[]), [], "a standby authority displaces nothing");
+}
+
 /// The actual state of a simulated agent.
 struct Agent {
     acknowledged: u64,

@@ -27,6 +27,8 @@ pub struct Config {
     /// Node API addresses to try first, in an order that differs between agents. May be empty, because the join token,
     /// the enrollment and the trust document also list addresses.
     pub endpoints: Vec<Address>,
+    /// The site whose nodes are tried before all others.
+    pub site: Option<String>,
     /// A single-use token that enrolls this agent. An enrolled agent uses it only if the cluster no longer recognizes
     /// the agent.
     pub join_token: Option<JoinToken>,

@@ -7,9 +7,9 @@ use cli_common::{CommandFuture, Context, Failure};
 use types::ResourceKind;
 
 use crate::args::{Cli, Command, global_flags};
-use crate::{agent, backup, cluster, completions, init, kubernetes, version};
+use crate::{agent, cluster, completions, init, kubernetes, version};
 #[cfg(feature = "server")]
-use crate::{doctor, server};
+use crate::{backup, doctor, server};
 
 /// Runs the parsed command.
 pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
@@ -42,6 +42,7 @@ fn start(command: Command, context: &Context) -> CommandFuture<'_> {
         Command::Client(command) => command.start(context),
         Command::Agent(command) => Box::pin(agent::run(command, context)),
         Command::Cluster(command) => Box::pin(cluster::run(command, context)),
+        #[cfg(feature = "server")]
         Command::Backup(command) => Box::pin(backup::run(command, context)),
         Command::Migrate(command) => cli_migrate::start(command, context),
         Command::Kubernetes(command) => Box::pin(kubernetes::run(command, context)),

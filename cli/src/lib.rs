@@ -16,6 +16,7 @@
 
 mod agent;
 mod args;
+#[cfg(feature = "server")]
 mod backup;
 mod cluster;
 mod completions;

@@ -74,24 +74,37 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk free."
           runbook_url: docs/runbooks/README.md#chancerydisklow
-      - alert: ChanceryBackupOld
-        expr: |
-          time() - chancery_backup_last_success_timestamp_seconds > 2 * chancery_backup_interval_seconds
-          and chancery_backup_interval_seconds > 0
-          and chancery_sealed == 0
-          or max by (job) (chancery_backup_interval_seconds) == 0
-        for: 15m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ or $labels.instance $labels.job }} has no recent scheduled backup."
-          runbook_url: docs/runbooks/README.md#chancerybackupold
-      - alert: ChanceryJournalBehind
-        expr: chancery_journal_behind == 1 and chancery_sealed == 0
+      - alert: ChanceryProtectionStalled
+        expr: max by (job) (chancery_protection_stalled and chancery_sealed == 0) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.instance }} cannot write the revocation journal."
-          runbook_url: docs/runbooks/README.md#chanceryjournalbehind
+          summary: "Cluster {{ $labels.job }} cannot protect new keys and revocations."
+          runbook_url: docs/runbooks/README.md#chanceryprotectionstalled
+      - alert: ChanceryBackupDestinationFailing
+        expr: chancery_backup_destination_failing == 1 and chancery_sealed == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot use the backup destination."
+          runbook_url: docs/runbooks/README.md#chancerybackupdestinationfailing
+      # The interval is 0 without a destination, so this also fires then.
+      - alert: ChanceryBackupOld
+        expr: |
+          time() - max by (job) (chancery_backup_last_success_timestamp_seconds and chancery_sealed == 0)
+          > 2 * max by (job) (chancery_backup_interval_seconds)
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.job }} has no recent scheduled backup."
+          runbook_url: docs/runbooks/README.md#chancerybackupold
+      - alert: ChanceryCannotSurviveLoss
+        expr: max by (job, loss) (chancery_survives) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.job }} cannot survive the loss of a {{ $labels.loss }}."
+          runbook_url: docs/runbooks/README.md#chancerycannotsurviveloss
       - alert: ChanceryAuditBudgetAlmostFull
         expr: chancery_audit_used_bytes / chancery_audit_budget_bytes > 0.85
         for: 15m

@@ -128,7 +128,7 @@ func (c *cluster) giveUp(failures []*Error, cause error) *Error {
 func isTransient(failure *Error) bool {
 	switch failure.Reason {
 	case "NODE_NOT_READY", "NO_QUORUM", "NO_AUTHORITY", "AUDIT_UNAVAILABLE", "DRAINING", "REMOVED", "CONFLICT",
-		"PROPAGATION_PENDING", "JOURNAL_PENDING", "DISK_FULL", reasonChecksumMismatch:
+		"PROPAGATION_PENDING", "PROTECTION_PENDING", "DISK_FULL", reasonChecksumMismatch:
 		return true
 	case "":
 		// The failure came from the transport.

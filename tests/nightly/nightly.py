@@ -31,6 +31,7 @@ def all_steps(seed):
         "advisories": "make advisories",
         "macos": "make check-macos",
         "long-tests": f"LONG_TESTS=1 CHANCERY_TEST_SEED={seed} make test-slow",
+        "model": "make model",
         "sim-state": f"SEED={seed} SEEDS=20000 LONG_SEEDS=500 cargo test --locked --profile sim --package sim seeds::",
         "sim-raft": f"make sim SEEDS=1000 SEED={seed}",
         "sim-plants": "make sim-plants",

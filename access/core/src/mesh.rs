@@ -46,17 +46,8 @@ pub enum MeshChange {
 pub struct MeshPolicies {
     /// The revision, as `ApplyPolicies` returns it. Zero if there never were any policies.
     pub revision: u64,
-    /// The policies by name.
-    pub documents: BTreeMap<PolicyName, MeshDocument>,
-}
-
-/// One Cedar file.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MeshDocument {
-    /// The Cedar text.
-    pub text: String,
-    /// Whether only its `forbid` statements are in effect.
-    pub forbid_only: bool,
+    /// The Cedar text of each policy, by name.
+    pub documents: BTreeMap<PolicyName, String>,
 }
 
 /// The members of a group that can be the peer or the end user of a request.

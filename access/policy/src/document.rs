@@ -24,8 +24,6 @@ pub struct Document {
     pub name: PolicyName,
     /// The Cedar text.
     pub text: String,
-    /// If true, the policy's `permit` statements have no effect.
-    pub forbid_only: bool,
 }
 
 /// An error or warning in a policy. It is displayed as `NAME:LINE:COLUMN: message`.
@@ -106,10 +104,7 @@ pub(crate) fn parse_all<'a>(
     stack::for_parsing(|| {
         for (document, outlines) in outlined {
             match parse(&document.text, outlines, &format!("{}#", resource_name(namespace, &document.name))) {
-                Ok(rules) => {
-                    let in_effect = rules.into_iter().filter(|(_, rule)| rule.is_forbid || !document.forbid_only);
-                    parsed.extend(in_effect.map(|(outline, rule)| (document, outline, rule)));
-                }
+                Ok(rules) => parsed.extend(rules.into_iter().map(|(outline, rule)| (document, outline, rule))),
                 Err(problems) => errors.extend(problems.into_iter().map(|problem| document.diagnostic(problem))),
             }
             if errors.len() >= POLICY_DIAGNOSTICS_MAX {

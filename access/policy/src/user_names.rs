@@ -95,7 +95,7 @@ mod tests {
             (r#"principal.identity_provider != "github" && principal.name == "Eve""#, false),
         ] {
             let text = format!("forbid (principal, action, resource) when {{ {condition} }};");
-            let document = Document { name: PolicyName::parse("p").expect("valid name"), text, forbid_only: false };
+            let document = Document { name: PolicyName::parse("p").expect("valid name"), text };
             assert_eq!(check_user_names(&[document], &providers).is_ok(), is_valid, "{condition}");
         }
     }

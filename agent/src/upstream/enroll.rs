@@ -39,6 +39,8 @@ pub(crate) struct Enrollment {
     profile: Profile,
     /// Addresses to try first.
     preferred_endpoints: Vec<Address>,
+    /// The agent's site. The client does not have it, because the agent moves its streams itself.
+    site: Option<String>,
     /// Used to enroll again if the cluster no longer recognizes this agent.
     attestation: Option<Attestation>,
     /// A join token issued for this agent's name. If it is still unused, the agent can enroll again with it.
@@ -109,7 +111,8 @@ impl Enrollment {
     }
 
     /// Returns all known node addresses without duplicates: first the configured ones, then those in the trust
-    /// document, then those saved at enrollment. Each group is [`shuffled`].
+    /// document, then those saved at enrollment. Each group is [`shuffled`]. The nodes of the agent's site come before
+    /// all others.
     pub(crate) fn endpoints(&self) -> Vec<Address> {
         let trust = self.client().trust_document();
         let listed: Vec<Address> = trust.statement().nodes.iter().map(|node| node.api_address.clone()).collect();
@@ -121,7 +124,19 @@ impl Enrollment {
                 addresses.push(address);
             }
         }
+        if let Some(site) = &self.site {
+            addresses.sort_by_key(|address| !trust.statement().is_in_site(address, site));
+        }
         addresses
+    }
+
+    /// Logs a warning if the agent has a site and no node is in it.
+    pub(crate) fn warn_if_site_is_unknown(&self) {
+        if let Some(site) = &self.site
+            && let Err(warning) = self.client().trust_document().statement().check_site(site, &self.endpoints())
+        {
+            tracing::warn!("{warning}");
+        }
     }
 }
 
@@ -198,7 +213,8 @@ async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Resu
         |token: &JoinToken| matches!(&token.kind, TokenKind::Agent(name) if resource_name(name) == profile.name);
     let join_token = join_token.take().filter(is_for_this_agent);
     let credentials = Mutex::new((identity, client));
-    Ok(Enrollment { dir, credentials, profile, preferred_endpoints, attestation, join_token, cache, _lock: lock })
+    let site = config.site.clone();
+    Ok(Enrollment { dir, credentials, profile, preferred_endpoints, site, attestation, join_token, cache, _lock: lock })
 }
 
 /// Orders addresses by a hash with the agent's key, so that agents with the same configuration spread over the nodes.

@@ -55,7 +55,10 @@ impl GrpcUpstream {
     /// Fetches the trust document. Failures are only logged, because the current one may still work.
     async fn refresh_trust(&self) {
         match self.client().refresh_trust().await {
-            Ok(()) => self.is_pin_replaced.store(false, Ordering::Relaxed),
+            Ok(()) => {
+                self.is_pin_replaced.store(false, Ordering::Relaxed);
+                self.enrollment.warn_if_site_is_unknown();
+            }
             // The cluster key was replaced. The message says what to do.
             Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {
                 self.is_pin_replaced.store(true, Ordering::Relaxed);

@@ -9,7 +9,7 @@
 //! - Merkle trees: [`frontier`] computes the root, [`proof`] builds and checks proofs, and [`verify`] checks a log.
 //! - Statements that [`note`] signs: [`head`] is one log's checkpoint, [`manifest`] lists all logs and their gaps, and
 //!   [`receipt`] attests an erasure.
-//! - File formats: [`tiles`] (exports), [`archive`] (archive objects) and [`journal`] (the revocation journal).
+//! - File formats: [`tiles`] (exports) and [`archive`] (archive objects).
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod archive;
@@ -21,7 +21,6 @@ pub mod frontier;
 pub mod gap;
 pub mod hash;
 pub mod head;
-pub mod journal;
 pub mod leaf;
 pub mod manifest;
 pub mod note;
@@ -42,10 +41,6 @@ pub use frontier::Frontier;
 pub use gap::{Gap, GapCause};
 pub use hash::{Hash, leaf_hash};
 pub use head::{Checkpoint, Head};
-pub use journal::{
-    AccessEvent, ErasedSubject, JournalCompaction, JournalError, JournalEvent, JournalLine, JournalPosition,
-    JournalReader, PkiEvent, VerifiedJournal, plan_compaction, salvage_journal, verify_journal,
-};
 pub use leaf::{LeafError, LeafPrincipal};
 pub use record::{Event, LogName, Outcome, Record};
 pub use subjects::{add_subjects, has_subject};

@@ -27,8 +27,8 @@ pub struct Receipt {
     pub erased: LogPosition,
     /// When the receipt was issued.
     pub issued: Time,
-    /// Whether a revocation journal has the erasure, so that a restore with the journal repeats it.
-    pub journaled: bool,
+    /// Whether the erasure is protected: it is in the backup log or in another site (docs/spec/continuous-backup.md).
+    pub protected: bool,
     /// When each node reported that it had erased the key from its disk. `None` if the node was removed before that.
     pub nodes: Vec<(NodeId, Option<Time>)>,
     /// Whether `backups` has every backup with the key that the cluster has recorded.
@@ -119,7 +119,7 @@ impl Receipt {
             created: LogPosition::parse(field("created")?)?,
             erased: LogPosition::parse(field("erased")?)?,
             issued: Time(field("issued")?.parse().ok()?),
-            journaled: field("journal")? == "recorded",
+            protected: field("protected")? == "yes",
             nodes: std::iter::from_fn(|| field("node")).map(parse_node).collect::<Option<_>>()?,
             backups_complete: field("backup-records")? == "complete",
             backups: std::iter::from_fn(|| field("backup")).map(KnownBackup::parse).collect::<Option<_>>()?,
@@ -167,7 +167,7 @@ impl std::fmt::Display for Receipt {
             writeln!(f, "subject-id {} {}", hex::encode(salt), hex::encode(hash))?;
         }
         writeln!(f, "created {}\nerased {}\nissued {}", self.created, self.erased, self.issued.0)?;
-        writeln!(f, "journal {}", if self.journaled { "recorded" } else { "none" })?;
+        writeln!(f, "protected {}", if self.protected { "yes" } else { "no" })?;
         for (node, erased) in &self.nodes {
             match erased {
                 Some(time) => writeln!(f, "node {} erased {}", node.0, time.0)?,
@@ -206,7 +206,7 @@ subject-id 202122232425262728292a2b2c2d2e2f 47f841cd9c50417f936b89b418fb296bc6ed
 created 1 40 1795000000000
 erased 1 977 1795358000000
 issued 1795358002000
-journal recorded
+protected yes
 node 1 erased 1795358001000
 node 2 removed
 backup-records complete
@@ -224,7 +224,7 @@ backup 1 1 512 1795200000000
         assert_eq!((receipt.erased.index, receipt.backups[0].position.index), (977, 512));
         let id = receipt.subject_id.expect("has an ID");
         assert!(id.matches("alice@example.org") && !id.matches("Alice@example.org"));
-        let other = Receipt { subject_id: None, journaled: false, backups_complete: false, ..receipt };
+        let other = Receipt { subject_id: None, protected: false, backups_complete: false, ..receipt };
         assert_eq!(Receipt::parse(&other.to_string()), Ok(other));
     }
 
@@ -233,7 +233,7 @@ backup 1 1 512 1795200000000
         for wrong in [
             TEXT.replace("v1", "v2"),
             TEXT.replace(" 977 ", " 0977 "),
-            TEXT.replace("recorded", "maybe"),
+            TEXT.replace("protected yes", "protected maybe"),
             TEXT.replace("removed", "pending"),
             TEXT.replace("subject-id 20", "subject-id "),
             format!("{TEXT}note hello\n"),

@@ -81,20 +81,6 @@ pub struct Identity {
 }
 
 impl EntrySpec {
-    /// Returns whether this spec allows everything that `old` allows, so that replacing `old` withdraws no access.
-    #[must_use]
-    pub fn includes(&self, old: &Self) -> bool {
-        let Self { spiffe_id, parent, selectors, svid_ttl, dns_names, hint: _, expires, labels, federates_with, mesh } =
-            self;
-        // Role bindings and policies can read the labels.
-        (spiffe_id, parent, labels, mesh) == (&old.spiffe_id, &old.parent, &old.labels, &old.mesh)
-            && selectors.is_subset(&old.selectors)
-            && *svid_ttl >= old.svid_ttl
-            && old.dns_names.iter().all(|name| dns_names.contains(name))
-            && expires.unwrap_or(Time::NEVER) >= old.expires.unwrap_or(Time::NEVER)
-            && federates_with.is_superset(&old.federates_with)
-    }
-
     /// Creates a spec that maps the selectors to `spiffe_id`, with defaults for all other fields.
     #[must_use]
     pub fn new(spiffe_id: &SpiffeId, parent: Parent, selectors: impl IntoIterator<Item = Pattern>) -> Self {

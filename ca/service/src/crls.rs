@@ -170,6 +170,7 @@ fn select<'a>(
     let issuer =
         state.certificate_issuer(name).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))?;
     let all = issuer.versions.iter().map(|(number, row)| (*number, row));
+    let all = all.filter(|(_, row)| state.check_protected(state::MaterialId::IssuerKey(row.key.id)).is_ok());
     let versions: Vec<Version<'a>> =
         all.filter(|(number, row)| row.chain.is_some() && version.is_none_or(|wanted| wanted == *number)).collect();
     if versions.is_empty() {

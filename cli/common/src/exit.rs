@@ -74,7 +74,7 @@ impl Exit {
             | Reason::Removed
             | Reason::AuditUnavailable
             | Reason::PropagationPending
-            | Reason::JournalPending
+            | Reason::ProtectionPending
             | Reason::DiskFull
             | Reason::RateLimited
             | Reason::ChecksumMismatch => Self::Unavailable,
@@ -139,7 +139,7 @@ mod tests {
             5 RESTORE_QUARANTINE
             8 DISK_FULL
             5 KEY_DESTROYED
-            8 JOURNAL_PENDING
+            8 PROTECTION_PENDING
             5 WRONG_PURPOSE
             7 INVALID_SIGNATURE
             5 VERSION_TOO_OLD

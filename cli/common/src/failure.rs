@@ -229,8 +229,8 @@ impl From<chancery_client::Error> for Failure {
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
             (_, Some(Reason::NoQuorum | Reason::NodeNotReady)) => Some(NO_QUORUM_HINT),
             (_, Some(Reason::Conflict)) | (Error::Interrupted(_), _) => Some("run the command again"),
-            (_, Some(Reason::JournalPending)) => {
-                Some("make the revocation journal writable on the leader; `chancery cluster status` shows the error")
+            (_, Some(Reason::ProtectionPending)) => {
+                Some("check the backup destination and the other sites with `chancery cluster status`, then retry")
             }
             (_, Some(Reason::PropagationPending)) => {
                 Some("wait for propagation: the change is committed; `chancery cluster status` shows unreachable nodes")

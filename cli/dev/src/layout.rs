@@ -5,6 +5,7 @@
 //! node-1/ …           node data directories            admin/    operator credentials
 //! agent/ agent.sock   agent data and socket            bin/      the workloads
 //! work/               files that the tour encrypted    logs/     process output
+//! backups/            the backup destination           backup.key
 //! ```
 
 use std::fs::{DirBuilder, Permissions};
@@ -13,6 +14,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use cli_common::{Exit, Failure};
+use crypto::recipients::Identity;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use transport::private_file::{self, FileLock};
@@ -68,11 +70,10 @@ impl Layout {
             return Err(Failure::new(Exit::Usage, message).hint("--data-dir with a shorter path, or a shorter TMPDIR"));
         }
         let lock = lock(&root)?;
-        for name in ["logs", "bin", "work"] {
+        for name in ["logs", "bin", "work", "backups"] {
             private_file::create_dir(&root.join(name))?;
         }
-        let journal = toml::Value::from(root.join("chancery.journal").display().to_string());
-        private_file::write(&root.join(NODE_CONFIG_FILE), format!("journal.file = {journal}\n").as_bytes())?;
+        write_node_config(&root)?;
         Ok(Self { root, temporary, _lock: lock })
     }
 
@@ -134,6 +135,20 @@ fn prepare_dir(dir: &Path) -> Result<PathBuf, Failure> {
     }
     let message = format!("`{}` is not empty and does not contain a development cluster", dir.display());
     Err(Failure::new(Exit::Usage, message).hint("--data-dir with an empty or new directory"))
+}
+
+/// Writes the settings that give the nodes a backup destination. The first run generates the backup key.
+fn write_node_config(root: &Path) -> Result<(), Failure> {
+    let key_file = root.join("backup.key");
+    if !key_file.exists() {
+        private_file::write_new(&key_file, Identity::generate().to_line().expose())?;
+    }
+    let identities = Identity::parse_all(&String::from_utf8_lossy(&private_file::read(&key_file)?))
+        .map_err(|error| Failure::new(Exit::Failed, format!("`{}`: {error}", key_file.display())))?;
+    let recipients: Vec<String> = identities.iter().map(|identity| identity.recipient().to_string()).collect();
+    let dir = toml::Value::from(root.join("backups").display().to_string());
+    let settings = format!("backup.dir = {dir}\nbackup.recipients = {}\n", toml::Value::from(recipients));
+    Ok(private_file::write(&root.join(NODE_CONFIG_FILE), settings.as_bytes())?)
 }
 
 /// Locks the directory, so that two runs cannot manage the same cluster.

@@ -25,6 +25,9 @@ pub(super) struct Settings {
     /// Path of the Workload API socket [default: /run/chancery/agent.sock]
     #[arg(long, value_name = "PATH", env = "CHANCERY_AGENT_SOCKET")]
     socket: Option<PathBuf>,
+    /// Site of this host; the agent uses the nodes of this site while any of them responds
+    #[arg(long, value_name = "NAME", env = "CHANCERY_SITE")]
+    site: Option<String>,
     /// File (mode 0600) with a join token from `chancery cluster token create`; needed only for the first start
     #[arg(long, value_name = "FILE")]
     pub(super) join: Option<PathBuf>,
@@ -90,6 +93,7 @@ impl Settings {
         Ok(Self {
             data_dir: self.data_dir.or(file.data_dir),
             socket: self.socket.or(file.socket),
+            site: self.site.or(file.site),
             join: self.join.or(file.join),
             attestor: self.attestor.or(file.attestor),
             cluster: self.cluster.or(file.cluster),
@@ -169,6 +173,7 @@ impl Settings {
             data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             socket_path,
             endpoints: self.addr,
+            site: self.site,
             join_token: None,
             attestation,
             cluster_key_hash,

@@ -3,7 +3,8 @@
 
 use super::global_flags;
 
-const TEMPLATES: [&str; 3] = [
+const TEMPLATES: [&str; 4] = [
+    include_str!("../../../deploy/helm/chancery/templates/_helpers.tpl"),
     include_str!("../../../deploy/helm/chancery/templates/nodes.yaml"),
     include_str!("../../../deploy/helm/chancery/templates/agent.yaml"),
     include_str!("../../../deploy/helm/chancery/templates/csi-driver.yaml"),

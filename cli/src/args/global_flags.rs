@@ -62,8 +62,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     ),
     (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout"]]),
     (&["auth logout", "context pin"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout", "dry-run"]]),
-    (&["backup verify", "backup restore", "backup journal"], &[OUTPUT, &["credentials", "cluster-key"]]),
-    (&["backup journal compact"], &[OUTPUT, &["dry-run"]]),
+    (&["backup verify", "backup restore", "backup drill"], &[OUTPUT, &["credentials", "cluster-key"]]),
     // Commands on the resources of a namespace.
     (&["key", "entry", "security identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
@@ -258,7 +257,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    if cli.globals.cluster_key.len() > 1 && !matches!(rule, "backup verify" | "backup restore" | "backup journal") {
+    if cli.globals.cluster_key.len() > 1 && !matches!(rule, "backup verify" | "backup restore" | "backup drill") {
         let message = format!("`chancery {path}` takes only one `--cluster-key`\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }

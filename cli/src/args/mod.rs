@@ -13,9 +13,9 @@ use crate::agent::AgentCommand;
 use crate::agent::local::LocalCommand;
 use crate::agent::svid::SvidCommand;
 use crate::kubernetes::KubernetesCommand;
-use crate::{backup, cluster, completions, init};
 #[cfg(feature = "server")]
-use crate::{doctor, server};
+use crate::{backup, doctor, server};
+use crate::{cluster, completions, init};
 
 /// Key management and SPIFFE certificate authority with a verifiable audit log.
 #[derive(Parser, Debug)]
@@ -42,8 +42,8 @@ pub(crate) enum Command {
     Dev(cli_dev::DevArgs),
     /// Create a cluster on its first node
     ///
-    /// Without --data-dir, creates a node for the current user, with a passphrase and hourly backups; `chancery server`
-    /// then runs it. In a terminal, asks for what the flags do not give.
+    /// Without --data-dir, creates a node for the current user, with a passphrase and backups; `chancery server` then
+    /// runs it. In a terminal, asks for what the flags do not give.
     Init(init::InitArgs),
     /// Run a node
     #[cfg(feature = "server")]
@@ -65,6 +65,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Back up and restore the cluster
+    #[cfg(feature = "server")]
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Move here from Vault, OpenBao or SPIRE

@@ -4,75 +4,20 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use chancery_client::proto::cluster::v1::{CreateBackupRequest, ListBackupsRequest};
-use clap::{Args, Subcommand};
-use cli_common::context::all_nodes::{Nodes, ReachedNode};
+use clap::Args;
 use cli_common::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use cli_common::input::values::now;
 use cli_common::output::progress::Progress;
 use cli_common::{Context, Exit, Failure};
-use crypto::SecretBytes;
 use crypto::recipients::Identity;
 use serde_json::json;
 use server::backup;
-use tokio::io::AsyncReadExt as _;
 use transport::private_file;
 use types::Time;
 
-use super::restore::RestoreArgs;
 use super::signer::SignerArgs;
 use super::views::{ListView, print_created, print_verified};
-use crate::shared::backups::{backup_failure, run_blocking, write_key};
-
-/// Subcommands of `backup` that act on backups and their key.
-#[derive(Subcommand, Debug)]
-pub(crate) enum FileCommand {
-    /// Generate the key that decrypts backups, and print its public half (an age recipient)
-    ///
-    /// Keep two copies of the key outside the cluster: backups cannot be decrypted without it. Add the recipient
-    /// to `backup.recipients` in every node's configuration.
-    Keygen {
-        /// Write the key to this file (mode 0600)
-        #[arg(long, value_name = "FILE")]
-        out: PathBuf,
-    },
-    /// Create a backup on a node and download it
-    ///
-    /// The backup is encrypted to the recipients in the node's configuration. It is checked before it is saved under
-    /// its final name.
-    Create {
-        /// Write the backup to this file
-        #[arg(long, value_name = "FILE")]
-        out: PathBuf,
-    },
-    /// List the backups stored on each node, or in a directory or S3 bucket
-    List {
-        /// List this local directory or s3://bucket/prefix instead of contacting the nodes
-        #[arg(long, value_name = "DIR")]
-        dir: Option<PathBuf>,
-    },
-    /// Verify a backup's structure and signature, and with the backup key its contents
-    ///
-    /// With --backup-key, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
-    /// ciphertext is decrypted for every namespace. Nothing decrypted is written to disk.
-    Verify {
-        /// Backup to verify: a file or an s3:// URL
-        #[arg(value_name = "FILE")]
-        backup: PathBuf,
-        #[command(flatten)]
-        opening: DecryptionArgs,
-        #[command(flatten)]
-        origin: SignerArgs,
-    },
-    /// Restore a lost cluster from a backup, by creating the data directory of its first node
-    ///
-    /// Starts a new generation of the same cluster with this node only; other nodes join as new nodes. The directory
-    /// must be absent or empty, and is left that way if the restore fails.
-    ///
-    /// Anything destroyed or revoked after the backup comes back, unless a revocation journal records it. Without a
-    /// journal that is newer than the backup, every namespace is quarantined: its keys cannot be used and no SVIDs are
-    /// issued until `namespace release`.
-    Restore(Box<RestoreArgs>),
-}
+use crate::shared::backups::{backup_failure, read_identities, run_blocking, write_key};
 
 /// Options for decrypting a backup.
 #[derive(Args, Debug)]
@@ -82,26 +27,15 @@ pub(crate) struct DecryptionArgs {
     backup_key: Option<PathBuf>,
 }
 
-/// Runs one of these subcommands.
-pub(crate) async fn run(command: FileCommand, context: &Context) -> Result<(), Failure> {
-    match command {
-        FileCommand::Keygen { out } => keygen(&out, context),
-        FileCommand::Create { out } => create(&out, context).await,
-        FileCommand::List { dir: Some(dir) } => list_local(&dir, context),
-        FileCommand::List { dir: None } => list(context).await,
-        FileCommand::Restore(args) => super::restore::run(*args, context).await,
-        FileCommand::Verify { backup, opening, origin } => verify(backup, opening, origin, context).await,
-    }
-}
-
-fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
+/// Runs `backup keygen`.
+pub(super) fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
     let (recipient, file) = (write_key(out)?, out.display().to_string());
     let text = format!("{recipient}\nbackup key → {file} (0600): store it outside the cluster");
     context.print_as(&json!({ "recipient": recipient, "key_file": file }), &text)
 }
 
 /// Downloads a backup to a temporary file next to `out`, checks it, and then renames it to `out`.
-async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
+pub(super) async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("`{}`: {error}", out.display()));
     private_file::check_replaceable(out).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -129,39 +63,29 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     print_created(out, &inspected, context)
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
+/// Lists the backups in the cluster's destination.
+pub(super) async fn list(context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let mut view = ListView::default();
-    let Nodes { reached, missing } = Nodes::connect(&client, context).await;
-    for node in missing {
-        view.add_node_error(&node.name(), node.reason);
-    }
-    for ReachedNode { address, client: node_client, .. } in reached {
-        let backups = node_client.backups();
-        let fetch = async |page_token| {
-            let request = ListBackupsRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
-            backups.list(request).await.map(|page| {
-                let next = page.next_page_token.clone();
-                (vec![page], next)
-            })
-        };
-        match fetch_all_pages(fetch).await {
-            Ok(pages) => view.add_node(pages),
-            Err(error) if cli_common::failure::is_request_error(&error) => return Err(error.into()),
-            Err(error) => view.add_node_error(&address.to_string(), cli_common::failure::node_error_message(&error)),
-        }
-    }
-    context.print(&view)?;
-    view.check_complete()
+    let backups = client.backups();
+    let fetch = async |page_token| {
+        let request = ListBackupsRequest { page_size: PAGE_SIZE, page_token, ..Default::default() };
+        backups.list(request).await.map(|page| {
+            let next = page.next_page_token.clone();
+            (vec![page], next)
+        })
+    };
+    context.print(&ListView::from_pages(fetch_all_pages(fetch).await?))
 }
 
-fn list_local(dir: &Path, context: &Context) -> Result<(), Failure> {
+/// Lists the backups in a directory or an S3 prefix.
+pub(super) fn list_local(dir: &Path, context: &Context) -> Result<(), Failure> {
     let mut view = ListView::default();
     backup::list(dir).map_err(backup_failure)?.into_iter().for_each(|stored| view.add_file(dir, stored));
     context.print(&view)
 }
 
-async fn verify(
+/// Runs `backup verify`.
+pub(super) async fn verify(
     path: PathBuf,
     decryption: DecryptionArgs,
     signer: SignerArgs,
@@ -202,26 +126,8 @@ impl DecryptionArgs {
     }
 }
 
-/// Reads age identities from a file of mode 0600, or from stdin if `path` is `-`.
-pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
-    let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
-    let content = if path == Path::new("-") {
-        let mut content = Vec::new();
-        let read_result = tokio::io::stdin().take(1 << 16).read_to_end(&mut content).await;
-        read_result.map_err(|error| denied(&error).with_prefix("stdin"))?;
-        SecretBytes::from_vec(content)
-    } else {
-        SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| denied(&error))?)
-    };
-    let text = std::str::from_utf8(content.expose()).unwrap_or_default();
-    Identity::parse_all(text).map_err(|reason| {
-        let hint = "if the key is encrypted with `age -p`: `age -d FILE | chancery … --backup-key -`";
-        Failure::new(Exit::Invalid, format!("`{}`: {reason}", path.display())).hint(hint)
-    })
-}
-
 /// Returns the path at which to read a backup. One in S3 is downloaded, and deleted when the second value is dropped.
-pub(crate) async fn local_copy(source: PathBuf) -> Result<(PathBuf, Option<tempfile::TempPath>), Failure> {
+async fn local_copy(source: PathBuf) -> Result<(PathBuf, Option<tempfile::TempPath>), Failure> {
     run_blocking(move || {
         let download = backup::download(&source).map_err(backup_failure)?;
         Ok((download.as_ref().map_or(source, |file| file.to_path_buf()), download))

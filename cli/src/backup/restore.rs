@@ -1,14 +1,15 @@
-//! `chancery backup restore`: creates a data directory for `chancery server` from a backup.
+//! `chancery backup restore`: creates a data directory for `chancery server` from a backup and its log.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use cli_common::input::values::format_minute;
+use cli_common::input::values::{format_minute, now, parse_past_time};
 use cli_common::output::fields::NodeName;
 use cli_common::output::progress::Progress;
 use cli_common::output::{counted, note, with_fields};
 use cli_common::{Context, Failure};
 use serde_json::json;
+use server::backup::BackupError;
 use server::config::Config;
 use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
 use transport::credentials::CredentialsDir;
@@ -16,21 +17,24 @@ use types::{Generation, Time};
 
 use super::files::DecryptionArgs;
 use super::signer::SignerArgs;
-use crate::shared::backups::{ReviewView, backup_failure, run_blocking, warn_about_journals};
+use crate::shared::backups::{ReviewView, backup_failure, run_blocking};
 use crate::shared::node_args::{NodeArgs, ask_for_passphrase};
+use crate::shared::replay_view::ReplayView;
 use crate::shared::shares::{ShareArgs, save_shares};
 
 /// Arguments of `backup restore`.
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// Backup to restore: a file or an s3:// URL
-    #[arg(long, value_name = "FILE")]
-    backup: PathBuf,
-    /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
-    /// every surviving journal, each a file or s3://bucket/prefix. Without a complete one, all namespaces and identity
-    /// providers are quarantined
-    #[arg(long, value_name = "FILE")]
-    journal: Vec<PathBuf>,
+    /// Directory or s3://bucket/prefix with the backups, or one backup's file or URL [default: the destination in the
+    /// configuration]
+    #[arg(long, value_name = "SOURCE")]
+    backup: Option<PathBuf>,
+    /// Stop at this time (RFC 3339), or this long ago (1h), and list the later keys and revocations
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, now()))]
+    until: Option<Time>,
+    /// Restore even if the cluster has written to the configured destination in the last minute, and so may be running
+    #[arg(long)]
+    force: bool,
     /// Accept this machine's clock even if it is behind the backup or far ahead of it
     #[arg(long)]
     trust_clock: bool,
@@ -46,8 +50,8 @@ pub(crate) struct RestoreArgs {
     /// of trusted until they expire, and start a recovery that replaces the cluster's secrets
     #[arg(long)]
     compromised: bool,
-    /// The cluster's latest generation number, which each restore or recovery increases; needed if one happened after
-    /// this backup [default: the latest seen by the local credentials]
+    /// The cluster's latest generation number, which each restore or recovery increases; needed if the destination does
+    /// not show it [default: the latest seen by the local credentials]
     #[arg(long, value_name = "N", default_value_t = 0)]
     latest_generation: u64,
 }
@@ -73,14 +77,14 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     let identities = decryption.require_identities().await?;
     let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, &pinned)))
         .map_err(|error| Failure::new(cli_common::Exit::Invalid, error.to_string()))?;
-    let (backup, _download) = super::files::local_copy(args.backup).await?;
     shares.create_dir()?;
     let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));
-    let progress = Progress::new(std::fs::metadata(&backup).map(|metadata| metadata.len()).ok());
+    let progress = Progress::new(None);
     let options = RestoreOptions {
         config,
-        backup,
-        journals: args.journal,
+        source: args.backup,
+        until: args.until,
+        force: args.force,
         trusts_clock: args.trust_clock,
         identities,
         pinned,
@@ -96,10 +100,13 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
             }
             Ok(())
         });
-        restored.map(|restored| (options, restored)).map_err(backup_failure)
+        restored.map(|restored| (options, restored)).map_err(|error| match error {
+            BackupError::StillRunning { .. } => backup_failure(error)
+                .hint("to test the backups, run `chancery backup drill`; to replace that cluster now, pass --force"),
+            error => backup_failure(error),
+        })
     })
     .await?;
-    warn_about_journals(&restored.reconciliation);
     save_shares(shares.seal_shares_dir.as_deref(), std::mem::take(&mut restored.shares));
     if options.pinned.is_empty() {
         note("note: the backup's signer was not checked (--any-cluster)");
@@ -114,16 +121,25 @@ fn print_outcome(
     shares_dir: Option<&Path>,
     context: &Context,
 ) -> Result<(), Failure> {
-    let RestoreOutcome { verified, node, reconciliation, .. } = restored;
+    let RestoreOutcome { verified, node, replay, .. } = restored;
     let (manifest, generation) = (&verified.inspected.manifest, restored.generation.get());
     let (created, data_dir) = (Time(manifest.created_time_ms), config.data_dir.display().to_string());
-    let review = ReviewView::new(restored.quarantined, &restored.review, reconciliation.quarantine.is_none());
+    let review = ReviewView::new(restored.quarantined, &restored.review, replay);
+    let log = ReplayView::new(replay);
     let mut lines = vec![format!(
         "restored cluster {} from the backup of {} as generation {generation}: {}, {node} → {data_dir}",
         manifest.cluster_id,
         format_minute(created),
-        counted(verified.keys, "key")
+        counted(replay.keys, "key")
     )];
+    lines.extend(log.lines());
+    lines.extend(log.complete.then(|| "the backup log is complete: nothing needs to be repeated".to_owned()));
+    if replay.has_several_sites {
+        note(
+            "warning: the cluster had several sites, so it kept accepting changes while its destination was down: \
+             compare the time of the last entry with that of the loss",
+        );
+    }
     if let Some(dir) = shares_dir.map(Path::display) {
         lines.push(format!("seal shares → {dir}: give each to a different person, then delete the directory"));
     }
@@ -136,28 +152,17 @@ fn print_outcome(
         let command = "chancery auth operator recover NAME --data-dir DATA_DIR";
         lines.push(format!("the restored cluster has no admin: start it, then run `{command}`"));
     }
-    if !reconciliation.journals.is_empty() {
-        lines.push(format!(
-            "replayed {} destructions, revocations and removals from the revocation journal; grants made after them \
-             must be repeated",
-            reconciliation.applied
-        ));
-    }
     lines.extend(review.lines());
     let view = json!({
         "cluster_id": manifest.cluster_id,
         "generation": generation,
         "node": NodeName(node.0),
         "data_dir": data_dir,
-        "key_count": verified.keys,
         "versions_unwrapped": verified.versions,
         "probes_decrypted": verified.probes,
-        "revocations_replayed": reconciliation.applied,
         "backup_create_time": created.to_rfc3339(),
         "backup_index": manifest.index,
         "has_admin": restored.has_admin,
-        // A node was compromised after the backup, which started a compromise recovery.
-        "secrets_exposed": reconciliation.is_exposed,
     });
-    context.print_as(&with_fields(view, json!(review)), &lines.join("\n"))
+    context.print_as(&with_fields(with_fields(view, json!(log)), json!(review)), &lines.join("\n"))
 }

@@ -1,10 +1,10 @@
-//! The option that `backup` and `journal` share to choose whose signature a file must have.
+//! The option that chooses whose signature a backup must have.
 
 use clap::Args;
 use cli_common::{Context, Exit, Failure};
 use types::SpkiHash;
 
-/// Options that select which cluster key must have signed a backup or revocation journal.
+/// Options that select which cluster key must have signed a backup.
 #[derive(Args, Debug, Default)]
 pub(crate) struct SignerArgs {
     /// Accept a file signed by any cluster, not only by that of `--cluster-key` or `--credentials`

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use chancery_client::proto::cluster::v1::{Backup, ListBackupsResponse};
 use cli_common::input::values::{format_minute, format_size, to_wire_time};
-use cli_common::output::fields::{NodeName, format_fields, or_dash, table_duration, table_time};
+use cli_common::output::fields::{NodeName, format_fields, table_duration, table_time};
 use cli_common::output::{Columns, Show, Table, api_json, counted, with_fields};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Failure};
 use serde::Serialize;
 use serde_json::{Value, json};
 use server::backup::{InspectedBackup, Manifest, StoredBackup, VerifiedBackup};
@@ -23,7 +23,7 @@ pub(super) fn print_created(path: &Path, backup: &InspectedBackup, context: &Con
         NodeName(*node),
         counted(*keys, "key"),
         counted(*namespaces, "namespace"),
-        recipients.join(", ")
+        format_recipients(recipients)
     );
     context.print_as(&with_fields(json!({ "file": file.to_string() }), to_json(backup)), &text)
 }
@@ -52,7 +52,7 @@ pub(super) fn print_verified(
         ("cluster", format!("{cluster_id} ({trust_domain}), generation {generation}")),
         ("created", format!("{}, {}, by {node} at log index {index}", format_minute(created), format_age(created))),
         ("file", format!("{}, complete, signed by {signer}", format_size(backup.bytes))),
-        ("encrypted to", backup.manifest.recipients.join(", ")),
+        ("encrypted to", format_recipients(&backup.manifest.recipients)),
         ("content", verdict),
     ]);
     let checks = json!({
@@ -91,15 +91,13 @@ fn to_json(backup: &InspectedBackup) -> Value {
     })
 }
 
-/// Output of `backup list`. The table format adds each node's backup schedule.
+/// Output of `backup list`. The table format adds the backup schedule.
 #[derive(Serialize, Default)]
 #[serde(transparent)]
 pub(crate) struct ListView {
     backups: Vec<ItemView>,
     #[serde(skip)]
-    schedules: Vec<String>,
-    #[serde(skip)]
-    node_errors: Vec<String>,
+    schedule: Option<String>,
 }
 
 /// One backup file, and where it is stored.
@@ -108,31 +106,16 @@ struct ItemView {
     #[serde(flatten, serialize_with = "api_json::serialize")]
     backup: Backup,
     directory: String,
-    /// The nodes that list the file: several if they share a directory or bucket, and none with `--dir`.
-    stored_on: Vec<NodeName>,
 }
 
 impl ListView {
-    /// Adds the backups and the schedule of one node.
-    pub(crate) fn add_node(&mut self, pages: Vec<ListBackupsResponse>) {
-        self.schedules.extend(pages.first().map(format_schedule));
-        for ListBackupsResponse { node, directory, backups, .. } in pages {
-            for backup in backups {
-                match self.backups.iter_mut().find(|item| item.is_same_file(&backup)) {
-                    Some(item) => item.stored_on.push(NodeName(node)),
-                    None => self.backups.push(ItemView {
-                        backup,
-                        directory: directory.clone(),
-                        stored_on: vec![NodeName(node)],
-                    }),
-                }
-            }
+    /// Creates the view of the destination that a node listed.
+    pub(crate) fn from_pages(pages: Vec<ListBackupsResponse>) -> Self {
+        let mut view = Self { backups: Vec::new(), schedule: pages.first().map(format_schedule) };
+        for ListBackupsResponse { directory, backups, .. } in pages {
+            view.backups.extend(backups.into_iter().map(|backup| ItemView { backup, directory: directory.clone() }));
         }
-    }
-
-    /// Records a node whose backups could not be listed.
-    pub(crate) fn add_node_error(&mut self, address: &str, reason: String) {
-        self.node_errors.push(format!("{address}: {reason}"));
+        view
     }
 
     /// Adds a file from a local directory.
@@ -152,27 +135,11 @@ impl ListView {
                 ..file
             },
         };
-        self.backups.push(ItemView { backup, directory: dir.display().to_string(), stored_on: Vec::new() });
-    }
-
-    /// Fails if any node's backups could not be listed.
-    pub(crate) fn check_complete(&self) -> Result<(), Failure> {
-        match self.node_errors.as_slice() {
-            [] => Ok(()),
-            node_errors => {
-                let text = format!("the list is incomplete: {}", node_errors.join("; "));
-                Err(Failure::new(Exit::Unavailable, text))
-            }
-        }
+        self.backups.push(ItemView { backup, directory: dir.display().to_string() });
     }
 }
 
 impl ItemView {
-    fn is_same_file(&self, other: &Backup) -> bool {
-        let Backup { name, size_bytes, create_time, .. } = &self.backup;
-        (name, size_bytes, create_time) == (&other.name, &other.size_bytes, &other.create_time)
-    }
-
     /// Formats a number from the manifest, which an unreadable file lacks.
     fn number(&self, number: u64) -> String {
         if self.backup.unreadable { "-".to_owned() } else { number.to_string() }
@@ -180,7 +147,7 @@ impl ItemView {
 }
 
 const BACKUP_COLUMNS: Columns<ItemView> = &[
-    ("STORED ON", |item| or_dash(&item.stored_on.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))),
+    ("NODE", |item| if item.backup.unreadable { "-".to_owned() } else { NodeName(item.backup.node).to_string() }),
     ("NAME", |item| item.backup.name.clone()),
     ("CREATED", |item| match item.backup.unreadable {
         true => "unreadable".to_owned(),
@@ -194,17 +161,20 @@ const BACKUP_COLUMNS: Columns<ItemView> = &[
 
 impl Show for ListView {
     fn text(&self) -> String {
-        [vec![Table::of(BACKUP_COLUMNS, &self.backups).text()], self.schedules.clone()].concat().join("\n")
+        let table = Table::of(BACKUP_COLUMNS, &self.backups).text();
+        [table].into_iter().chain(self.schedule.clone()).collect::<Vec<_>>().join("\n")
     }
 }
 
 fn format_schedule(page: &ListBackupsResponse) -> String {
-    let node = NodeName(page.node);
-    match (page.directory.as_str(), page.interval.as_ref()) {
-        ("", _) => format!("{node}: no backup directory configured"),
-        (dir, None) => format!("{node}: {dir}, no schedule"),
-        (dir, interval) => format!("{node}: every {} to {dir}, keeps {}", table_duration(interval), page.retain_count),
+    match page.directory.as_str() {
+        "" => format!("{} has no backup destination", NodeName(page.node)),
+        dir => format!("every {} to {dir}, keeps {}", table_duration(page.interval.as_ref()), page.retain_count),
     }
+}
+
+fn format_recipients(recipients: &[String]) -> String {
+    recipients.iter().map(|text| crypto::recipients::abbreviate(text)).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -220,22 +190,5 @@ mod tests {
         assert!(item["node"].is_null() && item["create_time"].is_null(), "{item}");
         let text = view.text();
         assert!(text.contains("unreadable") && !text.contains('0'), "{text}");
-    }
-
-    #[test]
-    fn file_that_nodes_share_is_listed_once() {
-        let mut view = ListView::default();
-        for (node, names) in [(1, ["shared", "a"]), (2, ["shared", "b"])] {
-            let backups = names.map(|name| Backup { name: name.to_owned(), ..Backup::default() }).into();
-            view.add_node(vec![ListBackupsResponse { node, backups, ..ListBackupsResponse::default() }]);
-        }
-        let text = view.text();
-        assert!(view.backups.len() == 3 && text.contains("\nnode-1,node-2  shared "), "{text}");
-    }
-
-    #[test]
-    fn node_without_interval_has_no_schedule() {
-        let page = ListBackupsResponse { node: 2, directory: "/b".to_owned(), ..ListBackupsResponse::default() };
-        assert_eq!(format_schedule(&page), "node-2: /b, no schedule");
     }
 }

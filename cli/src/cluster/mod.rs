@@ -12,15 +12,15 @@ pub(crate) mod settings;
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 use clap::Subcommand;
 use cli_common::input::values::{from_wire_time, now, parse_node_id};
-use cli_common::output::fields::{NodeName, enum_name, format_nodes, or_dash, rfc3339};
-use cli_common::output::{Columns, Table, counted};
+use cli_common::output::fields::{NodeName, enum_name, format_nodes, or_dash};
+use cli_common::output::{Columns, Table, counted, printable};
 use cli_common::{Context, Exit, Failure};
 use types::NodeId;
 
 /// Subcommands of `cluster`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Show the status of every node
+    /// Show the status of every node, and whether the cluster survives the loss of a node or a site
     ///
     /// Exits with 8 unless the cluster has a leader and every node is healthy, that is, ready to serve requests.
     Status,
@@ -82,8 +82,9 @@ pub(crate) enum ClusterCommand {
     Lease(settings::LeaseCommand),
     /// Turn a stopped, surviving node into a single-node cluster after quorum is permanently lost
     ///
-    /// Run this as the node's user. It starts a new generation from the node's own log; the node keeps its seals and
-    /// gets a new ID. Changes that the node had not received are lost. Never start the other nodes with their old data:
+    /// Also promotes a second site, and repairs a cluster that has halted after a rollback. Run this as the node's
+    /// user, with its configuration. It starts a new generation from the node's own log, or from the backup destination
+    /// if that is ahead; the node keeps its seals and gets a new ID. Never start the other nodes with their old data:
     /// empty their data directories and join them as new nodes.
     #[cfg(feature = "server")]
     Recover(offline::RecoverArgs),
@@ -159,6 +160,7 @@ const NODE_COLUMNS: Columns<NodeStatus> = &[
         NodeRole::Unspecified => "unknown".to_owned(),
         role => enum_name(role.as_str_name(), "NODE_ROLE_"),
     }),
+    ("SITE", |node| or_dash(&node.site)),
     ("APPLIED", |node| if node.reachable { node.applied_index.to_string() } else { "-".to_owned() }),
     ("LAG", |node| if node.reachable { node.lag.to_string() } else { "-".to_owned() }),
     ("STATE", |node| match (node.reachable, node.sealed) {
@@ -194,23 +196,17 @@ fn status_text(status: &ClusterStatus) -> String {
     };
     let healthy = status.nodes.iter().filter(|node| node.healthy).count();
     let mut lines = vec![table, format!("{healthy} of {} healthy: {tolerance}", status.nodes.len())];
-    lines.extend(status.nodes.iter().filter_map(|node| journal_warning(node, status.leader)));
+    if let Some(survival) = &status.survival {
+        lines.push(printable(&survival.site_summary));
+        lines.extend(survival.risks.iter().map(|risk| format!("warning: {}", printable(risk))));
+    }
     lines.extend(settings::warnings(status));
     lines.join("\n")
 }
 
-/// Returns a warning if the node cannot write its revocation journal.
-fn journal_warning(node: &NodeStatus, leader: u64) -> Option<String> {
-    let journal = node.journal.as_ref()?;
-    let since = rfc3339(journal.failure_start_time.as_ref())?;
-    let consequence = if node.node == leader { ", so revocations are blocked" } else { "" };
-    let reason = if journal.failure_reason.is_empty() { "no reason reported" } else { &journal.failure_reason };
-    Some(format!("revocation journal of {} behind since {since}{consequence}: {reason}", NodeName(node.node)))
-}
-
 #[cfg(test)]
 mod tests {
-    use chancery_client::proto::cluster::v1::JournalStatus;
+    use chancery_client::proto::cluster::v1::Survival;
 
     use super::*;
 
@@ -227,31 +223,6 @@ mod tests {
     }
 
     #[test]
-    fn status_reports_lagging_journal() {
-        let journal = |since: Option<i64>| JournalStatus {
-            index: 7,
-            failure_start_time: since.map(|seconds| prost_types::Timestamp { seconds, nanos: 0 }),
-            failure_reason: since.map(|_| "`/l`: no space left".to_owned()).unwrap_or_default(),
-        };
-        let node = |node, since| NodeStatus {
-            node,
-            reachable: true,
-            voting: true,
-            journal: Some(journal(since)),
-            ..NodeStatus::default()
-        };
-        let status = |since| ClusterStatus { leader: 1, nodes: vec![node(1, since)], ..ClusterStatus::default() };
-        assert!(!status_text(&status(None)).contains("journal"));
-        let text = status_text(&status(Some(1_795_305_600)));
-        let line = text.lines().last().unwrap_or_default();
-        assert!(
-            line.starts_with("revocation journal of node-1 behind since 20")
-                && line.contains("revocations are blocked: `/l`: no space"),
-            "{text}"
-        );
-    }
-
-    #[test]
     fn formats_three_node_status() {
         let node = |node, role: NodeRole, reachable| NodeStatus {
             node,
@@ -262,11 +233,17 @@ mod tests {
             unhealthy_reason: "no answer".to_owned(),
             voting: true,
             authority_state: "active".to_owned(),
+            site: "east".to_owned(),
             ..NodeStatus::default()
         };
         let status = ClusterStatus {
             leader: 3,
             failures_tolerated: 1,
+            survival: Some(Survival {
+                site_summary: "cannot survive the loss of site `east`".to_owned(),
+                risks: vec!["the first backup is not written yet".to_owned()],
+                ..Survival::default()
+            }),
             nodes: vec![
                 node(1, NodeRole::Follower, true),
                 node(2, NodeRole::Follower, false),
@@ -275,11 +252,13 @@ mod tests {
             ..ClusterStatus::default()
         };
         expect_test::expect![[r#"
-            NODE    ROLE      APPLIED  LAG  STATE        AUTHORITY  HEALTH
-            node-1  follower  412      0    unsealed     active     healthy
-            node-2  follower  -        -    unreachable  active     unhealthy: no answer
-            node-3  leader    412      0    unsealed     active     healthy
-            2 of 3 healthy: survives 1 failure"#]]
+            NODE    ROLE      SITE  APPLIED  LAG  STATE        AUTHORITY  HEALTH
+            node-1  follower  east  412      0    unsealed     active     healthy
+            node-2  follower  east  -        -    unreachable  active     unhealthy: no answer
+            node-3  leader    east  412      0    unsealed     active     healthy
+            2 of 3 healthy: survives 1 failure
+            cannot survive the loss of site `east`
+            warning: the first backup is not written yet"#]]
         .assert_eq(&status_text(&status));
     }
 }

@@ -13,7 +13,9 @@ use server::config::{Config, SealKind, Settings, apply_flag};
 use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
 use types::{Generation, NodeId};
 
-use crate::shared::backups::{ReviewView, backup_failure, run_blocking, warn_about_journals};
+use crate::shared::backups::{ReviewView, backup_failure, read_identities, run_blocking};
+use crate::shared::node_args::config_file;
+use crate::shared::replay_view::ReplayView;
 
 /// Arguments of `cluster set-addresses`.
 #[derive(Args, Debug)]
@@ -36,10 +38,10 @@ pub(crate) struct RecoverArgs {
     /// File (mode 0600) with one share of the node's Shamir seal; repeat for each share
     #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
     share_file: Vec<PathBuf>,
-    /// Revocation journal of a lost node, to be replayed; may be repeated. If the cluster key was replaced after this
-    /// node last ran, also pass the new one as `--cluster-key`
+    /// File (mode 0600) with the backup key, or `-` for stdin; needed if the backup destination has changes that this
+    /// node lacks. If the cluster key was replaced after this node last ran, also pass the new one as `--cluster-key`
     #[arg(long, value_name = "FILE")]
-    journal: Vec<PathBuf>,
+    backup_key: Option<PathBuf>,
     /// Do not quarantine the namespaces. Use this only if this node was in contact with the other nodes until they were
     /// lost: otherwise it may not know that a key was disabled or an operator revoked
     #[arg(long)]
@@ -59,7 +61,7 @@ pub(crate) struct RecoverArgs {
 /// Options that locate a stopped node's data directory.
 #[derive(Args, Debug)]
 struct StoppedNodeArgs {
-    /// The node's configuration file (TOML)
+    /// The node's configuration file (TOML) [default: without a data directory, the one that `chancery init` wrote]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The node's data directory
@@ -77,10 +79,10 @@ struct AddressView {
 struct RecoveredView {
     generation: u64,
     node: NodeName,
-    cluster_time: String,
+    #[serde(flatten)]
+    log: ReplayView,
     #[serde(flatten)]
     review: ReviewView,
-    revocations_replayed: u64,
 }
 
 /// Runs `cluster set-addresses`.
@@ -99,7 +101,10 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
     let options = RecoverOptions {
         shares: shares.collect::<Result<_, _>>().map_err(|reason| Failure::new(Exit::Denied, reason))?,
         config: args.node.load(args.seal_passphrase_file)?,
-        journals: args.journal,
+        identities: match &args.backup_key {
+            Some(file) => read_identities(file).await?,
+            None => Vec::new(),
+        },
         cluster_key: context.cluster_key().filter(|_| context.is_explicit("cluster-key")),
         up_to_date: args.no_quarantine,
         trusts_clock: args.trust_clock,
@@ -107,27 +112,24 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
         latest_generation: Generation::try_from(args.latest_generation)
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
     };
-    let RecoverOutcome { node, generation, as_of, quarantined, review, reconciliation } =
+    let RecoverOutcome { node, generation, quarantined, review, replay } =
         run_blocking(move || server::quorum_recovery::recover(options).map_err(backup_failure)).await?;
-    warn_about_journals(&reconciliation);
-    context.print(&RecoveredView {
-        generation: generation.get(),
-        node: NodeName(node.0),
-        cluster_time: as_of.to_rfc3339(),
-        review: ReviewView::new(quarantined, &review, reconciliation.quarantine.is_none()),
-        revocations_replayed: reconciliation.applied,
-    })
+    let (mut log, review) = (ReplayView::new(&replay), ReviewView::new(quarantined, &review, &replay));
+    // That flag is the operator's claim, which proves nothing.
+    log.complete &= !args.no_quarantine;
+    context.print(&RecoveredView { generation: generation.get(), node: NodeName(node.0), log, review })
 }
 
 impl StoppedNodeArgs {
     fn load(self, passphrase_file: Option<PathBuf>) -> Result<Config, Failure> {
+        let file = config_file(self.config.as_deref(), self.data_dir.as_deref());
         let kind = passphrase_file.as_ref().map(|_| SealKind::Passphrase);
         let flags = |settings: &mut Settings| {
             apply_flag(&mut settings.data_dir, self.data_dir);
             apply_flag(&mut settings.seal.kind, kind);
             apply_flag(&mut settings.seal.passphrase_file, passphrase_file);
         };
-        Config::load(self.config.as_deref(), flags).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+        Config::load(file.as_deref(), flags).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
     }
 }
 
@@ -136,13 +138,17 @@ const ADDRESS_COLUMNS: Columns<AddressView> =
 
 impl Show for RecoveredView {
     fn text(&self) -> String {
-        let Self { generation, node, cluster_time, review, .. } = self;
-        let text = format!(
-            "recovered the cluster as of {cluster_time}: generation {generation}, with {node} as its only node\n\
-             next: start and unseal this node as usual, then join new nodes with `chancery cluster token create --for node`\n\
-             never start the other old nodes again"
+        let Self { generation, node, log, review } = self;
+        let mut lines = vec![format!("recovered the cluster as generation {generation}, with {node} as its only node")];
+        lines.extend(log.lines());
+        lines.extend(log.complete.then(|| "no key or revocation is missing: nothing needs to be repeated".to_owned()));
+        lines.push(
+            "next: start and unseal this node as usual, then join new nodes with `chancery cluster token create --for \
+             node`; never start the other old nodes again"
+                .to_owned(),
         );
-        format!("{text}\n{}", review.lines().join("\n"))
+        lines.extend(review.lines());
+        lines.join("\n")
     }
 }
 
@@ -153,22 +159,23 @@ fn parse_node_address(text: &str) -> Result<(NodeId, String), String> {
 
 #[cfg(test)]
 mod tests {
-    use server::backup::{PendingReview, QuarantineReason};
+    use server::backup::{PendingReview, QuarantineReason, ReplayReport};
 
     use super::*;
 
     #[test]
     fn recovery_reports_quarantine_reason() {
-        let reason = QuarantineReason::JournalCorrupt;
+        let reason = QuarantineReason::LogIncomplete;
         let review = PendingReview { quarantine_reason: Some(reason), ..PendingReview::default() };
+        let replay = ReplayReport { quarantine: Some(reason), ..ReplayReport::default() };
         let view = RecoveredView {
             generation: 2,
             node: NodeName(1_000),
-            cluster_time: String::new(),
-            review: ReviewView::new(1, &review, false),
-            revocations_replayed: 0,
+            log: ReplayView::new(&replay),
+            review: ReviewView::new(1, &review, &replay),
         };
         assert!(view.text().contains(reason.as_str()), "{}", view.text());
+        assert!(!view.text().contains("nothing needs"), "{}", view.text());
         assert_eq!(serde_json::json!(view)["quarantine_reason"], reason.as_str());
     }
 }

@@ -30,7 +30,7 @@ impl Metrics {
         tokio::time::timeout(TIMEOUT, fetch).await?
     }
 
-    /// Returns the value of `chancery_{name}`, which must have no labels.
+    /// Returns the value of `chancery_{name}`. If the metric has labels, `name` must include them.
     pub(super) fn value(&self, name: &str) -> Option<f64> {
         let prefix = format!("chancery_{name} ");
         self.text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())

@@ -41,6 +41,9 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     match &metrics {
         Some(Ok(metrics)) => node::check_node(metrics, server::belongs_to_a_cluster(&config.data_dir), &mut report),
         Some(Err(error)) => report.fail("node", format!("cannot read its metrics: {error}"), "check `health.listen`"),
+        None if server::has_halted(&config.data_dir) => {
+            report.fail("node", "halted", "follow the reason in `halted.json` in its data directory");
+        }
         None => report.warn("node", "not running", "start it, and run this command again for the skipped checks"),
     }
     let metrics = metrics.and_then(Result::ok);
@@ -50,7 +53,7 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     host::check_disk(&config, &mut report);
     host::check_seal(&config, &mut report);
     node::check_backups(&config, metrics.as_ref(), now(), &mut report);
-    node::check_journal(&config, metrics.as_ref(), &mut report);
+    node::check_sites(metrics.as_ref(), &mut report);
     node::check_expiry(metrics.as_ref(), now(), &mut report);
     context.print(&report)?;
     match report.rows.iter().filter(|row| row.result == CheckResult::Fail).count() {

@@ -7,6 +7,7 @@ use super::metrics::Metrics;
 use super::{CheckResult, Report};
 
 const NEEDS_UNSEALED_NODE: &str = "needs an unsealed node";
+const SEE_STATUS: &str = "`chancery cluster status` shows the cause";
 
 pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: &mut Report) {
     if metrics.is_set("ready") && metrics.value("raft_has_leader") == Some(0.0) {
@@ -44,41 +45,39 @@ pub(super) fn check_clock(metrics: Option<&Metrics>, report: &mut Report) {
 }
 
 pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Time, report: &mut Report) {
-    let (Some(destination), Some(interval)) = (config.backup.destination(), config.backup.interval) else {
-        return report.warn(
-            "backups",
-            "none are scheduled",
-            "set `recipients`, `every` and `dir` or `url` in [backup]",
-        );
+    let Some(destination) = config.backup.destination() else {
+        return report.warn("backups", "none are written", "set `recipients`, and `dir` or `url` in [backup]");
     };
     let Some(metrics) = unsealed(metrics) else { return report.skip("backups", NEEDS_UNSEALED_NODE) };
-    let fix = "look for `backup` in the node's log";
+    if metrics.is_set("backup_destination_failing") {
+        return report.fail("backups", format!("cannot use {destination}"), SEE_STATUS);
+    }
+    let fix = "look for `backup` in the leader's log";
     let age_of = |name| metrics.value(name).filter(|at| *at > 0.0).map(|at| now.since(from_unix_seconds(at as u64)));
     match age_of("backup_last_success_timestamp_seconds") {
         Some(age) if metrics.is_set("backup_failing") => {
             report.fail("backups", format!("the latest attempt failed; the newest in {destination} is {age} old"), fix);
         }
-        Some(age) if age > Millis::from_secs(2 * interval.as_secs()) => {
+        Some(age) if age > Millis::from_secs(2 * config.backup.interval.as_secs()) => {
             report.fail("backups", format!("the newest in {destination} is {age} old"), fix);
         }
         Some(age) => report.ok("backups", format!("the newest in {destination} is {age} old")),
-        None if metrics.is_set("backup_failures_total") => {
+        None if metrics.is_set("backup_failing") => {
             report.fail("backups", format!("cannot write to {destination}"), fix);
         }
         None => report.warn("backups", format!("none in {destination} yet"), "run this command again in a minute"),
     }
 }
 
-pub(super) fn check_journal(config: &Config, metrics: Option<&Metrics>, report: &mut Report) {
-    if config.journal.is_none() && config.journal_bucket.is_none() {
-        return report.warn("journal", "none, so a restore would undo revocations", "set `file` or `url` in [journal]");
+pub(super) fn check_sites(metrics: Option<&Metrics>, report: &mut Report) {
+    let Some(metrics) = unsealed(metrics) else { return report.skip("sites", NEEDS_UNSEALED_NODE) };
+    if metrics.is_set("protection_stalled") {
+        return report.fail("sites", "new keys and revocations cannot be protected", SEE_STATUS);
     }
-    match unsealed(metrics) {
-        None => report.skip("journal", NEEDS_UNSEALED_NODE),
-        Some(metrics) if metrics.is_set("journal_behind") => {
-            report.fail("journal", "cannot be written", "`chancery cluster status` shows the cause");
-        }
-        Some(_) => report.ok("journal", "no write is failing"),
+    match metrics.value("survives{loss=\"site\"}") {
+        None => report.skip("sites", NEEDS_UNSEALED_NODE),
+        Some(recovery) if recovery > 0.0 => report.ok("sites", "the cluster survives the loss of a site"),
+        Some(_) => report.warn("sites", "the cluster cannot survive the loss of a site", SEE_STATUS),
     }
 }
 
@@ -124,7 +123,7 @@ mod tests {
     use cli_common::output::Show as _;
 
     fn check(metrics: &str, expected: &expect_test::Expect) {
-        let settings = "data_dir = '/data'\njournal.file = '/journal'\n[backup]\ndir = '/backups'\nevery = '1h'\n\
+        let settings = "data_dir = '/data'\n[backup]\ndir = '/backups'\nevery = '1h'\n\
                         recipients = ['age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p']";
         let config = Config::resolve(toml::from_str::<Settings>(settings).unwrap()).unwrap();
         let text = metrics.lines().map(|line| format!("chancery_{}\n", line.trim())).collect();
@@ -133,7 +132,7 @@ mod tests {
         check_node(&metrics, true, &mut report);
         check_clock(Some(&metrics), &mut report);
         check_backups(&config, Some(&metrics), now, &mut report);
-        check_journal(&config, Some(&metrics), &mut report);
+        check_sites(Some(&metrics), &mut report);
         check_expiry(Some(&metrics), now, &mut report);
         expected.assert_eq(&report.text());
     }
@@ -144,6 +143,7 @@ mod tests {
             raft_voters 3
             clock_skew_seconds -0.25
             backup_last_success_timestamp_seconds 999400
+            survives{loss="site"} 1
             expiry_timestamp_seconds{kind="ca",name=""} 1086400"#;
         check(
             metrics,
@@ -151,18 +151,18 @@ mod tests {
             ok    node     ready
             ok    clock    250ms from the cluster's median
             ok    backups  the newest in /backups is 10m old
-            ok    journal  no write is failing
+            ok    sites    the cluster survives the loss of a site
             ok    expiry   no certificate or credential expires soon"#]],
         );
     }
 
     #[test]
-    fn reports_skew_old_backups_journal_failures_and_expiry() {
+    fn reports_skew_old_backups_site_risk_and_expiry() {
         let metrics = r#"ready 1
             raft_voters 3
             clock_skew_seconds -600.0
             backup_last_success_timestamp_seconds 989200
-            journal_behind 1
+            survives{loss="site"} 0
             expiry_timestamp_seconds{kind="last_admin",name=""} 1086400
             expiry_timestamp_seconds{kind="certificate_issuer",name="corp"} 996400"#;
         check(
@@ -172,8 +172,8 @@ mod tests {
             FAIL  clock    10m from the cluster's median
                            fix: synchronize the clock with NTP
             FAIL  backups  the newest in /backups is 3h old
-                           fix: look for `backup` in the node's log
-            FAIL  journal  cannot be written
+                           fix: look for `backup` in the leader's log
+            WARN  sites    the cluster cannot survive the loss of a site
                            fix: `chancery cluster status` shows the cause
             WARN  expiry   last_admin expires in 1d
                            fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
@@ -190,8 +190,23 @@ mod tests {
                 ok    node     ready
                 skip  clock    no other voter to compare with
                 FAIL  backups  the latest attempt failed; the newest in /backups is 1h 1m old
-                               fix: look for `backup` in the node's log
-                ok    journal  no write is failing
+                               fix: look for `backup` in the leader's log
+                skip  sites    needs an unsealed node
+                ok    expiry   no certificate or credential expires soon"#]],
+        );
+    }
+
+    #[test]
+    fn failing_destination_and_stalled_protection_fail() {
+        check(
+            "ready 1\nbackup_last_success_timestamp_seconds 999400\nbackup_destination_failing 1\nprotection_stalled 1",
+            &expect_test::expect![[r#"
+                ok    node     ready
+                skip  clock    no other voter to compare with
+                FAIL  backups  cannot use /backups
+                               fix: `chancery cluster status` shows the cause
+                FAIL  sites    new keys and revocations cannot be protected
+                               fix: `chancery cluster status` shows the cause
                 ok    expiry   no certificate or credential expires soon"#]],
         );
     }
@@ -205,7 +220,7 @@ mod tests {
                            fix: chancery seal unseal
             skip  clock    needs an unsealed node
             skip  backups  needs an unsealed node
-            skip  journal  needs an unsealed node
+            skip  sites    needs an unsealed node
             skip  expiry   needs an unsealed node"#]],
         );
     }

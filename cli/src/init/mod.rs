@@ -46,7 +46,7 @@ pub(crate) struct InitArgs {
     /// Name at which other machines reach the new node [default: none, so it listens only on loopback]
     #[arg(long, value_name = "HOST", conflicts_with = "running")]
     hostname: Option<String>,
-    /// New directory for the new node's backups and revocation journal [default: ~/chancery-backups]
+    /// New directory for the new node's backups [default: ~/chancery-backups]
     #[arg(long, value_name = "DIR", conflicts_with = "running")]
     backup_dir: Option<PathBuf>,
     /// File (mode 0600) with the seal passphrase. For a new node it also protects the operator's key, unless

@@ -75,7 +75,7 @@ To restore after losing this machine, keep your passphrase and these somewhere e
   move now    {key} (with a backup, it reveals every key)
   copy now    {config} (settings)
   copy now    {credentials} (admin key and cluster key hash)
-  copy often  {backups} (hourly backups and the revocation journal)
+  copy often  {backups} (backups and the log of changes)
 
 next: chancery server"
         )
@@ -282,7 +282,6 @@ impl Paths {
     fn settings(&self, hostname: Option<&str>, recipient: &str) -> String {
         let quote = |path: &Path| toml::Value::from(path.display().to_string());
         let (data, backups) = (quote(&self.data_dir), quote(&self.backup_dir));
-        let journal = quote(&self.backup_dir.join("chancery.journal"));
         let (setting, host) = hostname.map_or(("listen", "127.0.0.1"), |name| ("advertise", name));
         format!(
             r#"# Settings of `chancery server`, written by `chancery init`. Restart the node after a change.
@@ -295,9 +294,7 @@ console.listen = "127.0.0.1:7447"
 
 backup.recipients = ["{recipient}"]
 backup.dir = {backups}
-backup.every = "1h"
-backup.keep = 72
-journal.file = {journal}
+backup.keep = 28
 "#
         )
     }

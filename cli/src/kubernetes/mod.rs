@@ -8,6 +8,8 @@ mod plan;
 mod plugins;
 #[cfg(feature = "server")]
 mod pod;
+#[cfg(feature = "server")]
+mod site;
 
 use clap::Subcommand;
 use cli_common::{Context, Failure};
@@ -36,6 +38,10 @@ pub(crate) enum KubernetesCommand {
     #[cfg(feature = "server")]
     #[command(hide = true)]
     Pod(pod::PodArgs),
+    /// Copy a configuration file and add the site of a Kubernetes node; for the chart's init containers
+    #[cfg(feature = "server")]
+    #[command(hide = true)]
+    SetSite(site::SetSiteArgs),
 }
 
 /// Runs a `kubernetes` subcommand.
@@ -48,5 +54,7 @@ pub(crate) async fn run(command: KubernetesCommand, context: &Context) -> Result
         KubernetesCommand::KmsPlugin(args) => Box::pin(plugins::run_kms_plugin(args, context)).await,
         #[cfg(feature = "server")]
         KubernetesCommand::Pod(args) => Box::pin(pod::run(args)).await,
+        #[cfg(feature = "server")]
+        KubernetesCommand::SetSite(args) => Box::pin(site::run(args)).await,
     }
 }

@@ -121,7 +121,11 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         }
         never = reloading => match never {},
     };
-    result.map_err(|error| Failure::new(Exit::Failed, error.to_string()))
+    result.map_err(|error| {
+        // A service manager does not restart the node after a usage error.
+        let exit = if matches!(error, server::RunError::Halted(_)) { Exit::Usage } else { Exit::Failed };
+        Failure::new(exit, error.to_string())
+    })
 }
 
 /// Resolves when the terminal is closed. Other causes of SIGHUP only reload the log level.

@@ -1,14 +1,14 @@
-//! Generates the backup key, and reports on a restore or a quorum recovery.
+//! Generates and reads the backup key, and says what to do after a restore or a quorum recovery.
 
 use std::path::Path;
 
-use audit::JournalError;
-use cli_common::output::{counted, note};
+use cli_common::output::counted;
 use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use crypto::recipients::Identity;
 use serde::Serialize;
-use server::backup::{BackupError, PendingReview, Reconciliation};
+use server::backup::{BackupError, PendingReview, ReplayReport};
+use tokio::io::AsyncReadExt as _;
 use transport::private_file;
 
 /// The backup key's name in the home directory, where the user is unlikely to overlook it.
@@ -27,6 +27,24 @@ pub(crate) fn write_key(out: &Path) -> Result<String, Failure> {
     Ok(recipient)
 }
 
+/// Reads age identities from a file of mode 0600, or from stdin if `path` is `-`.
+pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
+    let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
+    let content = if path == Path::new("-") {
+        let mut content = Vec::new();
+        let read_result = tokio::io::stdin().take(1 << 16).read_to_end(&mut content).await;
+        read_result.map_err(|error| denied(&error).with_prefix("stdin"))?;
+        SecretBytes::from_vec(content)
+    } else {
+        SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| denied(&error))?)
+    };
+    let text = std::str::from_utf8(content.expose()).unwrap_or_default();
+    Identity::parse_all(text).map_err(|reason| {
+        let hint = "if the key is encrypted with `age -p`: `age -d FILE | chancery … --backup-key -`";
+        Failure::new(Exit::Invalid, format!("`{}`: {reason}", path.display())).hint(hint)
+    })
+}
+
 /// Runs slow file I/O on tokio's blocking thread pool.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
@@ -38,22 +56,21 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 pub(crate) fn backup_failure(error: BackupError) -> Failure {
     let exit = match &error {
         _ if error.is_damage() => Exit::Unverified,
-        BackupError::OtherCluster { .. }
-        | BackupError::Journal { source: JournalError::WrongClusterKey { .. }, .. } => Exit::Untrusted,
-        BackupError::Journal { .. } => Exit::Unverified,
-        BackupError::Clock { .. } => Exit::Conflict,
-        BackupError::NoIdentity { .. } => Exit::Denied,
-        BackupError::NotEmpty { .. } => Exit::Conflict,
+        BackupError::OtherCluster { .. } => Exit::Untrusted,
+        BackupError::NoIdentity { .. } | BackupError::NoSegmentIdentity(_) => Exit::Denied,
+        BackupError::Clock { .. }
+        | BackupError::NotEmpty { .. }
+        | BackupError::NodeBehind
+        | BackupError::StillRunning { .. } => Exit::Conflict,
         BackupError::Settings(_) => Exit::Usage,
         BackupError::Refused(refusal) => Exit::from_reason(refusal.reason),
         _ => Exit::Failed,
     };
     let failure = Failure::new(exit, error.to_string());
     match &error {
-        BackupError::OtherCluster { .. } => failure
-            .hint("pass the key that signed it with `--cluster-key`, or that cluster's `--credentials`"),
-        BackupError::Journal { .. } => failure
-            .hint("pass this cluster's revocation journal; or omit it, which quarantines every namespace until it is released"),
+        BackupError::OtherCluster { .. } => {
+            failure.hint("pass the key that signed it with `--cluster-key`, or that cluster's `--credentials`")
+        }
         BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
         BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
         BackupError::NoIdentity { .. } => failure.hint("use the backup key for a recipient listed above"),
@@ -67,38 +84,43 @@ pub(crate) struct ReviewView {
     namespaces_quarantined: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     quarantine_reason: Option<&'static str>,
-    outdated_policies: Vec<String>,
     quarantined_identity_providers: Vec<String>,
     scim_tokens_revoked: bool,
     /// Whether the secret IDs and fixed tokens of login roles were revoked, if there were any.
     login_secrets_revoked: bool,
+    #[serde(skip)]
+    is_exposed: bool,
 }
 
 impl ReviewView {
-    /// `is_covered` says that no revocation is missing from the restored state.
-    pub(crate) fn new(namespaces_quarantined: u64, review: &PendingReview, is_covered: bool) -> Self {
-        let policies = review.outdated_policies.iter().map(|(scope, name)| match scope.namespace() {
-            None => format!("policies/{name}"),
-            Some(namespace) => format!("namespaces/{namespace}/policies/{name}"),
-        });
+    pub(crate) fn new(namespaces_quarantined: u64, review: &PendingReview, replay: &ReplayReport) -> Self {
+        let is_incomplete = replay.quarantine.is_some();
         Self {
             namespaces_quarantined,
             quarantine_reason: review.quarantine_reason.map(|reason| reason.as_str()),
-            outdated_policies: policies.collect(),
             quarantined_identity_providers: review
                 .quarantined_identity_providers
                 .iter()
                 .map(|name| format!("identityProviders/{name}"))
                 .collect(),
-            scim_tokens_revoked: !is_covered && !review.quarantined_identity_providers.is_empty(),
-            login_secrets_revoked: !is_covered,
+            scim_tokens_revoked: is_incomplete && !review.quarantined_identity_providers.is_empty(),
+            login_secrets_revoked: is_incomplete,
+            is_exposed: replay.is_exposed,
         }
     }
 
     /// Returns the steps in the order in which to take them.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let mut lines = vec!["all logins and access tokens have ended".to_owned()];
+        let mut lines = Vec::new();
+        if self.is_exposed {
+            lines.push(
+                "a node was compromised later, so the restored secrets are exposed and a compromise recovery has \
+                 started: start the node, then see `chancery cluster recovery status`"
+                    .to_owned(),
+            );
+        }
         if self.login_secrets_revoked {
+            lines.push("all logins and access tokens have ended".to_owned());
             lines.push(
                 "any secret IDs and fixed tokens have ended: create new ones with `chancery auth login-role`"
                     .to_owned(),
@@ -108,13 +130,6 @@ impl ReviewView {
             lines.push(
                 "all SCIM tokens have ended: run `chancery auth identity-provider create-scim-token NAME`".to_owned(),
             );
-        }
-        if !self.outdated_policies.is_empty() {
-            lines.push(format!(
-                "outdated policies, of which only the forbid statements apply: {}; run `chancery policy apply` with \
-                 the current files",
-                self.outdated_policies.join(", ")
-            ));
         }
         if !self.quarantined_identity_providers.is_empty() {
             lines.push(format!(
@@ -133,54 +148,23 @@ impl ReviewView {
     }
 }
 
-/// Prints a warning if the restored secrets are exposed, and for each revocation journal that is corrupt or ends in a
-/// partial write.
-pub(crate) fn warn_about_journals(reconciliation: &Reconciliation) {
-    if reconciliation.is_exposed {
-        note(
-            "warning: a node was compromised later, so the restored secrets are exposed and a compromise recovery has \
-             started: start the node, then see `chancery cluster recovery status`",
-        );
-    }
-    if reconciliation.has_later_key {
-        note(
-            "warning: the later cluster key is lost: pin all clients again, and configure a new journal file or prefix \
-             before you start the node; keep the old journal",
-        );
-    }
-    for journal in &reconciliation.journals {
-        let path = journal.path.display();
-        if let Some(damage) = &journal.damage {
-            note(&format!("warning: `{path}`: {damage}; only the lines before that point were replayed"));
-        }
-        if journal.torn_bytes > 0 {
-            note(&format!(
-                "note: `{path}` ends with {} bytes of an interrupted write that was never acknowledged",
-                journal.torn_bytes
-            ));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use types::{IdentityProviderName, PolicyName, Scope};
+    use server::backup::QuarantineReason;
+    use types::IdentityProviderName;
 
     use super::*;
 
     #[test]
-    fn review_names_outdated_policies_and_quarantined_providers() {
+    fn review_names_quarantined_providers() {
         let review = PendingReview {
             quarantine_reason: None,
-            outdated_policies: vec![(Scope::Cluster, PolicyName::parse("baseline").expect("valid name"))],
             quarantined_identity_providers: vec![IdentityProviderName::parse("corp").expect("valid name")],
         };
-        let text = |is_covered| ReviewView::new(0, &review, is_covered).lines().join("\n");
-        assert!(
-            text(true).contains("policies/baseline;") && text(true).contains("identityProviders/corp;"),
-            "{}",
-            text(true)
-        );
-        assert!(text(false).contains("SCIM tokens") && !text(true).contains("SCIM tokens"));
+        let text = |quarantine| {
+            ReviewView::new(0, &review, &ReplayReport { quarantine, ..ReplayReport::default() }).lines().join("\n")
+        };
+        assert!(text(None).contains("identityProviders/corp;"), "{}", text(None));
+        assert!(text(Some(QuarantineReason::NoLog)).contains("SCIM tokens") && !text(None).contains("SCIM tokens"));
     }
 }

@@ -8,6 +8,8 @@ pub(crate) mod join_token;
 pub(crate) mod logging;
 #[cfg(feature = "server")]
 pub(crate) mod node_args;
+#[cfg(feature = "server")]
+pub(crate) mod replay_view;
 pub(crate) mod shares;
 #[cfg(feature = "server")]
 pub(crate) mod stop_signal;

@@ -10,7 +10,7 @@ use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use server::config::{Config, ConfigError, SealKind, Settings, apply_flag};
 
-/// Options for a node's data directory, addresses and seal.
+/// Options for a node's data directory, site, addresses and seal.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeArgs {
     /// Configuration file (TOML) [default: without a data directory, the one that `chancery init` wrote]
@@ -19,6 +19,9 @@ pub(crate) struct NodeArgs {
     /// The node's data directory
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Site that the node is in, such as a data center or a region [default: default]
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
     #[command(flatten)]
     ports: AddressArgs,
     /// Type of seal that protects the root key on this node's disk. There is no default: `init` chooses it for a new
@@ -112,6 +115,12 @@ pub(crate) fn user_config_file() -> Result<PathBuf, Failure> {
     Ok(named::config_dir()?.join("chancery.toml"))
 }
 
+/// Returns `config`, or else the user's file if it exists and no data directory was given.
+pub(crate) fn config_file(config: Option<&Path>, data_dir: Option<&Path>) -> Option<PathBuf> {
+    let has_data_dir = data_dir.is_some() || std::env::var_os("CHANCERY_DATA_DIR").is_some();
+    config.map(Path::to_owned).or_else(|| user_config_file().ok().filter(|file| !has_data_dir && file.exists()))
+}
+
 impl NodeArgs {
     /// Uses `file` as the configuration file, if it exists and there is no other file and no data directory.
     pub(crate) fn or_config_file(mut self, file: &Path) -> Self {
@@ -138,10 +147,8 @@ impl NodeArgs {
         })
     }
 
-    /// Returns `--config`, or else the user's file if it exists and no data directory was given.
     fn config_file(&self) -> Option<PathBuf> {
-        let has_data_dir = self.data_dir.is_some() || std::env::var_os("CHANCERY_DATA_DIR").is_some();
-        self.config.clone().or_else(|| user_config_file().ok().filter(|file| !has_data_dir && file.exists()))
+        config_file(self.config.as_deref(), self.data_dir.as_deref())
     }
 
     /// Overrides the settings whose flags were given.
@@ -154,6 +161,7 @@ impl NodeArgs {
             SealArg::AwsKms => SealKind::AwsKms,
         });
         apply_flag(&mut settings.data_dir, self.data_dir);
+        apply_flag(&mut settings.site, self.site);
         apply_flag(&mut settings.api.listen, self.ports.api_listen);
         apply_flag(&mut settings.api.advertise, self.ports.api_advertise);
         apply_flag(&mut settings.peer.listen, self.ports.peer_listen);

@@ -4,16 +4,16 @@
 //! - Memory: [`secret`] zeroizes it, and [`locked`] also keeps it out of swap.
 //! - Primitives: [`entropy`], [`hash`], [`mac`], [`kdf`], [`aead`], [`xaes`], [`password`] (Argon2id) and [`shamir`].
 //!   [`ff1`] and [`siv`] are the deterministic ciphers for masking.
-//! - Encrypting keys: [`wrap`] for storage, [`key_wrap`] for import and export, [`sealed_box`] (HPKE) to a public key,
-//!   and [`recipients`] (age) for backups.
+//! - Encrypting keys: [`wrap`] for storage, [`key_wrap`] for import and export, [`sealed_box`] to a public key, and
+//!   [`recipients`] (age) for backups. The last two build on [`hpke`].
 //! - Key pairs: [`asymmetric`] has those of applications, and [`sign`] the P-256 keys of nodes, operators and CAs.
 //! - [`pki_file`] reads PEM and DER and writes PKCS#12. [`tls`] chooses TLS versions and ciphers.
 //!
 //! Formats, key lifetimes and policy belong to its callers. This crate performs no I/O and reads no clock.
 //!
-//! AWS-LC zeroizes its expanded keys and intermediate values (ciphers, HKDF, HMAC, X25519, key pairs). An ECDSA key
-//! inside `ring` lives as long as the value that holds it and is not zeroized, although the bytes it was parsed from
-//! are.
+//! AWS-LC zeroizes its expanded keys and intermediate values (ciphers, HKDF, HMAC, X25519, ML-KEM, key pairs). An ECDSA
+//! key inside `ring` lives as long as the value that holds it and is not zeroized, although the bytes it was parsed
+//! from are.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod aead;
@@ -24,6 +24,7 @@ pub mod ed25519;
 pub mod entropy;
 pub mod ff1;
 pub mod hash;
+pub mod hpke;
 pub mod jws;
 pub mod kdf;
 pub mod key_wrap;

@@ -1,10 +1,9 @@
 //! Secrets in memory that is never swapped, included in core dumps or inherited by child processes.
 //!
-//! This is the only module with `unsafe` code. Each page is a `memfd_secret(2)` mapping, which is also removed from the
-//! kernel's direct map. If the kernel lacks that, the page is anonymous memory with `mlock(2)`, `MADV_DONTDUMP` and
-//! `MADV_DONTFORK`. Both kinds count against `RLIMIT_MEMLOCK`, so a page is divided into 128 slots of 32 bytes, and a
-//! secret occupies consecutive slots. If neither kind is available, allocation fails instead of falling back to
-//! ordinary memory.
+//! Each page is a `memfd_secret(2)` mapping, which is also removed from the kernel's direct map. If the kernel lacks
+//! that, the page is anonymous memory with `mlock(2)`, `MADV_DONTDUMP` and `MADV_DONTFORK`. Both kinds count against
+//! `RLIMIT_MEMLOCK`, so a page is divided into 128 slots of 32 bytes, and a secret occupies consecutive slots. If
+//! neither kind is available, allocation fails instead of falling back to ordinary memory.
 //!
 //! Other systems, which run only clients, get `mlock(2)` alone.
 //!

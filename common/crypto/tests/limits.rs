@@ -82,7 +82,10 @@ fn age_key_needs_its_own_prefix_and_32_bytes() {
     for (bytes, expected) in [(31, false), (32, true), (33, false)] {
         assert_eq!(Recipient::parse(&encode("age", bytes)).is_ok(), expected, "{bytes}");
         assert_eq!(Identity::parse_all(&encode("age-secret-key-", bytes).to_uppercase()).is_ok(), expected, "{bytes}");
+        let hybrid = encode("age-secret-key-pq-", bytes).to_uppercase();
+        assert_eq!(Identity::parse_all(&hybrid).is_ok(), expected, "{bytes}");
     }
+    assert!(Recipient::parse(&encode("age1pq", 32)).is_err(), "a hybrid recipient has two keys");
     assert!(Recipient::parse(&encode("age-secret-key-", 32)).is_err(), "a private key is not a recipient");
 }
 

@@ -15,8 +15,3 @@ pub const TRUST_SEQUENCE_HEADER: &str = "x-chancery-trust";
 /// Response header with the expiry of the calling operator's credential, in Unix milliseconds. Sent only in its last 30
 /// days.
 pub const CREDENTIAL_EXPIRY_HEADER: &str = "x-chancery-credential-expiry";
-/// Response header that reports whether a revocation journal recorded the change (docs/spec/revocation-journal.md §3).
-pub const JOURNAL_HEADER: &str = "x-chancery-journal";
-/// The only value of [`JOURNAL_HEADER`]. It means that the change revoked something, but the node did not write it to
-/// any revocation journal.
-pub const JOURNAL_NONE: &str = "none";

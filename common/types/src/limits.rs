@@ -150,9 +150,6 @@ pub const ERASURE_DEADLINE: Millis = Millis::from_hours(24);
 pub const ERASURE_DELAY: Millis = Millis::from_hours(12);
 /// A node does not delay erasure while more than this many destructions are waiting for it.
 pub const ERASURE_BACKLOG_MAX: usize = 10_000;
-/// Number of revocations that the state keeps for writing to the revocation journal. The oldest are pruned first. If a
-/// revocation is pruned before it is written, the journal has a gap.
-pub const REVOCATION_HISTORY_MAX: usize = 100_000;
 /// Number of erasure reports kept per node. The oldest are pruned first, since later ones imply them.
 pub const ERASURE_HISTORY_MAX: usize = 1_024;
 /// Default for a namespace's minimum rotation period.
@@ -252,6 +249,8 @@ pub const NODES_MAX: usize = 16;
 /// Maximum number of voters. Each write waits for a majority of them, and each adds two or three authorities to the
 /// bundle.
 pub const VOTERS_MAX: usize = 7;
+/// Maximum length of the name of a site.
+pub const SITE_NAME_BYTES_MAX: usize = 63;
 /// Maximum number of unredeemed join tokens.
 pub const JOIN_TOKENS_MAX: usize = 10_000;
 /// Maximum lifetime of a join token.
@@ -1051,8 +1050,6 @@ pub const ACME_ACCOUNTS_MAX: usize = 50_000;
 pub const ACME_CONTACTS_MAX: usize = 4;
 /// Maximum length of a contact URL.
 pub const ACME_CONTACT_BYTES_MAX: usize = 256;
-/// Maximum number of times that an ACME account can replace its key.
-pub const ACME_ACCOUNT_KEY_CHANGES_MAX: u32 = 100;
 /// How long an unused ACME account is kept. It is longer than any certificate's lifetime.
 pub const ACME_ACCOUNT_IDLE_MAX: Millis = Millis::from_days(450);
 /// How long an expired ACME key or a deactivated account stays listed.

@@ -37,8 +37,6 @@ named_enum! {
         PrincipalStreams = "principal_streams",
         /// Open streams charged to one namespace.
         NamespaceStreams = "namespace_streams",
-        /// Bytes that one namespace's changes add to the revocation journal.
-        NamespaceJournalBytes = "namespace_journal_bytes_per_second",
     }
 }
 
@@ -59,7 +57,6 @@ impl Limit {
             Self::NamespaceRsaOperations => 4_000,
             Self::PrincipalStreams => 64,
             Self::NamespaceStreams => 128,
-            Self::NamespaceJournalBytes => 4 << 10,
         }
     }
 

@@ -77,9 +77,9 @@ named_enum! {
         DiskFull = "DISK_FULL",
         /// The key or version was destroyed.
         KeyDestroyed = "KEY_DESTROYED",
-        /// The change is committed and propagated, but not yet in the revocation journal. Retry the same request to
-        /// wait for the journal write.
-        JournalPending = "JOURNAL_PENDING",
+        /// The request needs a change that has not reached the backup destination or another site yet. Retry the same
+        /// request.
+        ProtectionPending = "PROTECTION_PENDING",
         /// The key's algorithm does not support the requested operation.
         WrongPurpose = "WRONG_PURPOSE",
         /// The signature or MAC is not valid for this message and key version.

@@ -113,13 +113,14 @@ impl Client<'_> {
         Ok(KeyView { key, state: self.fresh_state().await? })
     }
 
-    /// Returns the DER SubjectPublicKeyInfo of each of `versions`. Calls `GetPublicKey`.
+    /// Returns the DER SubjectPublicKeyInfo of each of `versions` that is protected. Calls `GetPublicKey`.
     pub async fn public_keys(&self, key: &Key, versions: &[KeyVersion]) -> Result<BTreeMap<u32, Vec<u8>>, Refusal> {
         self.invoke(key.address(wire::GetPublicKeyRequest::default())).await?;
         let state = self.state()?;
         key.address.check_alias(&state)?;
         let public = |number| Some((number, state.key_version(&key.id, number)?.public.clone()));
-        Ok(versions.iter().filter_map(|version| public(version.number)).collect())
+        let is_protected = |number: &u32| state.check_protected(state::MaterialId::KeyVersion(key.id, *number)).is_ok();
+        Ok(versions.iter().map(|version| version.number).filter(is_protected).filter_map(public).collect())
     }
 }
 

@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use proto::rpc::Rpc;
 use state::State;
+use types::action::ActionKind;
 use types::{Action, Reason, Refusal};
 
 use crate::client::Client;
@@ -90,17 +91,22 @@ impl Client<'_> {
         finish: fn(D) -> Q,
     ) -> Result<(T, Q::Response), Failure<T, E>> {
         let refused = |refusal| Failure::Refused(refusal, None);
+        let action = const { Action::of_rpc(Q::PATH) };
         let mut probed: Option<(L::Address, Result<(), Refusal>)> = None;
         let (address, prepared) = loop {
             let (address, found) = lookup.find(&*self.state().map_err(refused)?);
             match (prepare(found, &mut draft), probed) {
                 (Ok(prepared), _) => break (address, prepared),
                 (Err(error), Some((same, authorization))) if same == address => {
-                    return Err(authorization.map_or_else(refused, |()| Failure::Rejected(error)));
+                    authorization.map_err(refused)?;
+                    if action.kind() == ActionKind::Mutate {
+                        self.node().unsealed().map_err(refused)?.await_earlier_changes().await.map_err(refused)?;
+                    }
+                    return Err(Failure::Rejected(error));
                 }
                 (Err(_), _) => {}
             }
-            let authorization = lookup.probe(self, &address, const { Action::of_rpc(Q::PATH) }).await;
+            let authorization = lookup.probe(self, &address, action).await;
             probed = Some((address, authorization));
         };
         let result = match self.invoke(finish(draft).with_address(&address)).await {

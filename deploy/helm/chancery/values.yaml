@@ -19,25 +19,24 @@ seal:
     region: ""
     endpoint: ""
 
-# Required: `recipients`, and `url` or `existingClaim`.
+# A label of the Kubernetes nodes, such as topology.kubernetes.io/zone. If it is set, its value is the site of each node
+# and agent, and the nodes must spread over at least three sites (docs/operate/sites.md).
+siteLabel: ""
+
+# Required: `recipients`, and `url` or `existingClaim`. All nodes share that one destination.
 backup:
   # Public keys from `chancery backup keygen`.
   recipients: []
   # s3://bucket/prefix
   url: ""
-  # A ReadWriteMany claim that user 10001 can write. It is mounted at /backups.
+  # A ReadWriteMany claim that user 10001 can write, on a file system with hard links. It is mounted at /backups.
   existingClaim: ""
+  # The site that holds the destination. By default, Amazon S3 is in none, and any other destination is in each node's.
+  site: ""
   every: 6h
   keep: 28
 
-# The revocation journal. Required: `url` or `existingClaim`.
-journal:
-  # s3://bucket/prefix
-  url: ""
-  # A ReadWriteMany claim that user 10001 can write, on a file system with locks. It is mounted at /journal.
-  existingClaim: ""
-
-# For backups and the journal in S3. Credentials come from the service account, `nodes.env` or `nodes.envFrom`.
+# For backups in S3. Credentials come from the service account, `nodes.env` or `nodes.envFrom`.
 s3:
   # An S3-compatible service. Defaults to AWS.
   endpoint: ""

@@ -1,9 +1,10 @@
 //! Encrypts the plaintext of a response to a recipient's X25519 key, so that a proxy between the node and the recipient
 //! cannot read it (`docs/spec/data-plane.md`).
 //!
-//! The construction is [`sealed_box`] with its own HPKE `info`, so a response is never a valid box of the seal.
+//! The construction is HPKE ([`x25519`]), with an `info` that separates responses from other uses of the key.
 
-use crypto::{Secret, SecretBytes, entropy, hash, sealed_box};
+use crypto::hpke::x25519;
+use crypto::{Secret, SecretBytes, entropy, hash};
 use types::{Reason, Refusal};
 
 const INFO: &[u8] = b"chancery response v1";
@@ -14,7 +15,7 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x6e\x
 
 /// The public key that a response is encrypted to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RecipientPublicKey([u8; sealed_box::PUBLIC_KEY_BYTES]);
+pub struct RecipientPublicKey([u8; x25519::PUBLIC_KEY_BYTES]);
 
 impl RecipientPublicKey {
     /// Parses an X25519 public key: 32 raw bytes, or a DER SubjectPublicKeyInfo.
@@ -53,7 +54,7 @@ impl RecipientPublicKey {
     /// # Errors
     /// Returns `InvalidArgument` if the key is a small-order point, for which anyone could decrypt the result.
     pub fn encrypt(self, plaintext: &[u8]) -> Result<Vec<u8>, Refusal> {
-        sealed_box::seal_with_info(&self.0, INFO, &[], plaintext).map_err(|_| {
+        x25519::seal(&self.0, INFO, plaintext).map_err(|_| {
             Refusal::invalid("the recipient's public key is a small-order point: generate a new X25519 key")
         })
     }
@@ -98,14 +99,14 @@ impl RecipientKey {
     /// # Errors
     /// Returns `InvalidCiphertext` if it was encrypted to another key, or modified.
     pub fn decrypt(&self, ciphertext_for_recipient: &[u8]) -> Result<SecretBytes, Refusal> {
-        sealed_box::open_with_info(&self.private, INFO, &[], ciphertext_for_recipient).map_err(|_| {
+        x25519::open(&self.private, INFO, ciphertext_for_recipient).map_err(|_| {
             let message = "the response was not encrypted to this recipient key, or it was modified";
             Refusal::new(Reason::InvalidCiphertext, message)
         })
     }
 
     fn new(private: Secret<32>) -> Result<Self, Refusal> {
-        let public = sealed_box::public_key(&private)
+        let public = x25519::public_key(&private)
             .map_err(|_| Refusal::new(Reason::Internal, "cannot compute the recipient's public key"))?;
         Ok(Self { private, public: RecipientPublicKey(public) })
     }
@@ -151,6 +152,6 @@ mod tests {
         let response = key.public_key().encrypt(b"").expect("encrypts");
         assert!(key.decrypt(&response).expect("decrypts").is_empty());
         assert_eq!(other.decrypt(&response).expect_err("another key").reason, Reason::InvalidCiphertext);
-        assert!(sealed_box::open(&key.private, &[], &response).is_err());
+        assert!(x25519::open(&key.private, b"another protocol", &response).is_err());
     }
 }

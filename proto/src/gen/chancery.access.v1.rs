@@ -16,10 +16,6 @@ pub struct Policy {
     /// The principal that last applied it.
     #[prost(string, tag = "4")]
     pub updated_by: ::prost::alloc::string::String,
-    /// True if a restore found that the policy changed after the backup. Until it is applied again, only its `forbid`
-    /// statements are in effect.
-    #[prost(bool, tag = "5")]
-    pub outdated: bool,
 }
 /// Changes to the policies of one parent.
 #[derive(Debug)]

@@ -253,13 +253,13 @@ pub struct ListBackupsResponse {
     /// ID of the responding node.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// Backup directory on the node. Empty if none is configured.
+    /// The node's backup destination: a directory or an S3 URL. Empty if none is configured.
     #[prost(string, tag = "2")]
     pub directory: ::prost::alloc::string::String,
-    /// Interval between scheduled backups. Unset if there is no schedule.
+    /// Interval between scheduled backups. Unset if the node has no destination.
     #[prost(message, optional, tag = "3")]
     pub interval: ::core::option::Option<::prost_types::Duration>,
-    /// Number of scheduled backups that the node retains.
+    /// Number of scheduled backups that the cluster retains.
     #[prost(uint32, tag = "4")]
     pub retain_count: u32,
     /// The age public keys (`age1...`) to which the node encrypts backups.
@@ -791,6 +791,29 @@ pub struct ClusterStatus {
     /// Human-readable descriptions of other conditions that need an admin's decision.
     #[prost(string, repeated, tag = "50")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Which losses the cluster survives now.
+    #[prost(message, optional, tag = "51")]
+    pub survival: ::core::option::Option<Survival>,
+    /// Index of the last log entry that is safe from the loss of a site (docs/spec/continuous-backup.md §1). Unset if the
+    /// cluster has one site and no backup destination.
+    #[prost(uint64, optional, tag = "52")]
+    pub protected_index: ::core::option::Option<u64>,
+}
+/// Which losses the cluster survives, given the nodes that are healthy now.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct Survival {
+    /// Whether the cluster keeps serving, without an operator, after the loss of any one node.
+    #[prost(bool, tag = "1")]
+    pub node: bool,
+    /// How the cluster recovers from the loss of a site. The worst case over all sites.
+    #[prost(enumeration = "SiteRecovery", tag = "2")]
+    pub site: i32,
+    /// Human-readable form of `site`, which names the site.
+    #[prost(string, tag = "3")]
+    pub site_summary: ::prost::alloc::string::String,
+    /// Human-readable descriptions of what would be lost, and of what limits the cluster.
+    #[prost(string, repeated, tag = "4")]
+    pub risks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One or more forward jumps in cluster time of more than one hour each.
 #[derive(Debug)]
@@ -1002,9 +1025,9 @@ pub struct NodeStatus {
     /// ID of the node that will be removed once this node votes. Zero if there is none.
     #[prost(uint64, tag = "14")]
     pub replaces: u64,
-    /// Status of the node's revocation journal. Unset if the node has no journal or is unreachable.
+    /// Status of the node's backup destination. Unset if the node has none.
     #[prost(message, optional, tag = "15")]
-    pub journal: ::core::option::Option<JournalStatus>,
+    pub destination: ::core::option::Option<DestinationStatus>,
     /// Whether the node currently counts toward the Raft quorum.
     #[prost(bool, tag = "16")]
     pub voting: bool,
@@ -1015,21 +1038,22 @@ pub struct NodeStatus {
     /// Human-readable reason why the node is unhealthy. Empty if it is healthy.
     #[prost(string, tag = "18")]
     pub unhealthy_reason: ::prost::alloc::string::String,
+    /// The node's site. Empty until the node has recorded it.
+    #[prost(string, tag = "19")]
+    pub site: ::prost::alloc::string::String,
 }
-/// The status of a node's revocation journal: an external file that lists revocations and destructions, so that
-/// restoring a backup does not undo them.
+/// The status of the backup destination, as seen by one node.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct JournalStatus {
-    /// Raft log index of the last journal record. Zero until the node has read the journal.
-    #[prost(uint64, tag = "1")]
-    pub index: u64,
-    /// Time since which writes to the journal have failed. Unset if the journal is writable. While the leader's journal is
-    /// failing, revocations take effect but return JOURNAL_PENDING.
+pub struct DestinationStatus {
+    /// Site of the destination.
+    #[prost(string, tag = "1")]
+    pub site: ::prost::alloc::string::String,
+    /// Time since which the node cannot use the destination. Unset if it can, or if the node is sealed or unreachable.
     #[prost(message, optional, tag = "2")]
     pub failure_start_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Human-readable reason why writes fail.
+    /// Human-readable reason for the failure.
     #[prost(string, tag = "3")]
     pub failure_reason: ::prost::alloc::string::String,
 }
@@ -1408,6 +1432,9 @@ pub struct TrustedNode {
     /// Address of the node's API, as `host:port`.
     #[prost(string, tag = "3")]
     pub api_address: ::prost::alloc::string::String,
+    /// The node's site. Empty until the node has recorded it.
+    #[prost(string, tag = "4")]
+    pub site: ::prost::alloc::string::String,
 }
 /// Request for `SealService.Unseal`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1559,7 +1586,7 @@ pub struct ShamirSeal {
     /// Number of shares required to unseal, at least 2.
     #[prost(uint32, tag = "2")]
     pub threshold: u32,
-    /// X25519 public key.
+    /// MLKEM768-X25519 public key, 1,216 bytes.
     #[prost(bytes = "vec", tag = "3")]
     pub public_key: ::prost::alloc::vec::Vec<u8>,
     /// SHA-256 hash that verifies each share, in share order, at most 32. docs/spec/seal.md defines the hash input.
@@ -1762,6 +1789,47 @@ pub struct RecoverOperatorResponse {
     /// SHA-256 of the cluster key's SubjectPublicKeyInfo, in hexadecimal. Clients pin this value.
     #[prost(string, tag = "3")]
     pub cluster_key_hash: ::prost::alloc::string::String,
+}
+/// How a cluster recovers from the loss of a site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SiteRecovery {
+    /// Not specified.
+    Unspecified = 0,
+    /// It does not recover: keys can be lost.
+    None = 1,
+    /// An operator runs `chancery backup restore` from the backup destination.
+    Restore = 2,
+    /// An operator runs `chancery cluster recover` on a node in another site.
+    Promotion = 3,
+    /// The remaining voters are a majority, so no operator is needed.
+    Automatic = 4,
+}
+impl SiteRecovery {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SITE_RECOVERY_UNSPECIFIED",
+            Self::None => "SITE_RECOVERY_NONE",
+            Self::Restore => "SITE_RECOVERY_RESTORE",
+            Self::Promotion => "SITE_RECOVERY_PROMOTION",
+            Self::Automatic => "SITE_RECOVERY_AUTOMATIC",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SITE_RECOVERY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SITE_RECOVERY_NONE" => Some(Self::None),
+            "SITE_RECOVERY_RESTORE" => Some(Self::Restore),
+            "SITE_RECOVERY_PROMOTION" => Some(Self::Promotion),
+            "SITE_RECOVERY_AUTOMATIC" => Some(Self::Automatic),
+            _ => None,
+        }
+    }
 }
 /// The Raft role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -58,9 +58,9 @@ pub struct HelloResponse {
     /// Whether the node is draining and rejects new client calls.
     #[prost(bool, tag = "8")]
     pub draining: bool,
-    /// Status of the node's revocation journal.
+    /// Set while the node cannot use its backup destination.
     #[prost(message, optional, tag = "9")]
-    pub journal: ::core::option::Option<JournalStatus>,
+    pub destination_failure: ::core::option::Option<DestinationFailure>,
     /// Whether the node is ready (as on `/readyz`) and has enough disk space.
     #[prost(bool, tag = "10")]
     pub ready: bool,
@@ -71,24 +71,21 @@ pub struct HelloResponse {
     /// to. Empty if the node has no lease.
     #[prost(uint64, repeated, tag = "12")]
     pub signers: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the node is the leader and cannot protect new log entries.
+    #[prost(bool, tag = "13")]
+    pub protection_stalled: bool,
 }
-/// The status of a node's revocation journal. Corresponds to `chancery.cluster.v1.JournalStatus`.
+/// Why a node cannot use its backup destination.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct JournalStatus {
-    /// Whether the node keeps a journal.
-    #[prost(bool, tag = "1")]
-    pub enabled: bool,
-    /// Raft log index of the last journal record.
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-    /// Time since which writes have failed, in Unix milliseconds. Zero if the journal is writable.
-    #[prost(uint64, tag = "3")]
-    pub failure_start_ms: u64,
-    /// Human-readable reason why writes fail.
-    #[prost(string, tag = "4")]
-    pub failure_reason: ::prost::alloc::string::String,
+pub struct DestinationFailure {
+    /// Time of the first failure, in Unix milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub start_ms: u64,
+    /// Human-readable reason.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// Request for `MemberService.ListMembers`.
 #[derive(Debug)]
@@ -189,7 +186,7 @@ pub struct ForwardResponse {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FetchInitialRootKeyRequest {
-    /// Ephemeral X25519 public key, generated for this call.
+    /// Ephemeral MLKEM768-X25519 public key, generated for this call.
     #[prost(bytes = "vec", tag = "1")]
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
@@ -223,7 +220,7 @@ pub struct FetchStagedRootKeyRequest {
     /// 16-byte ID of the root key.
     #[prost(bytes = "vec", tag = "2")]
     pub root_id: ::prost::alloc::vec::Vec<u8>,
-    /// Ephemeral X25519 public key, generated for this call.
+    /// Ephemeral MLKEM768-X25519 public key, generated for this call.
     #[prost(bytes = "vec", tag = "3")]
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
     /// HMAC-SHA-256 under a key derived from the active root key. It prevents a caller that has only a node's identity key
@@ -245,7 +242,7 @@ pub struct FetchStagedRootKeyResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UnsealPeerRequest {
-    /// Ephemeral X25519 public key, generated for this call.
+    /// Ephemeral MLKEM768-X25519 public key, generated for this call.
     #[prost(bytes = "vec", tag = "1")]
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
     /// Root keys listed in the caller's seal.json.

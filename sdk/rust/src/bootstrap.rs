@@ -18,6 +18,7 @@ use types::SpkiHash;
 use crate::config::Config;
 use crate::credentials::Credentials;
 use crate::error::{Error, NodeFailure, NodeFailureKind};
+use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry_policy::{RetryDecision, classify, timed_out};
 
 /// Result of trying every endpoint once.
@@ -55,8 +56,15 @@ pub(crate) async fn fetch_from_any(
 ) -> Result<FetchOutcome, Error> {
     let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
     let mut refusal = None;
-    for address in &config.endpoints {
+    let attempts = config.endpoints.iter().map(|address| async move {
         let fetched = fetch(address, &config.credentials, config.cluster_key_hash, last_known, attempt_timeout).await;
+        (address, Duration::ZERO, fetched)
+    });
+    let attempts: Vec<_> = attempts.collect();
+    // A refresh is not hedged: it starts with a node that is known to respond, and a whole fleet may refresh at once.
+    let policy = last_known.is_none().then(HedgePolicy::for_reads);
+    let mut hedged = HedgedAttempts::new(attempts.into_iter(), policy.as_ref());
+    while let Some((address, fetched)) = hedged.next().await {
         let (kind, message) = match fetched {
             Ok(document) => return Ok(FetchOutcome::Document(Box::new(document))),
             Err(FetchError::Setup(error)) => return Err(error),

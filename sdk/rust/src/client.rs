@@ -21,7 +21,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use transport::Address;
 use transport::checksums::Checksummed;
 use transport::status::ERROR_DOMAIN;
-use transport::tls::{self, Connector, PinSet, PinnedServerVerifier};
+use transport::tls::{self, ConnectFailureKind, Connector, PinSet, PinnedServerVerifier};
 use transport::trust::TrustDocument;
 use types::{Reason, Refusal};
 
@@ -40,6 +40,8 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a call waits for the agent to replace an SVID that a node rejected.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a client that is using another site checks whether its own is back.
+const RETURN_INTERVAL: Duration = Duration::from_secs(10);
 /// The gRPC health check, and its encoded response `status: SERVING`.
 const HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 const HEALTH_SERVING: &[u8] = &[0x08, 0x01];
@@ -62,6 +64,8 @@ struct Shared {
     trust: Mutex<TrustDocument>,
     /// Serializes trust refreshes, because many calls fail at once when a node is replaced.
     refresh_lock: tokio::sync::Mutex<()>,
+    /// When the client connected, or last checked whether its site is back.
+    last_return_check: Mutex<Instant>,
     read_policy: HedgePolicy,
     mutation_policy: HedgePolicy,
     batch_policy: HedgePolicy,
@@ -110,7 +114,7 @@ impl Client {
         Box::pin(Self::new(config))
     }
 
-    async fn new(config: Config) -> Result<Self, Error> {
+    async fn new(mut config: Config) -> Result<Self, Error> {
         if config.endpoints.is_empty() {
             return Err(Error::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
         }
@@ -122,6 +126,10 @@ impl Client {
             Some(document) => document,
             None => fetch_trust_document(&config, None).await?,
         };
+        if let Some(site) = &config.site {
+            config.endpoints.sort_by_key(|address| !document.statement().is_in_site(address, site));
+        }
+        warn_if_site_is_unused(&config, &document);
         let pins = PinSet::new(document.pins());
         let tls = tls::client_config(&config.credentials, PinnedServerVerifier::new(pins.clone()))
             .map(Arc::new)
@@ -141,6 +149,7 @@ impl Client {
             tls,
             trust: Mutex::new(document),
             refresh_lock,
+            last_return_check: Mutex::new(Instant::now()),
             read_policy,
             mutation_policy,
             batch_policy,
@@ -234,14 +243,6 @@ impl Client {
         self.observed.index()
     }
 
-    /// Returns whether this client made a revocation that was not written to a revocation journal, the external file
-    /// that keeps a restore from undoing revocations. Restoring an older backup would bring the revoked object back, in
-    /// a namespace that is quarantined until an admin releases it.
-    #[must_use]
-    pub fn has_unjournaled_revocation(&self) -> bool {
-        self.observed.has_unjournaled_revocation()
-    }
-
     /// Returns when this client's operator credential expires, if the last response warned that it expires within 30
     /// days.
     #[must_use]
@@ -292,8 +293,12 @@ impl Client {
             config.endpoints.extend(added.cloned());
             // Start with the node in use, because a removed node could repeat the old document forever.
             let current = self.nodes.get(self.preferred.load(Ordering::Relaxed)).map(|node| &node.address);
-            config.endpoints.sort_by_key(|address| Some(address) != current);
+            // A node with an unknown key comes even before that. After a promotion, it may be the only one left.
+            let unknown: Vec<_> =
+                self.nodes.iter().filter(|node| node.has_unknown_key()).map(|node| &node.address).collect();
+            config.endpoints.sort_by_key(|address| (!unknown.contains(&address), Some(address) != current));
             let document = fetch_trust_document(&config, Some(&last_known)).await?;
+            warn_if_site_is_unused(&config, &document);
             self.shared.pins.replace(document.pins());
             // Keys are checked only in the handshake, so an open connection could lead to a removed node.
             if last_known.pins().any(|old| document.pins().all(|new| new != old)) {
@@ -425,7 +430,10 @@ impl Client {
         loop {
             let presented = credentials.certified_key();
             match self.try_each_node(hedging, attempt, &headers, &mut retry).await {
-                Ok(Some(address)) => return Ok(address),
+                Ok(Some(address)) => {
+                    self.return_to_site(address);
+                    return Ok(address);
+                }
                 Ok(None) => {}
                 // Nodes reject the SVIDs of a tainted authority before the agent has replaced them.
                 Err(error) if error.reason() == Some(Reason::CredentialRejected) => {
@@ -441,6 +449,37 @@ impl Client {
         }
     }
 
+    /// If the node at `current` is in another site, occasionally looks for one in the client's own. That happens in the
+    /// background, so that no call waits for a site that is still down.
+    fn return_to_site(&self, current: &Address) {
+        if self.shared.config.site.is_none() || self.nodes.len() == 1 || self.is_in_own_site(current) {
+            return;
+        }
+        let mut last_check = self.shared.last_return_check.lock();
+        if last_check.elapsed() < RETURN_INTERVAL {
+            return;
+        }
+        *last_check = Instant::now();
+        let client = self.clone();
+        tokio::spawn(async move {
+            // The site may have come back with new nodes.
+            if client.is_trust_outdated() && client.refresh_trust().await.is_err() {
+                return;
+            }
+            for node in client.nodes.iter() {
+                if client.is_in_own_site(&node.address) && client.prefer(&node.address).await {
+                    tracing::info!(node = %node.address, "returning to a node in this client's site");
+                    return;
+                }
+            }
+        });
+    }
+
+    fn is_in_own_site(&self, address: &Address) -> bool {
+        let site = self.shared.config.site.as_ref();
+        site.is_some_and(|site| self.shared.trust.lock().statement().is_in_site(address, site))
+    }
+
     /// Tries each node once. Returns `Ok(None)` if all failed and another round may succeed.
     async fn try_each_node<'a>(
         &self,
@@ -449,13 +488,17 @@ impl Client {
         headers: &MetadataMap,
         retry: &mut RetryState,
     ) -> Result<Option<&Address>, Error> {
-        let (count, first) = (self.nodes.len(), self.preferred.load(Ordering::Relaxed));
+        let count = self.nodes.len();
         let (mut sealed_count, mut uninitialized, mut final_error) = (0, Vec::new(), None);
         let mut is_rate_limited = false;
         retry.failures.clear();
         let deadline = retry.deadline;
-        let attempts = (0..count).filter_map(|n| {
-            let index = first.wrapping_add(n) % count;
+        let mut tried = Vec::new();
+        let attempts = (0..count).filter_map(|_| {
+            // Read it for each attempt, because another call may have found a working node while this one waited.
+            let preferred = self.preferred.load(Ordering::Relaxed);
+            let index = next_untried(preferred, count, &tried)?;
+            tried.push(index);
             let node = self.nodes.get(index)?;
             Some(async move {
                 let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, count));
@@ -464,7 +507,7 @@ impl Client {
                     Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
                     Err(_) => Err(timed_out()),
                 };
-                ((index, node), started.elapsed(), result)
+                ((index, preferred, node), started.elapsed(), result)
             })
         });
         let policy = match hedging {
@@ -474,10 +517,13 @@ impl Client {
             Hedging::Never => None,
         };
         let mut hedged = HedgedAttempts::new(attempts, policy);
-        while let Some(((index, node), result)) = hedged.next().await {
+        while let Some(((index, preferred, node), result)) = hedged.next().await {
             let decision = match result {
                 Ok(()) => {
-                    self.preferred.store(index, Ordering::Relaxed);
+                    // A call that was already in flight must not undo a move to a better node.
+                    if index != preferred {
+                        self.preferred.store(index, Ordering::Relaxed);
+                    }
                     return Ok(Some(&node.address));
                 }
                 Err(decision) => decision,
@@ -511,6 +557,11 @@ impl Client {
                     is_rate_limited = true;
                 }
                 RetryDecision::Retry { kind, message, refusal, retry_after, .. } => {
+                    // The node did not respond, so the next round must not start by waiting for it again.
+                    if refusal.is_none() {
+                        let next = (index + 1) % count;
+                        let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+                    }
                     retry.record_failure(node, kind, message);
                     retry.refusal = most_informative(retry.refusal.take(), refusal);
                     retry.retry_after = retry.retry_after.max(retry_after.unwrap_or_default());
@@ -591,6 +642,11 @@ impl NodeConnection {
         channel.clone()
     }
 
+    /// Returns whether the last connection attempt found a key that was not pinned.
+    fn has_unknown_key(&self) -> bool {
+        self.connector.last_failure().is_some_and(|failure| failure.kind == ConnectFailureKind::UntrustedKey)
+    }
+
     /// Makes the next call use a new connection. Calls in flight keep the old one.
     fn reconnect(&self) {
         if let Ok(channel) = tls::channel(self.connector.clone()) {
@@ -640,6 +696,19 @@ impl RetryState {
         self.round += 1;
         sleep(delay).await;
         Ok(())
+    }
+}
+
+/// Returns the first of `count` nodes that is not in `tried`, starting at `preferred` and wrapping around.
+fn next_untried(preferred: usize, count: usize, tried: &[usize]) -> Option<usize> {
+    (preferred..count).chain(0..preferred).find(|index| !tried.contains(index))
+}
+
+fn warn_if_site_is_unused(config: &Config, document: &TrustDocument) {
+    if let Some(site) = &config.site
+        && let Err(warning) = document.statement().check_site(site, &config.endpoints)
+    {
+        tracing::warn!("{warning}");
     }
 }
 
@@ -727,6 +796,14 @@ mod tests {
         response.plaintext.clear();
         let status = verify_response(response).expect_err("the response was corrupted");
         assert!(matches!(classify(&status, None), RetryDecision::Retry { .. }), "{status:?}");
+    }
+
+    #[test]
+    fn call_follows_a_move_and_tries_each_node_once() {
+        assert_eq!(next_untried(0, 4, &[0]), Some(1));
+        assert_eq!(next_untried(2, 4, &[0]), Some(2), "node 1 may be in the same dead site as node 0");
+        assert_eq!(next_untried(2, 4, &[0, 2, 3]), Some(1));
+        assert_eq!(next_untried(2, 4, &[0, 2, 3, 1]), None);
     }
 
     #[test]

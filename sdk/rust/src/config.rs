@@ -19,6 +19,9 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Config {
     /// API addresses, in the order in which they are first tried. Must not be empty.
     pub endpoints: Vec<Address>,
+    /// The client's site. Endpoints that the trust document lists in this site are tried first, and the client returns
+    /// to them after a failover. If there is none, the client logs a warning and uses the others.
+    pub site: Option<String>,
     /// The certificate or bearer token that the client authenticates with.
     pub credentials: Credentials,
     /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. This is the client's only trust anchor.
@@ -37,6 +40,7 @@ impl Config {
     pub fn new(endpoints: Vec<Address>, credentials: impl Into<Credentials>, cluster_key_hash: SpkiHash) -> Self {
         Self {
             endpoints,
+            site: None,
             credentials: credentials.into(),
             cluster_key_hash,
             trust_cache: None,

@@ -1,13 +1,12 @@
 //! Read consistency: the request headers that control staleness, and the response headers that report it
 //! (docs/spec/lease.md §5).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use transport::headers::{
-    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, JOURNAL_HEADER,
-    JOURNAL_NONE, TRUST_SEQUENCE_HEADER,
+    AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, TRUST_SEQUENCE_HEADER,
 };
 
 /// A position in the cluster's history: generation · 2^40 + Raft log index, where the generation increases with each
@@ -55,7 +54,6 @@ pub(crate) struct ObservedHeaders {
     index: AtomicU64,
     /// Age of the last stale read in milliseconds, plus one so that zero can mean that there was no stale read.
     age_ms: AtomicU64,
-    has_unjournaled_revocation: AtomicBool,
     /// Highest trust document sequence seen, or zero if none.
     trust_sequence: AtomicU64,
     /// [`CREDENTIAL_EXPIRY_HEADER`] of the last response, or zero if it had none.
@@ -75,9 +73,6 @@ impl ObservedHeaders {
         if let Some(age) = parse_header(AGE_MS_HEADER) {
             self.age_ms.store(age.saturating_add(1), Ordering::Relaxed);
         }
-        if metadata.get(JOURNAL_HEADER).is_some_and(|value| value == JOURNAL_NONE) {
-            self.has_unjournaled_revocation.store(true, Ordering::Relaxed);
-        }
     }
 
     pub(crate) fn index(&self) -> Option<IndexToken> {
@@ -90,10 +85,6 @@ impl ObservedHeaders {
 
     pub(crate) fn credential_expiry(&self) -> Option<types::Time> {
         Some(self.credential_expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry > 0).map(types::Time)
-    }
-
-    pub(crate) fn has_unjournaled_revocation(&self) -> bool {
-        self.has_unjournaled_revocation.load(Ordering::Relaxed)
     }
 
     pub(crate) fn age(&self) -> Option<Duration> {
@@ -116,11 +107,8 @@ mod tests {
         observed.record(&metadata);
         metadata.insert(INDEX_HEADER, MetadataValue::from(5_u64));
         metadata.insert(AGE_MS_HEADER, MetadataValue::from(0_u64));
-        assert!(!observed.has_unjournaled_revocation());
         metadata.insert(TRUST_SEQUENCE_HEADER, MetadataValue::from(9_u64));
-        metadata.insert(JOURNAL_HEADER, MetadataValue::from_static(JOURNAL_NONE));
         observed.record(&metadata);
-        assert!(observed.has_unjournaled_revocation());
         // The highest index is kept, so the token covers everything seen so far.
         assert_eq!(observed.index(), Some(IndexToken(1_099_511_627_783)));
         assert_eq!(observed.age(), Some(Duration::ZERO));

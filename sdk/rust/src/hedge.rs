@@ -6,7 +6,6 @@
 //! overloaded cluster does not receive every request twice.
 
 use std::future::Future;
-use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -89,7 +88,7 @@ impl HedgePolicy {
 /// Runs attempts in order. The next one starts when the previous one fails or, if there is a [`HedgePolicy`], when it
 /// is slow. Dropping this cancels the attempts in flight.
 pub(crate) struct HedgedAttempts<'a, I: Iterator, U> {
-    candidates: Peekable<I>,
+    candidates: I,
     policy: Option<&'a HedgePolicy>,
     in_flight: FuturesUnordered<U>,
 }
@@ -102,7 +101,7 @@ where
     /// Creates a runner that takes the next attempt from `attempts` only when it is time to start it. Each attempt
     /// yields its target, its duration and its result.
     pub(crate) fn new(attempts: I, policy: Option<&'a HedgePolicy>) -> Self {
-        Self { candidates: attempts.peekable(), policy, in_flight: FuturesUnordered::new() }
+        Self { candidates: attempts, policy, in_flight: FuturesUnordered::new() }
     }
 
     /// Returns whether any attempt is still in flight.
@@ -116,10 +115,8 @@ where
             if self.in_flight.is_empty() {
                 self.in_flight.push(self.candidates.next()?);
             }
-            let hedge_delay = match (self.policy, self.candidates.peek()) {
-                (Some(policy), Some(_)) => Some(policy.delay()),
-                _ => None,
-            };
+            let has_candidates = self.candidates.size_hint().1 != Some(0);
+            let hedge_delay = self.policy.filter(|_| has_candidates).map(HedgePolicy::delay);
             let hedge_timer = async {
                 match hedge_delay {
                     Some(hedge_delay) => sleep(hedge_delay).await,

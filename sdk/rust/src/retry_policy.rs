@@ -77,7 +77,7 @@ pub(crate) fn timed_out() -> RetryDecision {
 /// and `newer` does not.
 pub(crate) fn most_informative(older: Option<Error>, newer: Option<Error>) -> Option<Error> {
     let is_committed =
-        |error: &Error| matches!(error.reason(), Some(Reason::PropagationPending | Reason::JournalPending));
+        |error: &Error| matches!(error.reason(), Some(Reason::PropagationPending | Reason::ProtectionPending));
     match (older, newer) {
         (Some(older), Some(newer)) if is_committed(&older) && !is_committed(&newer) => Some(older),
         (older, newer) => newer.or(older),
@@ -108,7 +108,7 @@ fn classify_refusal(reason: Reason, status: &Status) -> RetryDecision {
         | Reason::Removed
         | Reason::Conflict
         | Reason::PropagationPending
-        | Reason::JournalPending
+        | Reason::ProtectionPending
         | Reason::DiskFull
         | Reason::ChecksumMismatch => RetryDecision::Retry {
             kind: NodeFailureKind::Other,
@@ -175,7 +175,7 @@ mod tests {
                 | Reason::Removed
                 | Reason::Conflict
                 | Reason::PropagationPending
-                | Reason::JournalPending
+                | Reason::ProtectionPending
                 | Reason::DiskFull
                 | Reason::ChecksumMismatch => "elsewhere",
                 _ => "final",

@@ -68,10 +68,10 @@ pub struct LocalNode {
     pub archive_interval: Option<Millis>,
     /// The sinks that send every audit record to another machine.
     pub remote_sinks: Vec<Sink>,
-    /// Whether a revocation journal is configured.
-    pub has_journal: bool,
-    /// Since when writes to the journal have failed, if they do.
-    pub journal_failing_since: Option<Time>,
+    /// Whether a backup destination is configured.
+    pub has_destination: bool,
+    /// Since when the node has been unable to use the destination, if it is.
+    pub destination_failing_since: Option<Time>,
 }
 
 /// A syslog or OTLP sink.

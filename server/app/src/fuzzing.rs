@@ -5,7 +5,9 @@
 pub use access_service::fuzzing::{parse_scim_body, scim_filter, security_event};
 pub use audit_store::fuzzing::{audit_file, audit_header, page_token, summary, write_audit_file, write_page_token};
 pub use aws_api::fuzzing as aws;
-pub use cluster_service::backup::fuzzing::{manifest, sealed, signed, write_manifest};
+pub use cluster_service::backup::fuzzing::{
+    manifest, sealed, segment_indexes, segment_signer, signed, write_manifest, write_segment,
+};
 pub use cluster_service::seal::fuzzing::{is_share, seal_record, write_seal_records, write_share};
 pub use kernel::common::node_file::{is_node_file, members_of_file};
 use kernel::common::resource_name;

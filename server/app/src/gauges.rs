@@ -33,7 +33,8 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
     let health = &node.metrics.health;
     health.ready.set(i64::from(node.check_ready().is_ok()));
     health.resident_bytes.set(to_i64(resident_bytes().unwrap_or(0)));
-    health.backup_interval.set(to_i64(node.config.backup.interval.map_or(0, |interval| interval.as_secs())));
+    let backup = &node.config.backup;
+    health.backup_interval.set(to_i64(backup.destination().map_or(0, |_| backup.interval.as_secs())));
     // A file system that cannot be read counts as full.
     let disk = rustix::fs::statvfs(node.data_dir.path()).ok();
     health.disk_available_bytes.set(to_i64(disk.as_ref().map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize))));
@@ -55,14 +56,7 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
         expiries.extend(state_expiries(&state, unsealed.node, effective_time(&state)));
     } else {
         let (leader, lease) = (&node.metrics.leader, &node.metrics.lease);
-        for gauge in [
-            leader,
-            lease,
-            &health.has_leader,
-            &health.replication_lag,
-            &health.journal_enabled,
-            &health.external_sync_stopped,
-        ] {
+        for gauge in [leader, lease, &health.has_leader, &health.replication_lag, &health.external_sync_stopped] {
             gauge.set(0);
         }
     }
@@ -85,7 +79,6 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     health.term.set(to_i64(status.term));
     health.voters.set(to_i64(status.members.voters.len() as u64));
     health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));
-    health.journal_enabled.set(i64::from(unsealed.journal.is_enabled()));
     health.tenant_memory_bytes.set(to_i64(state.total_memory()));
     health.tenant_memory_limit_bytes.set(i64::from(state.limits().memory_mib) << 20);
     health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));

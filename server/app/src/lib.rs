@@ -21,5 +21,5 @@ pub use cluster_service::lifecycle::addresses::set_peer_addresses;
 pub use cluster_service::lifecycle::join_socket::{JOIN_ACCEPTED, JOIN_SOCKET};
 pub use cluster_service::lifecycle::{quorum_recovery, restore};
 pub use config::{self, Config};
-pub use kernel::common::node_file::belongs_to_a_cluster;
+pub use kernel::common::node_file::{belongs_to_a_cluster, has_halted};
 pub use run::{RunError, run};

@@ -34,9 +34,7 @@ use state::{
     AuthorityCommand, Command, IdempotencyKey, NodeCommand, OperatorCommand, PeerUnsealCommand, RootKeyCommand,
     SubjectCommand, UsageCommand,
 };
-use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
-use transport::headers::{JOURNAL_HEADER, JOURNAL_NONE};
 use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId, limits};
 
 /// A node must fetch the root key within this time after admission, or join again.
@@ -273,13 +271,7 @@ impl PeerService {
             None => call,
         };
         match call.await {
-            Ok((response, index)) => {
-                let mut reply = Response::new(wire::ForwardResponse { response, index });
-                if unsealed.is_unjournaled(index) {
-                    reply.metadata_mut().insert(JOURNAL_HEADER, MetadataValue::from_static(JOURNAL_NONE));
-                }
-                Ok(reply)
-            }
+            Ok((response, index)) => Ok(Response::new(wire::ForwardResponse { response, index })),
             Err(ProposalError::Refused(refusal)) => Err(status(&refusal)),
             // The status has no Chancery reason, which tells the forwarding node to look for the leader and retry.
             Err(ProposalError::NotLeader) => Err(Status::unavailable("this node is not the leader")),

@@ -12,7 +12,7 @@ use crypto::sign::P256Signer;
 use futures::future::BoxFuture;
 use kernel::common::clock;
 use kernel::common::data_dir::{DataDir, DataDirError};
-use kernel::common::node_file::{IDENTITY_FILE, Membership, check_not_removed};
+use kernel::common::node_file::{IDENTITY_FILE, Membership, check_not_halted, check_not_removed};
 use kernel::node::connection_limits::Limiters;
 use kernel::node::serving::supplied;
 use kernel::node::{Node, NodeParts, Phase};
@@ -51,6 +51,9 @@ pub enum RunError {
     /// The node failed to join or unseal.
     #[error("{0}")]
     Refused(#[from] Refusal),
+    /// The node has halted earlier, so that no restart can succeed.
+    #[error("this node has halted: {0}")]
+    Halted(String),
     /// The node stopped itself because a disk write or a background task failed.
     #[error("the node has stopped: {0}")]
     Failed(String),
@@ -86,6 +89,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     let data_dir = DataDir::open(&config.data_dir)?;
     cluster_service::lifecycle::staging::finish(&data_dir)?;
     check_not_removed(&data_dir)??;
+    check_not_halted(&data_dir)?.map_err(|refusal| RunError::Halted(refusal.message))?;
     seal::warn_if_type_differs(&data_dir, config.seal);
     let membership = Membership::read(&data_dir)?;
     let (signer, identity) = identity(&data_dir)?;
@@ -246,6 +250,9 @@ async fn close(node: &Node) -> Result<(), RunError> {
     node.stop.cancel();
     if let Ok(unsealed) = node.unsealed() {
         unsealed.close().await;
+    }
+    if let Some(reason) = node.halt_reason() {
+        return Err(RunError::Failed(reason.to_owned()));
     }
     // Prefer the Raft failure. A storage failure also ends the tasks that depend on Raft, so the supervisor's error
     // would be only a symptom.

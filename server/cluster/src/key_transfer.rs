@@ -11,7 +11,7 @@ use types::{ClusterId, NodeId, Reason, Refusal, RootId};
 #[derive(Debug)]
 pub(crate) struct TransferRecipient {
     private: Secret<32>,
-    public: [u8; 32],
+    public: sealed_box::PublicKey,
 }
 
 impl TransferRecipient {
@@ -26,7 +26,7 @@ impl TransferRecipient {
     }
 
     /// Returns the public key to which the sender encrypts.
-    pub(crate) fn public(&self) -> &[u8; 32] {
+    pub(crate) fn public(&self) -> &sealed_box::PublicKey {
         &self.public
     }
 
@@ -86,7 +86,8 @@ impl PeerTransfer {
     /// # Errors
     /// Fails if `recipient` is not a valid public key.
     pub(crate) fn encrypt(&self, root: &Root, recipient: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let recipient: &[u8; 32] = recipient.try_into().map_err(|_| malformed("`recipient_public_key`"))?;
+        let recipient: &sealed_box::PublicKey =
+            recipient.try_into().map_err(|_| malformed("`recipient_public_key`"))?;
         sealed_box::seal(recipient, &self.aad(root.epoch, root.id), root.dangerous_bytes())
             .map_err(|_| malformed("`recipient_public_key`"))
     }
@@ -134,7 +135,7 @@ fn proof_key(active: &Root) -> Secret<32> {
 /// # Errors
 /// Fails if `recipient` is not a valid public key.
 pub fn encrypt_root_key(cluster: ClusterId, root: &Root, recipient: &[u8]) -> Result<Vec<u8>, Refusal> {
-    let recipient: &[u8; 32] = recipient.try_into().map_err(|_| malformed("`recipient_public_key`"))?;
+    let recipient: &sealed_box::PublicKey = recipient.try_into().map_err(|_| malformed("`recipient_public_key`"))?;
     sealed_box::seal(recipient, &aad(cluster, root.epoch, root.id), root.dangerous_bytes())
         .map_err(|_| malformed("`recipient_public_key`"))
 }
@@ -197,9 +198,8 @@ mod tests {
         assert!(receiver.decrypt(cluster, 3, root.id, &ciphertext).is_err());
         assert!(receiver.decrypt(cluster, 2, other.id, &ciphertext).is_err());
         assert!(receiver.decrypt(ClusterId([2; 16]), 2, root.id, &ciphertext).is_err());
-        assert!(
-            encrypt_root_key(cluster, &root, &[0; 32]).is_err() && encrypt_root_key(cluster, &root, &[1; 31]).is_err()
-        );
+        assert!(encrypt_root_key(cluster, &root, &[0; sealed_box::PUBLIC_KEY_BYTES]).is_err(), "small-order point");
+        assert!(encrypt_root_key(cluster, &root, &[9; 32]).is_err(), "an X25519 key alone");
         // A different key sent under the requested ID is rejected.
         let forged = sealed_box::seal(receiver.public(), &aad(cluster, 2, root.id), other.dangerous_bytes());
         assert!(receiver.decrypt(cluster, 2, root.id, &forged.expect("seals")).is_err());

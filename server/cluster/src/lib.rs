@@ -5,11 +5,13 @@
 //!   `storage_cipher` encrypts the Raft files under it.
 //! - `backup` is the file format, and `prepared_backup` takes one on a running node.
 //! - `peers` dials other nodes, and `peer_discovery` learns of those that this node's log does not have yet.
+//! - `health` asks every node for its status, and `survival` derives from that which losses the cluster survives.
 
 mod audit_handover;
 pub mod backup;
 mod controllers;
 mod handlers;
+mod health;
 pub mod key_transfer;
 mod key_transfers;
 pub mod leadership;
@@ -24,6 +26,7 @@ mod prepared_backup;
 pub mod seal;
 pub mod status;
 mod storage_cipher;
+mod survival;
 mod trust_document;
 mod unseal_queue;
 
@@ -50,6 +53,7 @@ impl Feature for ClusterFeature {
 
     fn register_metrics(&self, locals: &Locals, registry: &mut Registry) {
         locals.get::<BackupMetrics>().register(registry);
+        locals.get::<controllers::SurvivalMetric>().register(registry);
     }
 
     fn start(&self, node: &Node) -> std::io::Result<()> {

@@ -12,7 +12,6 @@ use crypto::sign::P256Signer;
 use kernel::common::clock;
 use kernel::common::errors::internal;
 use kernel::node::Node;
-use kernel::node::journal::MarkPolicy;
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -20,6 +19,7 @@ use types::{Reason, Refusal, limits};
 
 use crate::backup::manifest::BackupOrigin;
 use crate::backup::probe::Probe;
+use crate::backup::verify::cluster_signer;
 use crate::backup::write::{BackupContent, WrittenBackup, write};
 use crate::backup::{Manifest, RootKey, probe};
 
@@ -66,11 +66,6 @@ impl PreparedBackup {
         wait_for_audit_log(unsealed, &state).await?;
         let task_node = Arc::clone(unsealed);
         let task = tokio::task::spawn_blocking(move || Self::collect(task_node, state, recipients, permit));
-        // A journal that ends before the backup cannot show what was revoked after the backup. Write a mark now, to
-        // record that the journal is complete up to this point.
-        if let Err(refusal) = unsealed.sync_journal(MarkPolicy::Always).await {
-            tracing::warn!(%refusal, "the revocation journal may end before this backup");
-        }
         task.await.map_err(internal)?
     }
 
@@ -117,8 +112,7 @@ impl PreparedBackup {
         recipients: Vec<Recipient>,
         permit: OwnedMutexGuard<()>,
     ) -> Result<Self, Refusal> {
-        let pkcs8 = unsealed.keyring.cluster_key(state.root_epoch(), &state.require_cluster()?.key_wrapped)?;
-        let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(internal)?;
+        let signer = cluster_signer(&state, &unsealed.keyring)?;
         // All keys in the state are wrapped under the active root key.
         let root = unsealed.keyring.root(state.root_epoch())?;
         let key = LockedSecret::new(root.dangerous_bytes()).map_err(internal)?;

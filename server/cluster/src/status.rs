@@ -3,7 +3,6 @@
 use kernel::common::clock;
 use kernel::common::clock::ClockReading;
 use kernel::node::authority::signing_nodes;
-use kernel::node::journal::JournalStatus;
 use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{Node, Phase};
 use proto::member::v1 as wire;
@@ -29,6 +28,7 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 Role::Candidate => wire::NodeRole::Candidate,
                 Role::Stopped => wire::NodeRole::Unspecified,
             };
+            let failure = unsealed.protection.destination_status().failure;
             wire::HelloResponse {
                 node: unsealed.node.0,
                 cluster_id: unsealed.cluster.0.to_vec(),
@@ -38,7 +38,9 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 leader: leader.map_or(0, |leader| leader.0),
                 term: status.term,
                 draining: node.is_draining(),
-                journal: Some(journal_status_to_proto(&unsealed.journal.status())),
+                destination_failure: failure
+                    .map(|failure| wire::DestinationFailure { start_ms: failure.since.0, reason: failure.reason }),
+                protection_stalled: unsealed.protection.is_stalled(),
                 ready,
                 not_ready_reason,
                 signers: signers(&unsealed),
@@ -79,14 +81,4 @@ fn signers(unsealed: &UnsealedNode) -> Vec<u64> {
         return Vec::new();
     }
     signing_nodes(unsealed).into_iter().map(|node| node.0).collect()
-}
-
-fn journal_status_to_proto(status: &JournalStatus) -> wire::JournalStatus {
-    let JournalStatus { enabled: kept, index, failure: behind } = status;
-    wire::JournalStatus {
-        enabled: *kept,
-        index: *index,
-        failure_start_ms: behind.as_ref().map_or(0, |behind| behind.since.0),
-        failure_reason: behind.as_ref().map(|behind| behind.reason.clone()).unwrap_or_default(),
-    }
 }

@@ -96,7 +96,8 @@ fn select_key_set(previous: &[PreviousClusterKey], pin: Option<SpkiHash>) -> Res
 fn statement(state: &State, row: &state::rows::Cluster) -> TrustStatement {
     let node = |(id, node): (types::NodeId, &state::rows::Node)| {
         let api_address = Address::parse(&node.info.api_address).ok()?;
-        Some(TrustedNode { node: id, spki: node.info.spki, api_address })
+        let site = node.placement.as_ref().map(|placement| placement.site.clone()).unwrap_or_default();
+        Some(TrustedNode { node: id, spki: node.info.spki, api_address, site })
     };
     TrustStatement {
         cluster_id: row.id,

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use types::Millis;
 
 use crate::S3Location;
-use crate::journal::{PATH_CHECK_TIMEOUT, resolve_path};
+use crate::files::is_inside;
 
 /// Default for `audit.archive.interval`.
 const INTERVAL_DEFAULT: Millis = Millis::from_secs(600);
@@ -71,11 +71,7 @@ fn parse_directory(url: &str, data_dir: &Path) -> Result<PathBuf, String> {
     if !dir.is_absolute() {
         return Err("`archive.url` must be file:///path, an absolute path, or s3://bucket/prefix".to_owned());
     }
-    // Check on another thread: an unresponsive network mount must not block startup.
-    let (path, data_dir) = (dir.clone(), data_dir.to_owned());
-    let (sender, receiver) = std::sync::mpsc::channel();
-    std::thread::spawn(move || sender.send(resolve_path(&path).starts_with(resolve_path(&data_dir))));
-    if receiver.recv_timeout(PATH_CHECK_TIMEOUT) == Ok(true) {
+    if is_inside(&dir, data_dir) {
         return Err("`archive.url` is inside the data directory: use a directory that all voters share".to_owned());
     }
     Ok(dir)

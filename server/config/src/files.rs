@@ -4,12 +4,15 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crypto::SecretBytes;
 use transport::{pki_file, private_file};
 
-use crate::journal::PATH_CHECK_TIMEOUT;
 use crate::{ArchiveLocation, Config, ConfigError, PollCredentials, SinkTarget, SinkTls};
+
+/// How long startup waits for a file system.
+const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Config {
     /// Checks that the files which the node reads or appends to while it runs are usable. Gives up after a few seconds,
@@ -22,6 +25,20 @@ impl Config {
         std::thread::spawn(move || sender.send(check_all(&config)).is_ok());
         receiver.recv_timeout(PATH_CHECK_TIMEOUT).unwrap_or(Ok(()))
     }
+}
+
+/// Returns whether `dir` is inside the data directory. Gives up after a few seconds, as [`Config::check_files`] does.
+pub(crate) fn is_inside(dir: &Path, data_dir: &Path) -> bool {
+    let (dir, data_dir, (sender, receiver)) = (dir.to_owned(), data_dir.to_owned(), std::sync::mpsc::channel());
+    std::thread::spawn(move || sender.send(resolve_path(&dir).starts_with(resolve_path(&data_dir))));
+    receiver.recv_timeout(PATH_CHECK_TIMEOUT) == Ok(true)
+}
+
+/// Makes a path absolute and resolves symbolic links in the part of it that exists.
+fn resolve_path(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())
 }
 
 fn check_all(config: &Config) -> Result<(), ConfigError> {
@@ -41,11 +58,7 @@ fn check_all(config: &Config) -> Result<(), ConfigError> {
     if let Some(ArchiveLocation::S3(bucket)) = config.audit.archive.as_ref().map(|archive| &archive.location) {
         check("`audit.archive.ca_file`", check_roots(bucket.ca_file.as_ref()))?;
     }
-    for (setting, bucket) in
-        [("`backup.ca_file`", &config.backup.bucket), ("`journal.ca_file`", &config.journal_bucket)]
-    {
-        check(setting, check_roots(bucket.as_ref().and_then(|bucket| bucket.ca_file.as_ref())))?;
-    }
+    check("`backup.ca_file`", check_roots(config.backup.bucket.as_ref().and_then(|bucket| bucket.ca_file.as_ref())))?;
     check("`web.authorities`", check_roots(config.web.authorities.as_ref()))?;
     // Other steps of startup report any other problem with these files.
     for (setting, path) in [

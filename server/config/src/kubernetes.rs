@@ -31,7 +31,11 @@ pub struct KubernetesConfig {
 }
 
 impl KubernetesSettings {
-    pub(crate) fn resolve(self) -> Result<KubernetesConfig, String> {
+    /// Applies the defaults.
+    ///
+    /// # Errors
+    /// Returns a message that names the invalid setting.
+    pub fn resolve(self) -> Result<KubernetesConfig, String> {
         if let Some(url) = self.api_server.as_ref().filter(|url| !url.starts_with("https://")) {
             return Err(format!("`api_server`: `{url}` must look like https://kubernetes.example.org:6443"));
         }

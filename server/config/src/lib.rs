@@ -14,7 +14,6 @@ mod compliance;
 mod connections;
 mod console;
 mod files;
-mod journal;
 mod kubernetes;
 mod limits;
 mod loopback;
@@ -35,8 +34,7 @@ use std::time::Duration;
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls, SyslogFraming};
 pub use aws_kms::{AwsKmsConfig, AwsKmsSettings};
-use crypto::recipients::{RECIPIENTS_MAX, Recipient};
-pub use journal::JournalSettings;
+use crypto::recipients::{RECIPIENTS_MAX, Recipient, abbreviate, check_same_type};
 pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
 pub use s3::S3Location;
@@ -46,6 +44,7 @@ pub use state::SealKind;
 pub use tls::TlsSettings;
 pub use traces::{SampleRatio, TracingConfig, TracingSettings};
 use types::Millis;
+use types::limits::SITE_NAME_BYTES_MAX;
 pub use web::{WebConfig, WebSettings};
 
 pub use self::acme::{AcmeConfig, AcmeSettings};
@@ -64,6 +63,15 @@ const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=w
 /// Default number of scheduled backups to keep.
 const BACKUP_KEEP_DEFAULT: usize = 7;
 
+/// Default interval between scheduled backups.
+const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_hours(6);
+
+/// The site of a node that names none.
+const SITE_DEFAULT: &str = "default";
+
+/// The site of Amazon S3, which no node can be in.
+const AMAZON_S3_SITE: &str = "Amazon S3";
+
 /// Minimum interval between scheduled backups.
 const BACKUP_INTERVAL_MIN: Millis = Millis::from_secs(60);
 
@@ -73,6 +81,8 @@ const BACKUP_INTERVAL_MIN: Millis = Millis::from_secs(60);
 pub struct Settings {
     /// The node's data directory. Each node needs its own.
     pub data_dir: Option<PathBuf>,
+    /// The data center or availability zone that the node is in.
+    pub site: Option<String>,
     /// The gRPC API for workloads, admins and apps.
     pub api: Listener,
     /// The connection limits of the API port.
@@ -101,8 +111,6 @@ pub struct Settings {
     pub audit: AuditSettings,
     /// Backups.
     pub backup: BackupSettings,
-    /// The revocation journal.
-    pub journal: JournalSettings,
     /// The Shared Signals receiver.
     pub signals: SignalSettings,
     /// Continuous compliance.
@@ -139,6 +147,8 @@ pub struct SealSettings {
     /// File from which the passphrase seal reads its passphrase at startup. If unset, the node waits for `chancery seal
     /// unseal`.
     pub passphrase_file: Option<PathBuf>,
+    /// The site whose loss would also take the HSM or key service that the seal needs.
+    pub site: Option<String>,
     /// The HSM for the pkcs11 seal.
     pub pkcs11: Pkcs11Settings,
     /// The AWS KMS key for the awskms seal.
@@ -152,9 +162,9 @@ pub struct BackupSettings {
     /// Public keys (`age1…`) to encrypt backups to, as printed by `chancery backup keygen`. They can be set only in the
     /// node's configuration.
     pub recipients: Option<Vec<String>>,
-    /// Directory for scheduled backups. Without this or `url`, none are written.
+    /// The destination of backups and the backup log, which all nodes must share. Without this or `url`, there is none.
     pub dir: Option<PathBuf>,
-    /// `s3://bucket/prefix` for scheduled backups, instead of `dir`.
+    /// `s3://bucket/prefix`, instead of `dir`.
     pub url: Option<String>,
     /// URL of an S3-compatible service. Defaults to AWS.
     pub endpoint: Option<String>,
@@ -162,6 +172,8 @@ pub struct BackupSettings {
     pub region: Option<String>,
     /// PEM file with the CAs that verify the endpoint. Defaults to the system trust store.
     pub ca_file: Option<PathBuf>,
+    /// The site whose loss would also take the destination. Defaults to the node's own, unless it is Amazon S3.
+    pub site: Option<String>,
     /// Interval between scheduled backups, for example `6h`. At least one minute.
     pub every: Option<String>,
     /// Number of scheduled backups to keep.
@@ -194,6 +206,10 @@ pub enum LogFormat {
 pub struct Config {
     /// The node's data directory.
     pub data_dir: PathBuf,
+    /// The node's site.
+    pub site: String,
+    /// The site of the service that the seal needs, if any.
+    pub seal_site: Option<String>,
     /// The gRPC API.
     pub api: Port,
     /// The connection limits of the API port.
@@ -228,10 +244,6 @@ pub struct Config {
     pub audit: AuditConfig,
     /// Backups.
     pub backup: BackupConfig,
-    /// Path of the revocation journal, if it is a file.
-    pub journal: Option<PathBuf>,
-    /// Location of the revocation journal, if it is in S3. At most one of this and `journal` is set.
-    pub journal_bucket: Option<S3Location>,
     /// The streams of security events that the leader polls.
     pub signal_polls: Vec<PollConfig>,
     /// Interval between the leader's compliance assessments.
@@ -266,8 +278,10 @@ pub struct BackupConfig {
     pub dir: Option<PathBuf>,
     /// S3 location for scheduled backups. At most one of this and `dir` is set.
     pub bucket: Option<S3Location>,
+    /// The site of the destination, if it is configured.
+    pub site: Option<String>,
     /// Interval between scheduled backups.
-    pub interval: Option<Duration>,
+    pub interval: Duration,
     /// Number of scheduled backups to keep.
     pub keep: usize,
 }
@@ -350,14 +364,9 @@ pub enum ConfigError {
         /// The key at fault, and what was expected.
         reason: String,
     },
-    /// The path of the revocation journal is unsuitable.
-    #[error("the revocation journal `{}` {reason}", path.display())]
-    Journal {
-        /// The configured path.
-        path: PathBuf,
-        /// Why the path is unsuitable.
-        reason: String,
-    },
+    /// The name of the site is invalid.
+    #[error("{0}")]
+    Site(String),
     /// Only one of the API's certificate and key is set.
     #[error("set both `tls.certificate` and `tls.key` (--tls-certificate, --tls-key), or neither")]
     IncompleteTls,
@@ -393,33 +402,37 @@ impl Settings {
 }
 
 impl BackupSettings {
-    fn resolve(self) -> Result<BackupConfig, String> {
-        let parse =
-            |text: &String| Recipient::parse(text).map_err(|reason| format!("`recipients`: `{text}` is {reason}"));
+    fn resolve(self, data_dir: &Path) -> Result<BackupConfig, String> {
+        let parse = |text: &String| {
+            Recipient::parse(text).map_err(|reason| format!("`recipients`: `{}`: {reason}", abbreviate(text)))
+        };
         let recipients = self.recipients.unwrap_or_default();
         if recipients.len() > RECIPIENTS_MAX {
             return Err(format!("`recipients` may have at most {RECIPIENTS_MAX} entries"));
         }
         let recipients = recipients.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        check_same_type(&recipients).map_err(|reason| format!("`recipients`: {reason}"))?;
         let every = self.every.as_deref().map(parse_interval).transpose()?;
         let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file)?;
         if bucket.is_some() && self.dir.is_some() {
             return Err("`dir` and `url` are both set: remove one".to_owned());
         }
-        if every.is_some() && (recipients.is_empty() || (self.dir.is_none() && bucket.is_none())) {
-            let text =
-                "`every` requires `recipients`, and `dir` or `url`: generate a recipient with `chancery backup keygen`";
-            return Err(text.to_owned());
+        let has_destination = self.dir.is_some() || bucket.is_some();
+        if has_destination && recipients.is_empty() {
+            return Err("`dir` and `url` require `recipients`: generate one with `chancery backup keygen`".to_owned());
         }
-        if every.is_none() && (self.dir.is_some() || bucket.is_some() || self.keep.is_some()) {
-            let text = "`dir`, `url` and `keep` apply only to scheduled backups: set `every`, or remove them";
-            return Err(text.to_owned());
+        if !has_destination && (every.is_some() || self.keep.is_some() || self.site.is_some()) {
+            return Err("`every`, `keep` and `site` apply only to a destination: set `dir` or `url`".to_owned());
+        }
+        if self.dir.as_ref().is_some_and(|dir| files::is_inside(dir, data_dir)) {
+            return Err("`dir` is inside the data directory: use a directory that all nodes share".to_owned());
         }
         let keep = self.keep.unwrap_or(BACKUP_KEEP_DEFAULT);
         if keep == 0 {
             return Err("`keep` must be at least 1".to_owned());
         }
-        Ok(BackupConfig { recipients, dir: self.dir, bucket, interval: every, keep })
+        let (site, interval) = (self.site.map(parse_site).transpose()?, every.unwrap_or(BACKUP_INTERVAL_DEFAULT));
+        Ok(BackupConfig { recipients, dir: self.dir, bucket, site, interval, keep })
     }
 }
 
@@ -431,6 +444,15 @@ pub fn is_host_and_port(text: &str) -> bool {
     };
     transport::Address::parse(text)
         .is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text) && fits_certificate(&address.host()))
+}
+
+/// Checks the name of a site. It may be any value of a Kubernetes label, such as a zone.
+fn parse_site(name: String) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if (1..=SITE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(name);
+    }
+    Err(format!("`site` must be 1 to {SITE_NAME_BYTES_MAX} letters, digits and `-_.`, not `{name}`"))
 }
 
 /// Parses the interval between scheduled backups.
@@ -456,6 +478,23 @@ impl Listener {
 }
 
 impl Config {
+    /// Returns the sites that the node depends on.
+    #[must_use]
+    pub fn placement(&self) -> state::Placement {
+        let is_amazon = self
+            .backup
+            .bucket
+            .as_ref()
+            .is_some_and(|bucket| bucket.endpoint.is_none() && std::env::var_os("AWS_ENDPOINT_URL").is_none());
+        let assumed_site = if is_amazon { AMAZON_S3_SITE } else { &self.site };
+        let destination_site = self.backup.site.clone().unwrap_or_else(|| assumed_site.to_owned());
+        state::Placement {
+            site: self.site.clone(),
+            destination_site: self.backup.destination().map(|_| destination_site),
+            seal_site: self.seal_site.clone(),
+        }
+    }
+
     /// Loads a node's configuration. Flags override environment variables, which override the file.
     ///
     /// # Errors
@@ -493,8 +532,9 @@ impl Config {
         }
         let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
         Ok(Self {
-            journal_bucket: settings.journal.resolve_bucket().map_err(in_section("[journal]"))?,
-            journal: settings.journal.resolve(&data_dir)?,
+            site: parse_site(settings.site.unwrap_or_else(|| SITE_DEFAULT.to_owned())).map_err(ConfigError::Site)?,
+            seal_site: seal.site.map(parse_site).transpose().map_err(in_section("[seal]"))?,
+            backup: settings.backup.resolve(&data_dir).map_err(in_section("[backup]"))?,
             audit: settings.audit.resolve(&data_dir).map_err(in_section("[audit]"))?,
             data_dir,
             api: api.resolve(SocketAddr::from(([0, 0, 0, 0], 7443))),
@@ -512,7 +552,6 @@ impl Config {
             passphrase_file: seal.passphrase_file,
             hsm,
             aws_kms,
-            backup: settings.backup.resolve().map_err(in_section("[backup]"))?,
             signal_polls: settings.signals.resolve().map_err(in_section("[[signals.poll]]"))?,
             compliance_interval: settings.compliance.resolve().map_err(in_section("[compliance]"))?,
             acme: settings.acme.resolve().map_err(in_section("[acme]"))?,
@@ -567,9 +606,9 @@ mod tests {
             ("web = { certificate = '/c', key = '/k' }", "set `listen`"),
             ("health.advertise = 'a.example:1'", "has no effect"),
             ("console = { enabled = false, url = 'https://a.example' }", "`enabled` is false"),
-            (&format!("{recipients}\nbackup.dir = '/b'"), "set `every`"),
-            ("backup.url = 's3://bucket/b'", "set `every`"),
-            ("backup.keep = 3", "set `every`"),
+            (&format!("{recipients}\nbackup.site = 'a'"), "set `dir` or `url`"),
+            ("backup.url = 's3://bucket/b'", "require `recipients`"),
+            ("backup.keep = 3", "set `dir` or `url`"),
             (
                 "signals.poll = [{ identity_provider = 'a', url = 'http://localhost', token_file = '/t', \
                  ca_file = '/c' }]",
@@ -599,6 +638,7 @@ mod tests {
         let shipped = Settings::from_toml(text).expect("the shipped example is valid");
         let Settings {
             data_dir,
+            site,
             api,
             connections,
             tls,
@@ -613,7 +653,6 @@ mod tests {
             seal,
             audit,
             backup,
-            journal,
             signals,
             compliance,
             acme,
@@ -633,14 +672,14 @@ mod tests {
         assert!(tracing.key.is_some() && tracing.resolve().is_ok());
         assert!(connections.max.is_some() && connections.per_address.is_some());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
-        assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
+        assert!(backup.clone().resolve(Path::new("/d")).is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());
         assert!(acme.dns_resolvers.is_some() && acme.http_port.is_some() && acme.allowed_networks.is_some());
         assert!(acme.resolve().is_ok());
         assert!(kubernetes.api_server.is_some() && kubernetes.ca_file.is_some() && kubernetes.token_file.is_some());
         assert!(kubernetes.resolve().is_ok());
         assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));
-        assert!(journal.file.is_some() && limits != LimitSettings::default());
+        assert!(site.is_some() && backup.site.is_some() && seal.site.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));
         assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());
         assert!(seal.awskms.clone().resolve(None).is_ok_and(|key| key.is_some_and(|key| key.ca_file.is_some())));
@@ -667,7 +706,7 @@ mod tests {
         };
         let complete = resolved(&format!("recipients = [\"{recipient}\"]\ndir = \"/b\"\nevery = \"6h\"\n"));
         let complete = complete.expect("resolves");
-        assert_eq!((complete.interval, complete.keep), (Some(Duration::from_secs(21_600)), 7));
+        assert_eq!((complete.interval, complete.keep), (Duration::from_hours(6), 7));
         assert_eq!(complete.recipients.len(), 1);
         for invalid in [
             "every = \"6h\"\ndir = \"/b\"\n".to_owned(),
@@ -675,6 +714,7 @@ mod tests {
             format!("dir = \"/b\"\nevery = \"0h\"\nrecipients = [\"{recipient}\"]\n"),
             format!("dir = \"/b\"\nevery = \"6\"\nrecipients = [\"{recipient}\"]\n"),
             "recipients = [\"age1nobody\"]\n".to_owned(),
+            format!("recipients = ['{recipient}', '{}']\n", crypto::recipients::Identity::generate().recipient()),
             "keep = 0\n".to_owned(),
         ] {
             assert!(matches!(resolved(&invalid), Err(ConfigError::Section { section: "[backup]", .. })), "{invalid}");
@@ -682,42 +722,22 @@ mod tests {
     }
 
     #[test]
-    fn backups_and_journal_go_to_a_path_or_a_bucket() {
+    fn backups_go_to_a_path_or_a_bucket() {
         let resolved =
             |text: &str| Config::resolve(Settings::from_toml(&format!("data_dir = '/d'\n{text}")).expect("valid"));
         let schedule = "every = '1h', recipients = ['age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p']";
-        let config = resolved(&format!("backup = {{ url = 's3://b/backups/', {schedule} }}\njournal.url = 's3://j'"));
+        let config = resolved(&format!("backup = {{ url = 's3://b/backups/', {schedule} }}"));
         let config = config.expect("resolves");
         assert_eq!(config.backup.bucket.expect("is set").to_string(), "s3://b/backups");
-        assert_eq!(config.journal_bucket.expect("is set").to_string(), "s3://j");
         for (text, expected) in [
             ("backup = { url = 's3://b', dir = '/b' }", "both set"),
             ("backup = { dir = '/b', region = 'eu-west-1' }", "only to an s3:// URL"),
-            ("journal = { url = 's3://j', file = '/j' }", "both set"),
-            ("journal.url = '/j'", "must be s3://bucket/prefix"),
+            (&format!("backup = {{ dir = '/d/backups', {schedule} }}"), "inside the data directory"),
+            ("site = 'Amazon S3'", "letters, digits"),
+            ("backup.url = '/j'", "must be s3://bucket/prefix"),
         ] {
             let error = resolved(text).expect_err(text).to_string();
             assert!(error.contains(expected), "{text}: {error}");
-        }
-    }
-
-    #[test]
-    fn journal_must_be_outside_data_directory() {
-        let temp = tempfile::tempdir().expect("temp dir");
-        let (data, linked) = (temp.path().join("data"), temp.path().join("linked"));
-        std::fs::create_dir_all(data.join("sub")).expect("created");
-        std::os::unix::fs::symlink(data.join("sub"), &linked).expect("linked");
-        let resolved = |file: PathBuf| {
-            let journal = JournalSettings { file: Some(file), ..JournalSettings::default() };
-            Config::resolve(Settings { data_dir: Some(data.clone()), journal, ..Settings::default() })
-        };
-        let outside = temp.path().join("chancery.journal");
-        assert_eq!(resolved(outside.clone()).expect("resolves").journal, Some(outside));
-        assert!(resolved(temp.path().join("data.journal")).is_ok(), "a shared name prefix is allowed");
-        for inside in [data.join("journal"), data.join("not/there/journal"), linked.join("journal"), temp.path().into()]
-        {
-            let error = resolved(inside).expect_err("refused");
-            assert!(matches!(error, ConfigError::Journal { .. }), "{error}");
         }
     }
 

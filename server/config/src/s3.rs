@@ -1,4 +1,4 @@
-//! The location of objects in an S3 bucket, as the audit archive, backups and the revocation journal configure it.
+//! The location of objects in an S3 bucket, as the audit archive and backups configure it.
 //!
 //! Errors do not quote URLs, which could contain credentials.
 

@@ -13,6 +13,7 @@ impl Settings {
     pub(crate) fn apply_variables(&mut self, lookup: &dyn Fn(&str) -> Option<String>) -> Result<(), ConfigError> {
         let env = Environment(lookup);
         env.read("CHANCERY_DATA_DIR", &mut self.data_dir)?;
+        env.read("CHANCERY_SITE", &mut self.site)?;
         env.read("CHANCERY_API_LISTEN", &mut self.api.listen)?;
         env.read("CHANCERY_API_ADVERTISE", &mut self.api.advertise)?;
         env.parse("CHANCERY_CONNECTIONS_MAX", &mut self.connections.max, NUMBER)?;
@@ -50,8 +51,7 @@ impl Settings {
         env.read("CHANCERY_BACKUP_URL", &mut self.backup.url)?;
         env.read("CHANCERY_BACKUP_EVERY", &mut self.backup.every)?;
         env.parse("CHANCERY_BACKUP_KEEP", &mut self.backup.keep, NUMBER)?;
-        env.read("CHANCERY_JOURNAL_FILE", &mut self.journal.file)?;
-        env.read("CHANCERY_JOURNAL_URL", &mut self.journal.url)?;
+        env.read("CHANCERY_BACKUP_SITE", &mut self.backup.site)?;
         env.read("CHANCERY_COMPLIANCE_EVERY", &mut self.compliance.every)?;
         env.read("CHANCERY_LOG_LEVEL", &mut self.log.level)?;
         env.read("CHANCERY_LOG_FORMAT", &mut self.log.format)

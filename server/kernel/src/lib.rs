@@ -4,7 +4,7 @@
 //! The modules are layers, and each imports only those before it:
 //!
 //! 1. [`common`]: the clock, metrics, traces, the data directory, resource names and gRPC status codes.
-//! 2. [`keystore`], the keys in memory; [`revocation_journal`], its files; and [`wire`], shared protobuf conversions.
+//! 2. [`keystore`], the keys in memory, and [`wire`], shared protobuf conversions.
 //! 3. [`node`]: a running replica. `lease` decides whether it may serve, and `fence` delays the response to a
 //!    revocation until every node has applied it or lost its lease.
 //! 4. [`pipeline`]: the stages of every request.
@@ -17,7 +17,6 @@ pub mod http;
 pub mod keystore;
 pub mod node;
 pub mod pipeline;
-pub mod revocation_journal;
 pub mod wire;
 
 pub use feature::Feature;

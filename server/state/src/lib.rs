@@ -23,6 +23,7 @@
 //!
 //! | Area | Contents |
 //! |---|---|
+//! | `protection` | The protected index, sites and the position of the backup log |
 //! | `audit_logs` | The pruned, archived and delivered ranges of each audit log |
 //! | `seal` | Root key rotation, peer unseal and the allowed seal types |
 //! | `access` | Operators, join tokens, roles, groups, policies, approvals, logins, provisioned users and signals |
@@ -35,7 +36,7 @@
 //! | `creators` | Who created each thing that gives access, and what a revoked operator leaves behind |
 //! | `namespaces` | Creating, changing and destroying namespaces |
 //! | `compromise` | Replacing the cluster's secrets after a node was compromised |
-//! | `backup` | Restoring, and the revocation journal |
+//! | `backup` | Restoring, and the generations that restores start |
 //! | `cluster` | Initialization, nodes, cluster time, the version, leases and limits |
 //!
 //! # Making a change
@@ -59,8 +60,6 @@ pub use areas::access::credentials::CredentialError;
 pub use areas::access::mesh::{MeshFeed, MeshSnapshot};
 pub use areas::acme::orders::AcmeValidation;
 pub use areas::backup::access::PendingReview;
-pub use areas::backup::journal::PendingJournalRecord;
-pub use areas::backup::reconcile::ReconciledBackup;
 pub use areas::compromise::exposure::ManualRotation;
 pub use areas::creators::{RemainingAccess, RemainingItem};
 pub use areas::identity::affected_agents::AffectedAgents;
@@ -69,6 +68,7 @@ pub use areas::keys::activity::IdlePeriod;
 pub use areas::keys::destruction::DestructionDue;
 pub use areas::keys::erasure::{ErasureReceipt, ErasureStatus};
 pub use areas::keys::rotation::{RotationDue, RotationForecast};
+pub use areas::protection::Copies;
 pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
 pub use engine::versions::{SupportedVersions, UnsupportedVersion};
@@ -87,6 +87,7 @@ pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
+pub use model::{Durability, MaterialId, Placement, ProtectionCommand, StoredSegment};
 pub use model::{ExternalAuthoritiesCommand, ExternalSource, HoldCommand, MountCommand, SubjectCommand};
 pub use model::{
     LoginLink, LoginRoleCommand, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange,
@@ -101,11 +102,11 @@ pub mod rows {
     pub use crate::model::{
         AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
         Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,
-        Federation, GenerationHistory, Group, IdempotencyRecord, IdentityProvider, JournalRow, LastUse, Namespace,
+        Federation, GenerationHistory, Group, IdempotencyRecord, IdentityProvider, LastUse, Namespace,
         NamespaceLifecycle, NamespaceSettings, Node, Operator, PeerUnseal, PendingChange, PendingClockJump,
-        PolicyDocument, PolicySet, Progress, Quarantine, QuarantineReason, Recovery, RemovedNode, Report, RevokedItem,
-        RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,
-        UnsealGrant, Version,
+        PolicyDocument, PolicySet, Progress, Quarantine, QuarantineReason, Recovery, RemovedNode, Report, RoleGrant,
+        RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token, UnsealGrant,
+        Version,
     };
     pub use crate::model::{
         AcmeAccount, AcmeAccountStatus, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeKey, AcmeKeySettings,
@@ -119,6 +120,7 @@ pub mod rows {
     };
     pub use crate::model::{CheckStatus, ComplianceException};
     pub use crate::model::{CompromiseRecovery, CompromiseStep, PreviousClusterKey};
+    pub use crate::model::{Cut, Protection, SegmentHead};
     pub use crate::model::{ExternalAuthorities, ExternalSync, Hold, Subject, SubjectState};
     pub use crate::model::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings, Renewal};
 }

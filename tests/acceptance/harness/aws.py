@@ -48,10 +48,11 @@ class Endpoint:
         settings |= {"HOME": self.new_directory(), "NO_PROXY": "127.0.0.1", "AWS_EC2_METADATA_DISABLED": "true"}
         return run(*self.wrapper, *command, env=settings | self.source | (env or {}), **options)
 
-    def client(self, service="kms", attempts=1):
+    def client(self, service="kms", attempts=1, timeout=TIMEOUT):
         """A botocore client with the keys of `using_keys`. Without retries, it validates every reply."""
         retries = {"mode": "standard", "total_max_attempts": attempts}
-        options = {"retries": retries, "proxies": {}, "read_timeout": TIMEOUT, "parameter_validation": False}
+        options = {"retries": retries, "proxies": {}, "parameter_validation": False}
+        options |= {"connect_timeout": timeout, "read_timeout": timeout}
         client = _session().create_client(
             service,
             REGION,

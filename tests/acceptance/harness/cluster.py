@@ -51,6 +51,9 @@ class Cluster:
         self.server_program = tools.chancery()
         # Called with a node as soon as a wait for its readiness ends.
         self.on_ready = lambda node: None
+        # These exist once `backup_config` has been called.
+        self.backups, self.backup_key = self.directory / "backups", self.directory / "backup.key"
+        self._recipient = None
         self._started_nodes = 0
         self._join_flags = []
         self._cleanup = contextlib.ExitStack()
@@ -123,13 +126,22 @@ class Cluster:
             self.nodes.remove(replaces)
         return node
 
-    def restore(self, backup, backup_key, *flags):
-        """Stops every node, and starts one new node from a backup. Its `id` is not the one that the cluster assigns."""
+    def backup_config(self, **settings):
+        """Returns a line of `config` that backs up to `backups`, unless `settings` have a `url`, for `backup_key`."""
+        if not self._recipient:
+            self._recipient = run(tools.chancery(), "backup", "keygen", "--out", self.backup_key).split()[0]
+        if "url" not in settings:
+            self.backups.mkdir(exist_ok=True)
+            settings["dir"] = str(self.backups)
+        settings["recipients"] = [self._recipient]
+        return f"backup = {{ {', '.join(f'{name} = {json.dumps(value)}' for name, value in settings.items())} }}\n"
+
+    def restore(self, *flags):
+        """Stops every node, and restores one new node with `backup_key`. The cluster assigns it another `id`."""
         while self.nodes:
             self.nodes.pop().process.stop()
         node = self._new_node()
-        source = ["--backup", backup, "--backup-key", backup_key, *flags]
-        self.cli("backup", "restore", *source, *node.flags())
+        self.cli("backup", "restore", "--backup-key", self.backup_key, *flags, *node.flags())
         node.start()
         node.wait_until_ready()
 
@@ -235,12 +247,12 @@ class Cluster:
 class Node:
     """One `chancery server`. Nodes join one at a time, so `id` is also the ID that the cluster assigns."""
 
-    def __init__(self, cluster, id, parent):
+    def __init__(self, cluster, id, parent, host="127.0.0.1"):
         self.id = id
         self.data = parent / str(self)
-        self.address, self.peer, self.health = (f"127.0.0.1:{free_port()}" for _ in range(3))
-        self.vault = f"127.0.0.1:{free_port()}" if cluster.vault_api else None
-        self.aws = f"127.0.0.1:{free_port()}" if cluster.aws_api else None
+        self.address, self.peer, self.health = (f"{host}:{free_port()}" for _ in range(3))
+        self.vault = f"{host}:{free_port()}" if cluster.vault_api else None
+        self.aws = f"{host}:{free_port()}" if cluster.aws_api else None
         self.process = None
         # Tables (TOML) that follow the cluster's configuration from this node's next start.
         self.config = ""

@@ -5,6 +5,7 @@ import contextlib
 import os
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 from . import tools
@@ -48,6 +49,18 @@ while True:
         done = subprocess.run(["runuser", "-l", user, "-c", command], input=data, capture_output=True, text=True)
         json.dump([done.returncode, done.stdout + done.stderr], stream)
 """
+# Arguments: two hosts' process IDs, and a path. `mount --bind` cannot cross mount namespaces.
+SHARE = """
+import ctypes, os, sys
+OPEN_TREE, MOVE_MOUNT, AT_FDCWD, OPEN_TREE_CLONE, MOVE_MOUNT_F_EMPTY_PATH = 428, 429, -100, 1, 4
+libc, path = ctypes.CDLL(None), sys.argv[3].encode()
+source, target = (os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY) for pid in sys.argv[1:3])
+assert libc.setns(source, 0) == 0
+tree = libc.syscall(OPEN_TREE, AT_FDCWD, path, OPEN_TREE_CLONE)
+assert libc.setns(target, 0) == 0
+os.makedirs(path, exist_ok=True)
+assert libc.syscall(MOVE_MOUNT, tree, b"", AT_FDCWD, path, MOVE_MOUNT_F_EMPTY_PATH) == 0
+"""
 
 
 class Host:
@@ -84,6 +97,10 @@ class Host:
         self.run("install /dev/stdin /usr/local/bin/ssh", input=SSH)
         self.path("/run/sshd.py").write_text(SSHD)
         self.run("systemd-run --quiet /usr/bin/python3 /run/sshd.py")
+
+    def share(self, path, other):
+        """Mounts a directory of this host at the same path on another, as NFS would."""
+        run(sys.executable, "-c", SHARE, self.pid, other.pid, path)
 
     def terminal(self, user, script, log):
         """Starts a Bash script as `user` on a pseudoterminal. The process's stdin is the keyboard."""

@@ -31,12 +31,16 @@ class SeaweedFS:
         server = self.process = cluster.spawn("seaweedfs", command, cwd=data, stop_signal=signal.SIGKILL)
         wait_for("SeaweedFS", lambda: server.assert_running() or self._request("", "-X", "PUT") == "")
 
-    def download(self, directory):
-        """Copies every object to its key below `directory`."""
+    def keys(self):
+        """The key of every object."""
         listing = ElementTree.fromstring(self._request("?list-type=2"))
         assert listing.find("{*}IsTruncated").text == "false"
-        for key in listing.iterfind("{*}Contents/{*}Key"):
-            self._request(f"/{key.text}", "--create-dirs", "--output", directory / key.text)
+        return [key.text for key in listing.iterfind("{*}Contents/{*}Key")]
+
+    def download(self, directory):
+        """Copies every object to its key below `directory`."""
+        for key in self.keys():
+            self._request(f"/{key}", "--create-dirs", "--output", directory / key)
 
     def upload(self, path, key):
         """Creates or replaces an object."""

@@ -1,11 +1,11 @@
-"""Auto-unseal against moto's KMS, and backups and the revocation journal in SeaweedFS's S3."""
+"""Auto-unseal against moto's KMS, and continuous backup to SeaweedFS's S3."""
 
 import contextlib
 import signal
 import unittest
 
 from harness import seaweedfs
-from harness.cluster import Cluster
+from harness.cluster import Cluster, Node
 from harness.moto import Kms
 from harness.process import CommandFailed, step, wait_for
 
@@ -78,56 +78,51 @@ class AutoUnseal(unittest.TestCase):
 
 
 class S3Storage(unittest.TestCase):
-    def test_restore_from_s3_keeps_a_later_revocation(self):
+    def test_restore_from_s3_loses_nothing(self):
         with Cluster() as cluster:
-            s3, identity = seaweedfs.SeaweedFS(cluster), cluster.directory / "backup.key"
-            backups, journal = f"s3://{s3.bucket}/backups", f"s3://{s3.bucket}/journal"
-            service = f'endpoint = "{s3.endpoint}"\nregion = "{seaweedfs.REGION}"\n'
+            s3, cli = seaweedfs.SeaweedFS(cluster), cluster.cli
+            url = f"s3://{s3.bucket}/backups"
             cluster.env |= s3.credentials | {"AWS_ENDPOINT_URL": s3.endpoint, "NO_PROXY": "*"}
-            cluster.config = f'[journal]\nurl = "{journal}"\n{service}'
+            bucket = {"url": url, "endpoint": s3.endpoint, "region": seaweedfs.REGION}
+            cluster.config = cluster.backup_config(**bucket, every="1m", keep=1)
             cluster.form()
-            keys = [f"key-{number}" for number in range(20)]
-            for key in keys:
-                cluster.cli("key", "create", key)
+            for key in ("orders", "early", "late"):
+                cli("key", "create", key)
 
-            step("a node backs up to the bucket, and keeps only its newest backup")
-            node = cluster.nodes[0]
-            recipient = cluster.json("backup", "keygen", "--out", identity)["recipient"]
-            node.config = f'[backup]\nurl = "{backups}"\n{service}recipients = ["{recipient}"]\nevery = "1m"\nkeep = 1'
-            node.restart()
-            (first,) = wait_for("a backup", lambda: names(cluster))
-            wait_for("its replacement", lambda: (found := names(cluster)) and first not in found, timeout=120)
-            node.config = ""
-            node.restart()
-            backup = f"{backups}/{max(names(cluster, '--dir', backups))}"
-            cluster.cli("backup", "verify", backup, "--backup-key", identity)
+            step("the leader keeps only the newest backup, and the log after it")
+            first_segment = min(key for key in s3.keys() if key.endswith(".chylog"))
+            first_backup = min(wait_for("a backup", lambda: names(cluster)))
+            wait_for("its replacement", lambda: len(found := names(cluster)) == 1 and first_backup not in found)
+            wait_for("the deletion of the log before it", lambda: first_segment not in s3.keys())
 
-            step("every node appends to one journal, also after a restart")
-            for key in keys[:-2]:
-                cluster.cli("key", "disable", key)
+            step("the log continues after a restart of every node")
+            cluster.config = cluster.backup_config(**bucket)
+            cli("key", "disable", "early")
             for node in cluster.nodes:
                 node.restart()
-            cluster.cli("key", "disable", keys[-2])
+            cli("backup", "verify", f"{url}/{max(names(cluster, '--dir', url))}", "--backup-key", cluster.backup_key)
+            cli("key", "rotate", "orders")
 
-            step("a revocation is not acknowledged while S3 is down")
-            with paused(s3.process), self.assertRaisesRegex(CommandFailed, "revocation journal"):
-                cluster.cli("key", "disable", keys[-1], "--timeout", "10s")
-            wait_for("the last revocation", lambda: cluster.json("backup", "journal", "verify", journal)["disabled"] == len(keys))
+            step("while S3 is down, keys work, but neither a revocation nor a new key is acknowledged")
+            ciphertext = cluster.directory / "order.chy"
+            with paused(s3.process):
+                for change in (["disable", "late"], ["create", "refused"]):
+                    self.assertRaisesRegex(CommandFailed, "PROTECTION_PENDING", cli, "key", *change, "--timeout", "10s")
+                cli("encrypt", "orders", "--out", ciphertext, input="an order")
+            cli("key", "create", "newest")
+            cli("backup", "drill", "--backup", url, "--backup-key", cluster.backup_key)
 
-            step("the objects concatenate to a journal file")
-            s3.download(cluster.directory / "bucket")
-            objects = sorted((cluster.directory / "bucket/journal").iterdir())
-            file = cluster.write("joined.journal", "".join(path.read_text() for path in objects))
-            self.assertEqual(cluster.json("backup", "journal", "verify", file)["disabled"], len(keys))
+            step("a restore needs --force while the cluster writes, and has every change")
+            target = [*Node(cluster, "refused", cluster.directory).flags(), "--backup-key", cluster.backup_key]
+            self.assertRaisesRegex(CommandFailed, "--force", cli, "backup", "restore", *target)
+            cluster.restore("--force")
+            self.assertEqual(cli("decrypt", "--in", ciphertext), "an order")
+            for key in ("early", "late"):
+                self.assertRaisesRegex(CommandFailed, "KEY_DISABLED", cli, "encrypt", key, input="secret")
 
-            step("the restored cluster has the revocations, and continues the journal")
-            cluster.restore(backup, identity, "--journal", journal)
-            for key in (keys[0], keys[-1]):
-                with self.assertRaisesRegex(CommandFailed, "disabled"):
-                    cluster.cli("encrypt", key, input="secret")
-            wait_for(
-                "the next generation", lambda: cluster.json("backup", "journal", "verify", journal)["generation"] == 2
-            )
+            step("the restored cluster continues the log")
+            cli("key", "rotate", "newest")
+            cli("backup", "drill", "--backup", url, "--backup-key", cluster.backup_key)
 
 
 @contextlib.contextmanager

@@ -730,16 +730,13 @@ class OwnCluster(AwsTest):
             def new_keys():
                 return json.loads(own.cli("auth", "aws", "credentials"))
 
-            backup, backup_key, journal = (own.directory / name for name in ("old.chybackup", "backup.key", "journal"))
-            recipient = run(tools.chancery(), "backup", "keygen", "--out", backup_key).split()[0]
-            own.config = f'backup.recipients = ["{recipient}"]\njournal.file = "{journal}"\n'
+            own.config = own.backup_config()
             own.form()
             old_keys = new_keys()
             client = endpoints(own)[0].using_keys(old_keys).client()
             key = create_key(client)
             blob = client.encrypt(KeyId=key, Plaintext=TEXT)["CiphertextBlob"]
-            own.cli("backup", "create", "--out", backup)
-            own.restore(backup, backup_key, "--journal", journal)
+            own.restore("--force")
             (node,) = endpoints(own)
             client = node.using_keys(wait_for("new credentials", new_keys)).client()
             self.assertEqual([each["KeyArn"] for each in client.list_keys()["Keys"]], [key])

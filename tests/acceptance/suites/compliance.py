@@ -365,10 +365,8 @@ class Erasure(AcceptanceTest):
     def test_erasure_survives_a_restore(self):
         own = self.new_cluster()
         erased, kept, unknown = ids = ["ann.k7q3@example.net", "bob.x9w2@example.net", "eve.m4z8@example.net"]
-        backup, backup_key = own.directory / "old.chybackup", own.directory / "backup.key"
-        journal, receipt = own.directory / "chancery.journal", own.directory / "erasure.receipt"
-        recipient = run(tools.chancery(), "backup", "keygen", "--out", backup_key).split()[0]
-        own.config = f'backup.recipients = ["{recipient}"]\njournal.file = "{journal}"\n'
+        backup, receipt = own.directory / "old.chybackup", own.directory / "erasure.receipt"
+        own.config = own.backup_config()
         own.form()
         own.add_history()
 
@@ -408,7 +406,7 @@ class Erasure(AcceptanceTest):
             return json.loads(run(*command, env={"CHANCERY_CREDENTIALS": own.directory / "no-credentials"}))
 
         facts = verify(receipt, "--subject", erased)
-        self.assertTrue(facts["journaled"])
+        self.assertTrue(facts["protected"])
         self.assertEqual(len(facts["backups"]), 1, facts)
         self.assertEqual({n["node"] for n in facts["nodes"] if n["state"] == "ERASED"}, set(map(str, own.nodes)))
         self.assert_exits(UNVERIFIED, verify, receipt, "--subject", kept)
@@ -422,19 +420,18 @@ class Erasure(AcceptanceTest):
             own.cli("privacy", "subject", "encrypt", unknown, credentials="outsider")
         own.cli("audit", "export", "--out", own.directory / "export")
         records = own.write("records.json", own.cli("audit", "search", "--limit", 100_000, "-o", "json"))
-        for path in (records, journal):
-            self.assertIn(subject_hash, path.read_text())
+        self.assertIn(subject_hash, records.read_text())
         self.assert_no_file_contains(own.directory, ids)
 
-        step("restore the backup with the journal")
-        own.restore(backup, backup_key, "--journal", journal)
+        step("restore from the backup destination")
+        own.restore("--force")
         wait_for("the restored node to decrypt", lambda: decrypt(kept))
         assert_only_one_is_erased()
         self.assert_no_file_contains(own.directory, ids)
 
-        step("without the journal, the same backup brings the key back")
+        step("without the backup log, the earlier backup brings the key back")
         own.config = ""
-        own.restore(backup, backup_key)
+        own.restore("--backup", backup)
         wait_for("the release", lambda: own.cli("namespace", "release", "default") or True)
         self.assertEqual(decrypt(erased), "address 0")
 
@@ -664,14 +661,14 @@ class Checks(AcceptanceTest):
             # Nothing listens here, so `audit-forwarding` must not pass.
             "siem.example.org:6514": f"127.0.0.1:{free_port()}",
             "age1...": self.cli("backup keygen --out backup.key").split()[0],
-            "/var/backups/chancery": directory / "backups",
-            "/mnt/journal": directory,
+            "/mnt/backups": directory / "backups",
         }
         # An archive also satisfies `audit-retention`, so that check comes first.
-        others = ["audit-archive", "audit-forwarding", "backup-recent", "revocation-journal"]
+        others = ["audit-archive", "audit-forwarding", "backup-recent", "continuous-backup"]
         for checks in (["audit-retention"], others):
             fixes = [self.wait_for_status(check, "fail")["fix"] for check in checks]
-            self.cluster.config = "".join(fix.split("configuration file: ")[1] + "\n" for fix in fixes)
+            # Both backup checks ask for the same setting.
+            self.cluster.config = "".join({fix.split("configuration file: ")[1] + "\n" for fix in fixes})
             for example, value in examples.items():
                 self.cluster.config = self.cluster.config.replace(example, str(value))
             self.cluster.nodes[0].restart()
@@ -703,8 +700,9 @@ class Checks(AcceptanceTest):
         self.assertGreaterEqual(len(results), 25)
         expected = {
             "fail": "seal-storage seal-split-knowledge cluster-redundancy dual-control audit-archive audit-forwarding "
-            "backup-recent certificate-crl-url",
-            "pass": "key-strength key-export key-age root-key-age admin-count audit-completeness detection-rules",
+            "certificate-crl-url",
+            "pass": "key-strength key-export key-age root-key-age admin-count audit-completeness detection-rules "
+            "continuous-backup",
             "not-assessed": "login-mfa user-deprovisioning",
         }
         expected = {check: status for status, checks in expected.items() for check in checks.split()}

@@ -21,7 +21,7 @@ from harness.process import CommandFailed, Process, run, step, wait_for
 DOCS, BOOK = tools.REPOSITORY / "docs", tools.REPOSITORY / "target/book"
 ONE_NODE, INSTALL, RESTORE = "install/one-node.md", "install/production.md", "runbooks/restore.md"
 NODES = ["kms-1", "kms-2", "kms-3"]
-PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "BACKUP_NAME", "REQUEST_NUMBER", "CHANGE_HASH"]
+PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "REQUEST_NUMBER", "CHANGE_HASH"]
 # The prose before each block names in bold the machines that run it.
 MACHINE = re.compile(r"\*\*(every node|kms-\d|web-1|Alice|Bob)\*\*")
 # Starts every script. The timeout is generous, because the machine may be busy.
@@ -151,13 +151,14 @@ class OneNode(unittest.TestCase):
             self.follow("Restore it")
             self.assertRaisesRegex(CommandFailed, "KEY_DISABLED", self.execute, "echo a | chancery encrypt leaked")
             self.stop("kms-1")
+            for name in NODES[1:]:
+                self.hosts["kms-1"].share("/home/alice/chancery-backups", self.hosts[name])
             self.follow("Grow to three nodes")
-            step("the new nodes serve without the first, and write their own backups and journals")
+            step("the new nodes serve without the first, and continue its backup log")
             self.stop("kms-1")
             wait_for("a failover", lambda: self.execute("chancery key disable notes && chancery key enable notes"))
             self.assertIn("the keys work", self.execute("chancery decrypt < canary.chy"))
             for name in NODES[1:]:
-                wait_for("a backup", lambda: self.execute("ls chancery-backups/*.chybackup", name))
                 self.stop(name)
         self.assertEqual({block.script for block in blocks(ONE_NODE)} - self.reader.scripts_run, set())
         shutil.rmtree(self.directory)
@@ -207,15 +208,12 @@ class OneNode(unittest.TestCase):
         self.hosts["kms-1"].run("kill -KILL $(pidof script)")
         wait_for("the node to stop", lambda: self.hosts["kms-1"].run("pidof chancery || echo none").strip() == "none")
         self.servers.pop("kms-1").stop()
-        # The suite cannot wait an hour for a scheduled backup that has the first key.
-        self.hosts["kms-1"].run("systemctl set-environment CHANCERY_BACKUP_EVERY=1m")
         self.follow("Run it as a service")
 
     def lose_the_machine(self):
-        step("wait for a scheduled backup of two keys, then disable one")
+        step("create a key and disable it, which only the backup log records")
         host = self.hosts["kms-1"]
         wait_for("the node", lambda: self.execute("chancery key create leaked"))
-        wait_for("the backup", lambda: re.search(r"^node-1 .* 2$", self.execute("chancery backup list"), re.M), 300)
         self.execute("chancery key disable leaked && chancery doctor")
         step("keep only what init named, and the ciphertext")
         kept = re.findall(r"(?:move|copy) \w+ +(\S+)", blocks(ONE_NODE)[0].expected)
@@ -268,6 +266,10 @@ class Production(unittest.TestCase):
     """Runs each block on the systemd host that it names. The suite itself copies Bob's public key, and the
     file of an `scp` line. It also supplies the admins' passphrases in a file, where a person would type them."""
 
+    def test_restore_has_at_most_eight_steps(self):
+        steps = re.findall(r"^ *\d+\. ", (DOCS / RESTORE).read_text(), re.MULTILINE)
+        self.assertIn(len(steps), range(1, 9))
+
     def test_install_and_restore_run_as_written(self):
         self.directory = Path(tempfile.mkdtemp(prefix="chancery-docs-"))
         step(f"logs: {self.directory}")
@@ -287,10 +289,6 @@ class Production(unittest.TestCase):
         shutil.rmtree(self.directory)
 
     def install(self):
-        # The suite cannot wait six hours for a scheduled backup that has the first key.
-        drop_in = self.hosts["kms-3"].path("/etc/systemd/system/chancery.service.d/backups.conf")
-        drop_in.parent.mkdir()
-        drop_in.write_text("[Service]\nEnvironment=CHANCERY_BACKUP_EVERY=1m\n")
         self.follow(INSTALL, "Prepare the workstations")
         shutil.copy(self.hosts["bob"].path("/root/admin.pub"), self.hosts["alice"].path("/root/bob.pub"))
         self.follow(INSTALL, "Configure the nodes", "Initialize the first node")
@@ -304,13 +302,10 @@ class Production(unittest.TestCase):
         self.assert_refused("bob", "chancery cluster token create --for node", "APPROVAL_REQUIRED")
 
     def lose_the_cluster(self):
-        step("wait for a scheduled backup of two keys, then disable one and create a third")
-        self.execute("alice", "chancery key create leaked")
-        listing = "chancery backup list | grep -E 'node-3.chybackup .* 2$'"
-        wait_for("the backup", lambda: self.execute("alice", listing), timeout=300)
-        self.hosts["kms-3"].run("systemctl stop chancery")
-        self.execute("alice", "chancery key disable leaked && chancery key create too-late")
-        step("lose every node")
+        step("disable a key, create one, rotate another, and at once lose every node")
+        self.execute("alice", "chancery key create leaked && chancery key disable leaked")
+        self.execute("alice", "chancery key create newest && chancery key rotate invoices")
+        self.execute("alice", "for key in newest invoices; do echo $key | chancery encrypt $key --out $key.chy; done")
         for name in NODES:
             self.hosts[name].run("systemctl kill --signal=STOP chancery || true")
         for name in NODES:
@@ -322,12 +317,14 @@ class Production(unittest.TestCase):
         self.follow(RESTORE, "Restore the first node")
         for node in NODES[1:]:
             self.follow(RESTORE, "Join the other nodes", node=node)
-            self.follow(INSTALL, "Join the other nodes", node=node)
         self.follow(RESTORE, "Verify the cluster")
 
-        step("the journal kept the key disabled, the later key is lost, and the agent serves new entries")
+        step("the last changes before the loss were restored, and the agent serves new entries")
         self.assert_refused("alice", "echo secret | chancery encrypt leaked", "KEY_DISABLED")
-        self.assert_refused("alice", "chancery key describe too-late", "NOT_FOUND")
+        for key, version in {"newest": 1, "invoices": 2}.items():
+            self.assertIn(key, self.execute("alice", f"chancery decrypt --in {key}.chy"))
+            identified = self.execute("alice", f"chancery key identify --in {key}.chy -o json")
+            self.assertRegex(identified, rf'"version": {version}\b')
         self.execute("alice", "chancery entry create restored --parent agents/web-1 --selector unix:uid:0")
         wait_for("the new SVID", lambda: "/ns/default/restored" in self.execute("web-1", "chancery agent svid fetch"))
 

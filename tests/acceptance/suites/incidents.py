@@ -3,7 +3,6 @@
 import base64
 import functools
 import json
-import os
 import re
 import secrets
 import shutil
@@ -29,7 +28,7 @@ ALERT_TIMEOUT = 240
 # The most that a node may take to notice a hung disk and hand over, with 5 s of `raft.disk_timeout` on a busy machine.
 HUNG_DISK_SECONDS = 15
 # The disks of a node, by their label in metrics.
-DISKS = {"raft": "Raft log", "audit": "audit log", "journal": "revocation journal"}
+DISKS = {"raft": "Raft log", "audit": "audit log"}
 
 PROVEN = set()
 
@@ -157,7 +156,7 @@ class IncidentCase(ClusterCase):
 
 
 class Disks(IncidentCase):
-    """Each node has separate file systems for its data directory, its audit logs and its revocation journal."""
+    """Each node has separate file systems for its data directory and its audit logs."""
 
     @classmethod
     def prepare(cls):
@@ -167,12 +166,11 @@ class Disks(IncidentCase):
         cls.disks = {}
         for node in cluster.nodes:
             node.process.stop()
-            audit, journal = (cluster.mount_disk(f"{name}-{node.id}", 512 * MIB) for name in ("audit", "journal"))
+            audit = cluster.mount_disk(f"audit-{node.id}", 512 * MIB)
             run("cp", "--archive", node.data / "audit", audit)
             run("mount", "--bind", audit / "audit", node.data / "audit")
             cluster.on_exit(run, "umount", node.data / "audit")
-            cls.disks[node] = {"Raft log": node.data.parent, "audit log": audit, "revocation journal": journal}
-            node.config = f'journal.file = "{journal}/journal"'
+            cls.disks[node] = {"Raft log": node.data.parent, "audit log": audit}
             node.start()
             node.wait_until_ready()
 
@@ -192,10 +190,6 @@ class Disks(IncidentCase):
     def test_leader_with_hung_audit_log(self):
         self.hang(self.cluster.leader(), "audit log")
 
-    @proves("NodeNotReady")
-    def test_leader_with_hung_journal(self):
-        self.hang(self.cluster.leader(), "revocation journal", revoke=True)
-
     def test_idle_node_notices_hung_audit_log_after_its_timeout(self):
         node = self.followers()[0]
         config, node.config = node.config, f'{node.config}\nraft.disk_timeout = "7s"'
@@ -205,21 +199,6 @@ class Disks(IncidentCase):
             wait_for("the reason", lambda: "audit log is hung" in node.readiness(), HUNG_DISK_SECONDS)
         self.assert_logged(node, "no write has finished for 7s")
         node.restart()
-
-    @proves("JournalBehind")
-    def test_cluster_keeps_serving_if_every_journal_hangs(self):
-        nodes = self.cluster.nodes
-        with frozen(*(self.disks[node]["revocation journal"] for node in nodes)):
-            for node in nodes:
-                runbook = self.alert("JournalBehind", node, f"journal of {node} behind.*is hung")
-                self.assertRegex(self.doctor(node), "FAIL +journal")
-            for node in nodes:
-                node.wait_until_ready()
-                self.cluster.cli("encrypt", "orders", "-o", "json", input="an order", node=node)
-            self.cluster.cli("key", "create", "leaked")
-            self.assertIn("JOURNAL_PENDING", self.output("key", "disable", "leaked", "--timeout", "5s"))
-            runbook.says("The node catches up by itself")
-        self.cluster.cli("key", "disable", "leaked")
 
     @proves("RequestsSlow")
     def test_slow_disk_is_not_hung(self):
@@ -269,16 +248,50 @@ class Disks(IncidentCase):
         self.assertLess(max(call.seconds for call in uses.calls + changes.calls), HUNG_DISK_SECONDS)
         self.assertEqual({call.status for call in elsewhere.calls}, {200})
         refusals = [call.body for call in uses.calls if call.status != 200]
-        if disks == ("revocation journal",):
-            self.assertEqual(refusals, [])
-        else:
-            self.assertRegex(refusals[0], reason)
+        self.assertRegex(refusals[0], reason)
         for disk in disks:
             self.assert_logged(node, f"ERROR[^\n]*the {disk} is hung", f"the {disk} works again")
         self.assert_logged(node, "this node is not ready", "this node is ready")
         if was_leader:
             self.assert_logged(node, "transferring leadership because a disk")
             self.assert_logged(self.cluster.leader(), "this node was elected leader")
+
+
+class Destination(IncidentCase):
+    """The nodes share a backup destination, which has its own file system."""
+
+    @classmethod
+    def prepare(cls):
+        cluster = cls.cluster
+        cls.disk = cluster.mount_disk("destination", 512 * MIB)
+        cluster.backups = cls.disk / "backups"
+        cluster.config = cluster.backup_config(every="1m", site="offsite")
+        super().prepare()
+
+    @proves("ProtectionStalled", "BackupDestinationFailing", "CannotSurviveLoss")
+    def test_keys_keep_working_if_the_destination_hangs(self):
+        cluster = self.cluster
+        cluster.cli("key", "create", "leaked")
+        with frozen(self.disk):
+            for change in (["disable", "leaked"], ["create", "refused"]):
+                self.assertIn("PROTECTION_PENDING", self.output("key", *change, "--timeout", "10s"))
+            self.alert("ProtectionStalled", None, "nothing can be protected").says("catches up by itself")
+            runbook = self.alert("BackupDestinationFailing", cluster.leader(), "the backup destination fails on")
+            self.alert("CannotSurviveLoss", None, "cannot survive the loss of site", labels={"loss": "site"})
+            self.assertRegex(self.doctor(cluster.leader()), "(?s)FAIL +backups.*FAIL +sites")
+            for node in cluster.nodes:
+                cluster.cli("encrypt", "orders", "-o", "json", input="an order", node=node)
+                self.assertIn("KEY_DISABLED", self.output("encrypt", "leaked", input="an order", node=node))
+            runbook.says("The node retries by itself")
+        cluster.cli("key", "create", "accepted")
+
+    @proves("BackupOld")
+    def test_failing_backups(self):
+        leader = self.cluster.leader()
+        with unusable(self.cluster.backups):
+            runbook = self.alert("BackupOld", None, "backup failed", node=leader)
+            self.assertRegex(self.doctor(leader), "FAIL +backups")
+            runbook.fix("chancery backup create --out cluster.chybackup")
 
 
 class Nodes(IncidentCase):
@@ -373,13 +386,12 @@ class Services(IncidentCase):
     def prepare(cls):
         cluster = cls.cluster
         cls.partner, cls.sink = FileServer(cluster), Sink(cluster)
-        cls.backups, cls.archive, cls.siem = (cluster.directory / name for name in ("backups", "archive", "siem"))
-        cls.backups.mkdir()
+        cls.archive, cls.siem = cluster.directory / "archive", cluster.directory / "siem"
         cls.siem.mkdir()
         cls.sink.output = cls.siem / "events.jsonl"
         cluster.config = f"""
             web.authorities = "{cls.partner.ca_file}"
-            {backup_config(cluster, cls.backups)}
+            {cluster.backup_config(site="offsite")}
             {audit.archive_config(cls.archive, "1s")}
             {cls.sink.config()}
         """
@@ -395,7 +407,7 @@ class Services(IncidentCase):
         return findings
 
     @proves(
-        *("BackupOld", "AuditExportFailing", "ExpiresSoon", "ExpiryImminent", "FetchFailing", "KeyUsageLimit"),
+        *("AuditExportFailing", "ExpiresSoon", "ExpiryImminent", "FetchFailing", "KeyUsageLimit"),
         *("RequestsFailing", "OpenFindings", "DetectorUnhealthy", "PluginNotReady", "AgentNotServing"),
         "ExternalSyncStopped",
     )
@@ -412,7 +424,6 @@ class Services(IncidentCase):
             self.missing_kubelet(),
             self.unsaved_checkpoint(),
             self.used_canary(),
-            self.failing_backups(),
         )
         # Several of the faults cause findings.
         self.resolve_findings()
@@ -538,15 +549,6 @@ class Services(IncidentCase):
         checkpoint.rmdir()
         runbook.fix("chancery cluster transfer-leader")
 
-    def failing_backups(self):
-        node = self.cluster.nodes[0]
-        wait_for("a backup", lambda: node.metric("backups_total"))
-        with unusable(self.backups):
-            yield
-            runbook = self.alert("BackupOld", node, "backup failed")
-            self.assertRegex(self.doctor(node), "FAIL +backups")
-            runbook.fix("chancery backup create --out cluster.chybackup")
-
 
 class Restarts(IncidentCase):
     """Faults whose cause or fix restarts every node."""
@@ -596,9 +598,8 @@ class Restarts(IncidentCase):
         cluster.agents["flooder"].stop()
         runbook = self.alert("AuditBudgetAlmostFull", node, "(?s)of its 4 MiB budget.*agents/flooder")
         runbook.says("raise `audit.max_size`")
-        self.alert("BackupOld", None, "no backup directory configured").says("If none are scheduled")
-        (cluster.directory / "backups").mkdir()
-        cluster.config = 'audit.max_size = "64MiB"\n' + backup_config(cluster, cluster.directory / "backups")
+        self.alert("BackupOld", None, "has no backup destination").says("If none are scheduled")
+        cluster.config = 'audit.max_size = "64MiB"\n' + cluster.backup_config()
         self.restart_all()
 
 
@@ -666,11 +667,6 @@ class Compromise(IncidentCase):
         self.alert("RecoveryUnfinished", address, "finished").says("set `cluster_key` and restart the agent")
         restart_agent(f'{config}cluster_key = "{pins["cluster_key_hash"]}"')
         wait_for("the agent", lambda: self.prometheus.query("chancery_agent_pin_replaced == 0"))
-
-
-def backup_config(cluster, directory):
-    recipient = run(tools.chancery(), "backup", "keygen", "--out", cluster.directory / "backup.key").split()[0]
-    return f'backup = {{ recipients = ["{recipient}"], dir = "{directory}", every = "1m" }}\n'
 
 
 def spiffe_bundle(cluster, sequence, hours):

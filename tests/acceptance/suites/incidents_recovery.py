@@ -21,7 +21,7 @@ from urllib.parse import quote
 from harness import audit, tools
 from harness.cluster import Cluster, spiffe_id
 from harness.curl import Curl
-from harness.faults import Load
+from harness.faults import Load, unusable
 from harness.process import TIMEOUT, CommandFailed, environment, run, step, wait_for
 from harness.runbook import Runbook
 from harness.sinks import Sink
@@ -47,10 +47,7 @@ def check_request(agent_socket, certificate, path):
 class FailedBackup(unittest.TestCase):
     def test_doctor_fails_until_a_backup_succeeds(self):
         with Cluster(clock_offset=0) as cluster:
-            recipient = run(tools.chancery(), "backup", "keygen", "--out", cluster.directory / "backup.key").split()[0]
-            backups = cluster.directory / "backups"
-            backups.mkdir()
-            cluster.config = f'backup = {{ recipients = ["{recipient}"], dir = "{backups}", every = "20m" }}'
+            cluster.config = cluster.backup_config(every="20m")
             cluster.init()
             node = cluster.nodes[0]
 
@@ -62,16 +59,13 @@ class FailedBackup(unittest.TestCase):
             self.assertRegex(doctor().stdout, "ok +backups")
 
             step("the next backup fails, while the first is less than two intervals old")
-            backups.rename(cluster.directory / "moved")
-            backups.touch()
-            cluster.set_clock_offset(21 * 60)
-            wait_for("the failure", lambda: node.metric("backup_failures_total"))
-            done = doctor()
-            self.assertRegex(done.stdout, "FAIL +backups +the latest attempt failed")
+            with unusable(cluster.backups):
+                cluster.set_clock_offset(21 * 60)
+                wait_for("the failure", lambda: node.metric("backup_failures_total"))
+                done = doctor()
+            self.assertRegex(done.stdout, "FAIL +backups +(cannot use|the latest attempt failed)")
             self.assertEqual(done.returncode, 1)
 
-            backups.unlink()
-            (cluster.directory / "moved").rename(backups)
             node.restart()
             wait_for("another backup", lambda: node.metric("backups_total"))
             self.assertRegex(doctor().stdout, "ok +backups")
@@ -337,39 +331,41 @@ class RolledBackNodes(unittest.TestCase):
             self.assertIn("removed by force", wait_for("verification", lambda: runbook.fix("chancery audit verify")))
             self.assertEqual(audit.find(cluster, marker, node)["log"], str(node))
 
-    def test_recovery_of_a_whole_cluster_keeps_later_revocations(self):
+    def test_whole_cluster_halts_and_recovers_every_change(self):
         with Cluster() as cluster:
-            journal = cluster.directory / "journal"
-            cluster.config = f'journal.file = "{journal}"'
+            cluster.config = cluster.backup_config()
             cluster.form()
             for name in (audit.KEY, "leaked"):
                 cluster.cli("key", "create", name)
             take_snapshots(cluster.nodes)
+            ciphertext = cluster.directory / "order.chy"
+            cluster.cli("key", "rotate", audit.KEY)
+            cluster.cli("encrypt", audit.KEY, "--out", ciphertext, input="an order")
             cluster.cli("key", "disable", "leaked")
             roll_back(cluster.nodes)
             for node in cluster.nodes:
                 node.start()
-            encrypt = lambda key: cluster.cli("encrypt", key, "-o", "json", input="an order")
-            wait_for("the revocation to be undone", lambda: encrypt("leaked"))
-            # The log passes the position of the revocation.
-            for number in range(30):
-                cluster.cli("key", "create", f"later-{number}")
 
-            node = cluster.nodes[0]
+            def halted_nodes():
+                """The nodes that have exited, once the rest have no quorum."""
+                exited = [node for node in cluster.nodes if node.process.child.poll() is not None]
+                for node in set(cluster.nodes) - set(exited):
+                    self.assertFalse(node.metric("node_lease"), f"{node} serves the old state")
+                return exited if len(exited) > 1 else None
+
+            node = wait_for("the nodes to halt", halted_nodes)[0]
             settings = f"--data-dir {node.data} --config {cluster.write('recover.toml', cluster.config)}"
-            values = {"FILE": journal, "--config /etc/chancery/chancery.toml": settings}
-            runbook = Runbook(cluster, ROLLBACK, node, values=values, page=PAGE)
-            runbook.says("Stop all nodes at once")
+            values = {"FILE": cluster.backup_key, "--config /etc/chancery/chancery.toml": settings}
+            runbook = Runbook(cluster, "Node halted", node, values=values, page=PAGE)
+            self.assertIn("rolled back", runbook.diagnose())
+            runbook.says("Stop all nodes")
             for each in cluster.nodes:
                 each.process.stop()
-            runbook.says("revert to the newest snapshot again")
-            roll_back([node])
-            runbook.fix("chancery cluster recover --config /etc/chancery/chancery.toml --journal FILE")
+            runbook.fix("chancery cluster recover --config /etc/chancery/chancery.toml --backup-key FILE")
             cluster.nodes = [node]
             node.restart()
-            encrypt(audit.KEY)
-            with self.assertRaisesRegex(CommandFailed, "disabled"):
-                encrypt("leaked")
+            self.assertEqual(cluster.cli("decrypt", "--in", ciphertext), "an order")
+            self.assertRaisesRegex(CommandFailed, "KEY_DISABLED", cluster.cli, "encrypt", "leaked", input="an order")
 
 
 def take_snapshots(nodes):

@@ -223,20 +223,14 @@ class Chart(unittest.TestCase):
         for key in ("kept", "disabled"):
             release.cli("key", "create", key)
             release.cli("encrypt", key, "--out", f"{key}.bin", input="secret")
-        step("wait for a scheduled backup that has the keys")
-        release.shell(blocks("Upgrade")[0].replace("--values", "--set backup.every=1m --values"))
-        wipe, listing, restore, join = blocks("Restore a backup")
-        newest = lambda: max(word for word in release.shell(listing).split() if word.endswith(".chybackup"))
-        old = wait_for("a backup", newest, retry_on=(CommandFailed, ValueError))
-        backup = wait_for("a newer backup", lambda: (name := newest()) != old and name)
+        wipe, restore, join = blocks("Restore a backup")
         release.cli("key", "disable", "disabled")
 
         step("lose every volume")
         release.shell(wipe)
         install = blocks("Install")[-1].strip() + " --credentials new"
         self.assertRaisesRegex(CommandFailed, "this release had a cluster", release.shell, install)
-        self.assertIn(backup, release.shell(listing))
-        output = release.shell(restore, BACKUP=backup, CLUSTER_KEY=self.cluster_key)
+        output = wait_for("a minute without writes", lambda: release.shell(restore, CLUSTER_KEY=self.cluster_key))
         self.assertNotIn("quarantine", output)
         self.assertIn(self.cluster_key, release.shell(join))
         release.wait_until_ready()
@@ -247,17 +241,31 @@ class Chart(unittest.TestCase):
         self.kubernetes.kubectl("delete", "--namespace=example", "pods", "--all")
         self.assert_traffic()
 
-    def test_12_backups_and_journal_go_to_volumes(self):
+    def test_12_backups_go_to_a_volume(self):
         release = self.release
         backups = self.kubernetes.create_shared_claim("chancery", "backups", 10001)
-        journal = self.kubernetes.create_shared_claim("chancery", "journal", 10001)
-        release.write_values(blocks("Use volumes instead of S3", "yaml")[0])
+        release.write_values(blocks("Use a volume instead of S3", "yaml")[0])
         release.shell(blocks("Upgrade")[0])
         release.wait_until_ready()
         release.cli("key", "disable", "load")
-        self.assertIn("verified", release.cli("backup", "journal", "verify", journal / "chancery.journal"))
+        wait_for("a segment of the log", lambda: any(backups.glob("log/*/*.chylog")))
         backup = wait_for("a backup", lambda: max(backups.glob("*.chybackup"), default=None))
         self.assertIn("verified", release.cli("backup", "verify", backup, "--backup-key", "backup.key"))
+
+    def test_13_nodes_and_agents_get_their_sites(self):
+        release = self.release
+        for node in NODES:
+            self.kubernetes.kubectl("label", "--overwrite", "node", node, f"topology.kubernetes.io/zone=zone-{node}")
+        release.write_values(blocks("Span sites", "yaml")[0])
+        release.shell(blocks("Upgrade")[0])
+        release.kubectl("rollout", "status", "daemonset/chancery-agent")
+        expected = {pod["metadata"]["name"]: f"zone-{node}" for node, pod in release.pods("node").items()}
+        sites = lambda: {each["api_address"].split(".")[0]: each["site"] for each in release.json("status")["nodes"]}
+        wait_for("the nodes' sites", lambda: sites() == expected)
+        for node, pod in release.pods("agent").items():
+            path = f"/var/lib/kubelet/pods/{pod['metadata']['uid']}/volumes/kubernetes.io~empty-dir/config/agent.toml"
+            self.assertIn(f'site = "zone-{node}"', self.kubernetes.on_node(node, "cat", path))
+        self.assert_traffic()
 
     def call(self, client, *options, url="http://127.0.0.1:9000/"):
         command = ["exec", "--namespace=example", f"deployment/{client}", "--container=application", "--"]

@@ -67,14 +67,7 @@ class Metrics(ClusterCase):
     @classmethod
     def prepare(cls):
         cluster = cls.cluster
-        recipient = run(tools.chancery(), "backup", "keygen", "--out", cluster.directory / "backup.key").split()[0]
-        backups = cluster.directory / "backups"
-        backups.mkdir()
-        cluster.config = f"""
-            backup = {{ recipients = ["{recipient}"], dir = "{backups}", every = "1m" }}
-            journal = {{ file = "{cluster.directory / "journal"}" }}
-            {Sink(cluster).config()}
-        """
+        cluster.config = cluster.backup_config(every="1m") + Sink(cluster).config()
         cluster.form()
         cluster.cli("key", "create", "orders")
         cluster.cli("pki", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp CA")
@@ -113,10 +106,11 @@ class Metrics(ClusterCase):
                 wait_for(f"data for `{query}`", lambda: self.make_requests() or self.prometheus.query(query))
 
     def test_expiry_and_backup_times_survive_a_restart(self):
-        node = self.cluster.nodes[2]
+        leader = self.cluster.leader()
+        node = next(node for node in self.cluster.nodes if node is not leader)
         lifetimes = {"api_root": 3653, "ca": 7, "node_certificate": 1, "last_admin": 365, "operator": 365, "agent": 365}
         last_backup = "backup_last_success_timestamp_seconds"
-        wait_for("a new backup", lambda: node.metric(last_backup) > time.time() - 20)
+        wait_for("a new backup", lambda: leader.metric(last_backup) > time.time() - 20)
         node.process.stop()
         stopped = time.time()
         node.start()
@@ -137,10 +131,7 @@ class Traces(unittest.TestCase):
         with Cluster() as cluster:
             receiver = OtlpReceiver(cluster)
             receiver.start()
-            cluster.config = f"""
-                tracing = {{ url = "{receiver.url()}", sample_ratio = 0 }}
-                journal = {{ file = "{cluster.directory / "journal"}" }}
-            """
+            cluster.config = f'tracing = {{ url = "{receiver.url()}", sample_ratio = 0 }}\n' + cluster.backup_config()
             cluster.form()
             cluster.cli("key", "create", "payroll")
             leader = cluster.leader()
@@ -157,7 +148,7 @@ class Traces(unittest.TestCase):
             received = child(client_span, "KeyService.DisableKey", follower)
             forward = child(received["span"], "forward", follower)
             executed = child(forward["span"], "KeyService.DisableKey", leader)
-            for name in ("commit", "fence", "journal"):
+            for name in ("commit", "fence", "protection"):
                 self.assertLessEqual(child(executed["span"], name, leader)["nanoseconds"], executed["nanoseconds"])
             self.assertEqual(received["attributes"], {"chancery.front_end": "http"})
             self.assertEqual({span["trace"] for span in receiver.events()}, {trace})

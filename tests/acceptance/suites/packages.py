@@ -20,8 +20,7 @@ data_dir = "/var/lib/chancery"
 api.advertise = "kms.example.org:7443"
 peer.advertise = "kms.example.org:7444"
 seal = { type = "passphrase", passphrase_file = "/etc/chancery/passphrase" }
-backup = { recipients = ["%s"], dir = "/var/backups/chancery", every = "1m" }
-journal.file = "/var/lib/chancery-journal/chancery.journal"
+backup = { recipients = ["%s"], dir = "/var/backups/chancery", site = "offsite" }
 """
 
 
@@ -107,7 +106,7 @@ class Systemd(unittest.TestCase):
         self.host.path("/etc/chancery/chancery.toml").write_text(CONFIGURATION % recipient)
         self.host.run("""
             openssl rand -hex 32 | install -m 640 -g chancery /dev/stdin /etc/chancery/passphrase
-            install -d -m 700 -o chancery -g chancery /var/backups/chancery /var/lib/chancery-journal
+            install -d -m 700 -o chancery -g chancery /var/backups/chancery
             systemctl enable --now chancery""")
         init = "chancery init --data-dir /var/lib/chancery --trust-domain example.org --dangerous-unencrypted-key"
         wait_for("the admin socket", self.host.path("/var/lib/chancery/admin.sock").exists)
@@ -127,7 +126,7 @@ class Systemd(unittest.TestCase):
 
     def check_doctor(self):
         step("doctor passes once there is a backup")
-        wait_for("a backup", lambda: self.doctor()["backups"] == "ok")
+        wait_for("a backup", lambda: (results := self.doctor())["backups"] == results["sites"] == "ok")
         results = self.doctor()
         self.assertEqual(results.pop("clock"), "skip")
         # The disk is this machine's memory, which may be nearly full.

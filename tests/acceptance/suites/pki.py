@@ -348,9 +348,7 @@ class Verifiers(PkiCase):
 class Recovery(PkiCase):
     @classmethod
     def prepare(cls):
-        cls.backup_key, cls.journal = cls.cluster.directory / "backup.key", cls.cluster.directory / "chancery.journal"
-        recipient = run(tools.chancery(), "backup", "keygen", "--out", cls.backup_key).split()[0]
-        cls.cluster.config = f'backup.recipients = ["{recipient}"]\njournal.file = "{cls.journal}"\n'
+        cls.cluster.config = cls.cluster.backup_config()
         super().prepare()
 
     def test_issuer_and_revocations_survive_a_root_key_rotation_and_a_restore(self):
@@ -376,25 +374,27 @@ class Recovery(PkiCase):
             self.pki("certificate", "revoke", "--file", certificate, "--reason", "key-compromise")
         number = self.crl_number()
 
-        step("restore with the journal")
-        cluster.restore(backup, self.backup_key, "--journal", self.journal)
+        step("restore from the backup destination")
+        cluster.restore("--force")
         for certificate in (old, new):
             self.assert_revoked(certificate, "corp")
         for certificate in (kept, unlisted, self.issue("corp")):
             self.verify(certificate, "corp")
         self.activate("next", self.root.sign(pending))
         self.verify(self.issue("next"), "next")
+        self.pki("certificate", "revoke", x509(unlisted, "-serial"))
+        self.assert_revoked(unlisted, "corp")
+        self.assertGreater(self.crl_number(), number)
+
+        step("without the backup log, the earlier backup loses the revocations")
+        cluster.config = ""
+        cluster.restore("--backup", backup)
+        self.verify(old, "corp")
 
         step("a certificate that the backup lacks can be revoked by its file")
         self.assert_refused("NOT_FOUND", self.pki, "certificate", "revoke", x509(unlisted, "-serial"))
         self.pki("certificate", "revoke", "--file", unlisted)
         self.assert_revoked(unlisted, "corp")
-        self.assertGreater(self.crl_number(), number)
-
-        step("without the journal, the same backup loses the revocations")
-        cluster.config = ""
-        cluster.restore(backup, self.backup_key)
-        self.verify(old, "corp")
 
     def crl_number(self):
         output = run("openssl", "crl", "-noout", "-crlnumber", input=self.cluster.cli("pki", "crl", "corp"))

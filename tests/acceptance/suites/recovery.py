@@ -1,20 +1,22 @@
-"""Follows docs/operate/compromised-node.md on a cluster whose nodes share a passphrase."""
+"""Follows the recovery from a compromised node, and the runbook that restores a lost cluster."""
 
-import json
 import shutil
 import unittest
 import urllib.request
 
 from harness import tools
-from harness.cluster import Cluster, Node
+from harness.cluster import Cluster
 from harness.curl import Curl
 from harness.pki import SUFFIX, CompanyCa
 from harness.process import CommandFailed, free_port, run, step, wait_for
+from suites.docs import Production  # noqa: F401 (unittest runs imported classes)
 
 PLAINTEXT = "an order"
 
 
 class CompromisedNode(unittest.TestCase):
+    """Follows docs/operate/compromised-node.md on a cluster whose nodes share a passphrase."""
+
     def test_cluster_recovers_by_the_guide(self):
         with Cluster() as self.cluster:
             self.prepare()
@@ -25,15 +27,15 @@ class CompromisedNode(unittest.TestCase):
             self.finish()
             self.attack_with_removed_node()
             self.verify_earlier_files()
+            self.restore_newest_state()
             self.restore_earlier_backup()
 
     def prepare(self):
-        step("a cluster with history, an agent, two certificate issuers, a backup and a journal")
+        step("a cluster with history, an agent, two certificate issuers, and continuous backup")
         cluster, cli = self.cluster, self.cluster.cli
-        self.backup_key, self.backup, self.journal = map(self.path, ("backup.key", "earlier.chybackup", "1.journal"))
-        self.recipient = run(tools.chancery(), "backup", "keygen", "--out", self.backup_key).split()[0]
+        self.backup = self.path("earlier.chybackup")
         cluster.seal = "passphrase"
-        self.configure("old", self.journal)
+        self.configure("old")
         cluster.form()
         self.stale_metrics = f"127.0.0.1:{free_port()}"
         cluster.add_agent("stale", config=f'metrics_listen = "{self.stale_metrics}"')
@@ -65,7 +67,6 @@ class CompromisedNode(unittest.TestCase):
         cli("audit", "checkpoint", "--out", self.path("checkpoint"))
         cli("backup", "create", "--out", self.backup)
         cli("key", "disable", "disabled-early")
-        shutil.copy(self.journal, self.path("earlier.journal"))
         # Credentials that are never pinned again.
         shutil.copytree(self.path("root"), self.path("forgotten"))
         public_key = cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials="intruder")
@@ -106,7 +107,7 @@ class CompromisedNode(unittest.TestCase):
         self.verify_audit(self.old, self.interim)
         self.assertIn("intruder", cli("auth", "operator", "list"))
         cli("auth", "operator", "revoke", "operators/intruder")
-        cli("seal", "add", "--type", "passphrase", "--seal-passphrase-file", self.configure("new", self.journal))
+        cli("seal", "add", "--type", "passphrase", "--seal-passphrase-file", self.configure("new"))
         for node in cluster.nodes:
             cli("seal", "delete", 1, node=node)
         self.recovery("start")
@@ -185,7 +186,7 @@ class CompromisedNode(unittest.TestCase):
     def attack_with_removed_node(self):
         step("the removed node proves that it has the old key, but a newly pinned client refuses it")
         config = self.cluster.config
-        self.configure("old", self.path("stolen.journal"))
+        self.configure("old", has_destination=False)
         self.stolen.start()
         self.cluster.config = config
         options = {"credentials": "forgotten", "node": self.stolen}
@@ -198,50 +199,53 @@ class CompromisedNode(unittest.TestCase):
         self.stolen.process.stop()
 
     def verify_earlier_files(self):
-        step("earlier backups, journals and checkpoints verify with the keys of their time")
+        step("earlier backups and checkpoints verify with the keys of their time")
         cli, old, new = self.cluster.cli, key_flags(self.old), key_flags(self.new)
-        cli("backup", "verify", self.backup, "--backup-key", self.backup_key, *old)
+        cli("backup", "verify", self.backup, "--backup-key", self.cluster.backup_key, *old)
         self.assertRaisesRegex(CommandFailed, "key", cli, "backup", "verify", self.backup, *new)
         cli("backup", "create", "--out", self.path("later.chybackup"))
-        cli("backup", "verify", self.path("later.chybackup"), "--backup-key", self.backup_key)
-        cli("backup", "journal", "verify", self.path("earlier.journal"), *old)
-        replaced = self.cluster.json("backup", "journal", "verify", self.journal, *old, *new)["replaced_cluster_key_hashes"]
-        self.assertEqual(replaced[0], self.old["cluster_key_hash"])
-        self.assertRaisesRegex(
-            CommandFailed, "under another cluster key", cli, "backup", "journal", "verify", self.journal, *old
-        )
+        cli("backup", "verify", self.path("later.chybackup"), "--backup-key", self.cluster.backup_key)
+        cli("backup", "drill", "--backup", self.cluster.backups, "--backup-key", self.cluster.backup_key, *new)
         self.verify_audit(self.old, self.interim, self.new)
 
+    def restore_newest_state(self):
+        step("a restore with the current cluster key has every change, and needs no recovery")
+        cli = self.cluster.cli
+        self.configure("restored")
+        self.cluster.restore("--force", *key_flags(self.new))
+        for name in ("old.bin", "new.bin"):
+            self.assertEqual(cli("decrypt", "--in", self.path(name)), PLAINTEXT)
+        for name in ("disabled-early", "disabled-late"):
+            self.assertRaisesRegex(CommandFailed, "KEY_DISABLED", cli, "encrypt", name, input=PLAINTEXT)
+        self.assertEqual(self.cluster.nodes[0].metric("recovery_unfinished"), 0)
+
     def restore_earlier_backup(self):
-        step("a restore of the earlier backup replays the later journal, and starts another recovery")
+        step("a restore of the earlier backup alone, with both cluster keys, starts another recovery")
         cluster, cli = self.cluster, self.cluster.cli
-        self.configure("restored", self.path("2.journal"))
-        source = ["--backup", self.backup, "--backup-key", self.backup_key, "--journal", self.journal]
-        target = Node(cluster, "refused", cluster.directory).flags()
-        with self.assertRaisesRegex(CommandFailed, "under another cluster key"):
-            cli("backup", "restore", *source, *target, *key_flags(self.old))
-        cluster.restore(self.backup, self.backup_key, "--journal", self.journal, *key_flags(self.old, self.new))
+        self.configure("restored", has_destination=False)
+        cluster.restore("--backup", self.backup, *key_flags(self.old, self.new))
         pins = wait_for("the next pins", self.show_pins)
         self.assertNotIn(pins["cluster_key_hash"], [each["cluster_key_hash"] for each in (self.old, self.new)])
         self.pin(pins)
+        self.assertRaisesRegex(CommandFailed, "RESTORE_QUARANTINE", cli, "decrypt", "--in", self.ciphertext)
+        for namespace in ("default", "pay"):
+            cli("namespace", "release", namespace)
         self.assertEqual(cli("decrypt", "--in", self.ciphertext), PLAINTEXT)
-        for name in ("disabled-early", "disabled-late"):
-            self.assertRaisesRegex(CommandFailed, "KEY_DISABLED", cli, "encrypt", name, input=PLAINTEXT)
         self.wait_for_steps("key-rotation")
         # The restored cluster must not reuse the number of a version that it has lost.
         self.assertGreater(self.encrypt("restored.bin"), self.lost_version)
         self.recovery("finish", "--force")
-        cli("backup", "journal", "verify", self.path("2.journal"))
 
     def path(self, name):
         return self.cluster.directory / name
 
-    def configure(self, passphrase, journal):
-        """Sets the passphrase and the journal that nodes use from their next start. Returns the passphrase's file."""
+    def configure(self, passphrase, has_destination=True):
+        """Sets the passphrase that nodes use from their next start, and returns its file."""
         file = self.cluster.write(f"{passphrase}.passphrase", f"the {passphrase} passphrase\n")
         file.chmod(0o600)
-        settings = {"seal.passphrase_file": file, "journal.file": journal, "backup.recipients": [self.recipient]}
-        self.cluster.config = "".join(f"{key} = {json.dumps(value, default=str)}\n" for key, value in settings.items())
+        self.cluster.config = f'seal.passphrase_file = "{file}"\n'
+        if has_destination:
+            self.cluster.config += self.cluster.backup_config()
         return file
 
     def output(self, *arguments, credentials="root"):

@@ -31,10 +31,7 @@ class TenantCase(ClusterCase):
     def prepare(cls):
         tools.require("openssl")
         tools.envoy()
-        cls.journal, cls.backup_key = cls.cluster.directory / "journal", cls.cluster.directory / "backup.key"
-        recipient = run(tools.chancery(), "backup", "keygen", "--out", cls.backup_key).split()[0]
-        cls.cluster.config = f'[journal]\nfile = "{cls.journal}"\n[backup]\nrecipients = ["{recipient}"]\n'
-        cls.cluster.config += f"[audit]\n{cls.audit}\n"
+        cls.cluster.config = cls.cluster.backup_config() + f"[audit]\n{cls.audit}\n"
         cls.tenants = Tenants(cls.cluster)
         cls.addClassCleanup(cls.tenants.close)
         cls.tenants.start()
@@ -111,28 +108,6 @@ class Attacks(TenantCase):
         self.assertLess(max(growth), 4 * quota_mib)
         self.assertIn("namespace `evil` uses", str(self.cluster.json("cluster", "status")["warnings"]))
         self.assert_victim_gets_a_new_identity()
-
-    def test_journal_grows_only_by_her_share_and_can_be_compacted(self):
-        entries = lambda hint: {f"j{n}": {"selectors": ["unix:uid:1"], "hint": f"{hint}{n}"} for n in range(200)}
-        self.create_entries(entries("old"))
-        self.apply_policies(100, "unchanged")
-        before = self.journal.stat().st_size
-        self.create_entries(entries("new"))
-        self.apply_policies(100, "unchanged", "--mark-reviewed")
-        self.assertLess(self.journal.stat().st_size - before, 1000, "nothing was withdrawn")
-
-        self.set_limit("namespace_journal_bytes_per_second", 32)
-        flood = lambda number: self.apply_policies(100, number, "--timeout", "30s")
-        self.count_until_refused(flood, "namespace_journal_bytes_per_second", 10)
-        self.assertGreater(self.cluster.leader().metric("journal_written_bytes_total"), 50_000)
-
-        backup = self.cluster.directory / "oldest.chybackup"
-        self.cluster.cli("backup", "create", "--out", backup)
-        step(self.cluster.cli("backup", "journal", "compact", self.journal, "--backup", backup).strip())
-        self.assertLess(self.journal.stat().st_size, 5_000)
-        self.tenants.pay("key", "create", "old")
-        self.tenants.pay("key", "disable", "old")
-        self.cluster.cli("backup", "journal", "verify", self.journal)
 
     def test_names_of_the_victim_are_refused_on_every_route(self):
         cli, name = self.cluster.cli, "db.pay.example.org"

@@ -42,7 +42,20 @@ impl Cluster {
 
     /// Like [`Cluster::bootstrap`], and adds learners after the voters.
     pub(crate) async fn with_learners(base_dir: &Path, voters: usize, learners: usize) -> Result<Self, BoxError> {
+        Self::with_env(base_dir, voters, learners, &[]).await
+    }
+
+    /// Like [`Cluster::with_learners`], and gives every node the environment variables in `env`.
+    pub(crate) async fn with_env(
+        base_dir: &Path,
+        voters: usize,
+        learners: usize,
+        env: &[(&str, &str)],
+    ) -> Result<Self, BoxError> {
         let mut nodes = new_nodes(base_dir, voters + learners)?;
+        for node in &mut nodes {
+            env.iter().for_each(|(name, value)| node.config.set_env(name, *value));
+        }
         let (voters, learners) = nodes.split_at_mut(voters);
         let launched = launcher::Cluster::form(voters, TRUST_DOMAIN).await?;
         for learner in learners {
@@ -118,6 +131,11 @@ impl Cluster {
         client.agents().redeem_token(RedeemTokenRequest { token, ..Default::default() }).await?;
         let (address, pins) = (self.address.clone(), self.client.trust_document().pins().collect::<Vec<_>>());
         Ok((client, move || pinned_channel(&identity, address, pins.into_iter())))
+    }
+
+    /// Returns the hash of the cluster key.
+    pub(crate) const fn key_hash(&self) -> SpkiHash {
+        self.launched.key_hash
     }
 
     /// Returns the first node's resource usage so far.

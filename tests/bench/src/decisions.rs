@@ -21,7 +21,7 @@ pub(crate) fn compare(bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     statements.extend((1..count).map(permit));
     let mut documents = Vec::new();
     for (number, chunk) in statements.chunks(STATEMENTS_PER_POLICY).enumerate() {
-        documents.push(Document { name: format!("p{number}").parse()?, text: chunk.concat(), forbid_only: false });
+        documents.push(Document { name: format!("p{number}").parse()?, text: chunk.concat() });
     }
     let policies = Arc::new(PolicySet::compile(None, &documents));
     let requests = (1..count).map(request).collect::<Result<Vec<_>, _>>()?;

@@ -307,6 +307,7 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
         data_dir: dir.join("data"),
         socket_path: dir.join("agent.sock"),
         endpoints: Vec::new(),
+        site: None,
         join_token: Some(JoinToken::parse(token)?),
         attestation: None,
         cluster_key_hash: None,

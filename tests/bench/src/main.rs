@@ -9,6 +9,7 @@
 #![expect(clippy::print_stdout, reason = "this program prints its results to stdout")]
 
 mod audit_log;
+mod backup;
 mod batches;
 mod child;
 mod cluster;
@@ -82,6 +83,15 @@ struct Arguments {
         "short", "scale", "unseal", "durable", "uses", "identities", "audit", "policy", "privacy", "etcd",
     ])]
     fleet: bool,
+    /// Measure only key creation with a backup destination, and a restore, which no other run includes; does not update
+    /// docs/BENCHMARKS.md
+    #[arg(long, conflicts_with_all = [
+        "scale", "unseal", "durable", "uses", "identities", "audit", "policy", "privacy", "fleet", "etcd",
+    ])]
+    backup: bool,
+    /// Also measure this s3://bucket/prefix as the destination; the AWS_* variables give the endpoint and credentials
+    #[arg(long, value_name = "URL", requires = "backup")]
+    s3: Option<String>,
     #[command(flatten)]
     fleet_size: fleet::FleetSize,
     /// Compare durable writes with this etcd binary
@@ -140,6 +150,9 @@ pub(crate) struct BenchConfig {
     pub(crate) subjects: usize,
     /// Number of keys in the compliance report benchmark.
     pub(crate) report_keys: usize,
+    /// Number of keys in the restore benchmark, and the time that its log covers.
+    pub(crate) restore_keys: usize,
+    pub(crate) restore_log: Duration,
     /// The numbers of voters and learners in the cluster size benchmark. The first is its baseline.
     pub(crate) cluster_sizes: &'static [(usize, usize)],
     /// How long the nodes get to copy, compress and evaluate the last records in that benchmark.
@@ -170,6 +183,8 @@ const FULL: BenchConfig = BenchConfig {
     policies: 1_000,
     subjects: 1_000_000,
     report_keys: 100_000,
+    restore_keys: 100_000,
+    restore_log: Duration::from_hours(6),
     cluster_sizes: &[(1, 0), (3, 0), (5, 0), (3, 2)],
     settle_time: Duration::from_secs(3),
 };
@@ -190,6 +205,8 @@ const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     policies: 1_000,
     subjects: 20_000,
     report_keys: 2_000,
+    restore_keys: 2_000,
+    restore_log: Duration::from_mins(10),
     ..FULL
 };
 /// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
@@ -209,6 +226,8 @@ const SMOKE_TEST: BenchConfig = BenchConfig {
     policies: 10,
     subjects: 100,
     report_keys: 20,
+    restore_keys: 20,
+    restore_log: Duration::from_mins(1),
     cluster_sizes: &[(1, 0), (1, 1)],
     settle_time: Duration::ZERO,
 };
@@ -241,6 +260,10 @@ fn main() -> Result<(), BoxError> {
                 }
                 (None, None) if arguments.privacy => {
                     run_single(privacy::compare, if arguments.short { SHORT } else { FULL }).await
+                }
+                (None, None) if arguments.backup => {
+                    let (s3, size) = (arguments.s3.as_deref(), if arguments.short { SHORT } else { FULL });
+                    run_single(async |dir, bench_config| backup::compare(dir, s3, bench_config).await, size).await
                 }
                 (None, None) if arguments.fleet => {
                     let size = arguments.fleet_size;

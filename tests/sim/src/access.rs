@@ -1,10 +1,9 @@
 //! Checks of the commands for users, groups, identity providers and policies. Taking access away must invalidate the
-//! decisions in flight (invariant 5), and must survive a restore of the previous state with the journal (invariant 9).
+//! decisions in flight (invariant 5), and must require a fence, which also makes the response wait for protection.
 
 use std::collections::BTreeSet;
 
-use audit::{JournalLine, JournalPosition, VerifiedJournal};
-use state::{AccessTokenCommand, Command, PendingJournalRecord, RoleCommand, State};
+use state::{AccessTokenCommand, Command, RoleCommand, State};
 use types::{Authentication, Principal};
 
 type CheckResult = Result<(), String>;
@@ -49,14 +48,6 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckRe
         ensure!(command.requires_fence(), "{loss} without a fence");
         ensure!(is_invalidated, "{loss} without a new global revision");
     }
-    let restored = replay(before, after)?;
-    if let Some(loss) = lost_access(&restored, after) {
-        return Err(format!("a restore would undo that {loss}"));
-    }
-    for (binding, row) in restored.bindings(None, usize::MAX).items {
-        let is_kept = after.role_grant(binding).is_some() || row.has_expired(before.time());
-        ensure!(is_kept, "a restore would revive {binding:?}");
-    }
     Ok(())
 }
 
@@ -78,22 +69,4 @@ fn lost_access(old: &State, new: &State) -> Option<String> {
         };
         Some(format!("{user} {loss}"))
     })
-}
-
-/// Returns `backup` after replaying the journal lines that `after` has added.
-pub(crate) fn replay(backup: &State, after: &State) -> Result<State, String> {
-    let cluster = after.cluster().ok_or("the cluster is not initialized")?.id;
-    let line = |PendingJournalRecord { generation, index, at, fact }| JournalLine {
-        number: 0,
-        previous: [0; 32],
-        cluster,
-        generation,
-        index,
-        at,
-        event: fact,
-    };
-    let lines = after.pending_journal_records((backup.generation(), backup.index())).into_iter().map(line).collect();
-    let journal = VerifiedJournal { lines, end: JournalPosition::START, torn_bytes: 0 };
-    let reconciled = backup.reconcile_with_journals(&[(journal, None)]).map_err(|refusal| refusal.message)?;
-    Ok(reconciled.state)
 }

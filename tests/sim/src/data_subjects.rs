@@ -1,11 +1,10 @@
-//! Generates commands for data subjects and legal holds, and checks that a key is lost only to a fenced, journaled
-//! erasure that no hold forbids.
+//! Generates commands for data subjects and legal holds, and checks that a key is lost only to a fenced erasure
+//! that no hold forbids.
 
 use kms::subject::SubjectKey;
 use state::{Command, HoldCommand, State, SubjectCommand};
 use types::{HoldName, KeyId, NamespaceName, SubjectHash};
 
-use crate::access::replay;
 use crate::rng::Rng;
 
 const SUBJECTS: [SubjectHash; 3] = [SubjectHash([0; 16]), SubjectHash([1; 16]), SubjectHash([0xff; 16])];
@@ -49,8 +48,6 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> Result<
             let receipt = new.and_then(|row| after.receipt(row.erased_by()?));
             ensure!(receipt.is_some() && command.requires_fence(), "subject {subject} lost its key without an erasure");
             ensure!(before.holds_on(namespace, subject).is_empty(), "subject {subject} was erased under a hold");
-            let restored = replay(before, after)?;
-            ensure!(restored.subject_key(namespace, subject).is_err(), "a restore undoes the erasure of {subject}");
         }
     }
     Ok(())

@@ -5,6 +5,8 @@
 //! or built from a stale state. An independent reference model, which does not share the state's tables, checks every
 //! entry.
 //!
+//! [`sites`] is a separate scenario, in which a cluster loses a site.
+//!
 //! All randomness comes from the seed, so a seed always produces the same run.
 
 /// Returns the formatted message as an error if the condition is false.
@@ -30,6 +32,7 @@ mod responses;
 mod revocations;
 pub mod rng;
 mod root_keys;
+pub mod sites;
 mod unseal;
 mod usage;
 pub mod world;

@@ -1,5 +1,5 @@
 //! Generates commands for certificate issuers, profiles and certificates. Checks that only an active key issues, never
-//! for a node's address, and that no entry or restore undoes a revocation.
+//! for a node's address, and that no entry undoes a revocation.
 
 use ca::Serial;
 use ca::pki::{CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject};
@@ -10,7 +10,6 @@ use state::{
 use types::limits::{CERTIFICATE_RETENTION, CRL_LIFETIME_DEFAULT};
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
-use crate::access::replay;
 use crate::rng::Rng;
 
 /// Generates a command, usually one that makes progress toward issuing and revoking.
@@ -75,13 +74,7 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> Result<
     }
     for (serial, new) in after.certificates_by_expiry(None, None) {
         let old = before.certificate(&new.namespace, &serial);
-        if old == Some(new) {
-            continue;
-        }
-        if new.revocation.is_some() {
-            let restored = replay(before, after)?;
-            let replayed = restored.certificate(&new.namespace, &serial).and_then(|row| row.revocation);
-            ensure!(replayed == new.revocation, "a restore undoes the revocation of {serial:?}");
+        if old == Some(new) || new.revocation.is_some() {
             continue;
         }
         let state = before.certificate_issuer_key(&new.issuer_key).map(|(_, _, version)| version.state);
@@ -108,6 +101,6 @@ fn chain(now: Time) -> Box<Chain> {
     Box::new(valid(state::codec::decode(&[fields, not_after.as_slice()].concat())))
 }
 
-fn valid<T>(result: Result<T, impl std::fmt::Display>) -> T {
+pub(crate) fn valid<T>(result: Result<T, impl std::fmt::Display>) -> T {
     result.unwrap_or_else(|error| unreachable!("{error}"))
 }

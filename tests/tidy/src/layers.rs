@@ -103,6 +103,7 @@ const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), (
 const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("ring", "crypto"),
     ("aws-lc-rs", "crypto"),
+    ("aws-lc-sys", "crypto"),
     ("argon2", "crypto"),
     ("aes", "crypto"),
     ("aes-siv", "crypto"),

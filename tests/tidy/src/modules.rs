@@ -15,14 +15,7 @@ pub type Layers = &'static [&'static [&'static str]];
 pub const LAYERS: &[(&str, Layers)] = &[
     (
         "server/kernel",
-        &[
-            &["common"],
-            &["keystore", "revocation_journal", "wire"],
-            &["node"],
-            &["pipeline"],
-            &["http", "controllers"],
-            &["feature"],
-        ],
+        &[&["common"], &["keystore", "wire"], &["node"], &["pipeline"], &["http", "controllers"], &["feature"]],
     ),
     ("server/state", &[&["model"], &["store"], &["queries"], &["areas"], &["engine"]]),
     (

@@ -7,8 +7,8 @@ use syn::visit::{self, Visit};
 
 use crate::files::RustFile;
 
-/// Files that may contain `unsafe`: locked memory.
-const UNSAFE_ALLOWED_FILES: [&str; 1] = ["common/crypto/src/locked.rs"];
+/// Files that may contain `unsafe`: locked memory, and calls into AWS-LC.
+const UNSAFE_ALLOWED_FILES: [&str; 2] = ["common/crypto/src/locked.rs", "common/crypto/src/hpke/aws_lc.rs"];
 
 /// Directories where a sleep models a duration: the simulation's time is not real, and benchmarks pace their load.
 const MODELED_TIME_DIRS: [&str; 2] = ["tests/sim-raft/", "tests/bench/"];

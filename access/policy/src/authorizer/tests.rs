@@ -259,7 +259,7 @@ impl Generator {
 
 fn compile(namespace: Option<&str>, text: String) -> Arc<PolicySet> {
     let namespace: Option<NamespaceName> = namespace.map(|name| name.parse().expect("valid name"));
-    let document = Document { name: "p".parse().expect("valid name"), text, forbid_only: false };
+    let document = Document { name: "p".parse().expect("valid name"), text };
     let set = PolicySet::compile(namespace.as_ref(), &[document]);
     assert_eq!(set.failure, None);
     Arc::new(set)

@@ -16,7 +16,7 @@ fn pay() -> NamespaceName {
 }
 
 fn document(name: &str, text: &str) -> Document {
-    Document { name: name.parse().expect("valid name"), text: text.to_owned(), forbid_only: false }
+    Document { name: name.parse().expect("valid name"), text: text.to_owned() }
 }
 
 /// Returns an authorizer with one cluster policy and one policy of the namespace `pay`.

@@ -18,14 +18,14 @@ fn namespace(name: &str) -> NamespaceName {
     name.parse().expect("valid name")
 }
 
-fn compile(parent: Option<&str>, text: &str, forbid_only: bool) -> Arc<PolicySet> {
-    let document = Document { name: "p".parse().expect("valid name"), text: text.to_owned(), forbid_only };
+fn compile(parent: Option<&str>, text: &str) -> Arc<PolicySet> {
+    let document = Document { name: "p".parse().expect("valid name"), text: text.to_owned() };
     Arc::new(PolicySet::compile(parent.map(namespace).as_ref(), &[document]))
 }
 
 /// Returns an authorizer with one cluster policy and one policy of the namespace `pay`.
 fn authorizer(cluster: &str, pay: &str) -> Authorizer {
-    Authorizer::new(compile(None, cluster, false), Some(compile(Some("pay"), pay, false)))
+    Authorizer::new(compile(None, cluster), Some(compile(Some("pay"), pay)))
 }
 
 fn key(parent: &str) -> Resource {
@@ -122,15 +122,6 @@ fn foreign_workload_is_in_no_namespace() {
         Resource::Service(SpiffeId::parse("spiffe://td/ns/pay/db").expect("valid SPIFFE ID"), Some(namespace("pay")));
     check(&authorizer, &request("spiffe://td/ns/pay/api", &[], Action::TcpConnect, service.clone()), "permitted");
     check(&authorizer, &request("spiffe://other/ns/pay/api", &[], Action::TcpConnect, service), "no role");
-}
-
-#[test]
-fn outdated_policy_only_forbids() {
-    let text = format!(r#"{PERMIT_ALL} forbid (principal, action == Action::"Sign", resource);"#);
-    let authorizer = Authorizer::new(compile(None, &text, true), None);
-    check(&authorizer, &request("operators/alice", &[], Action::Decrypt, key("pay")), "no role");
-    let signer = request("operators/alice", &[Role::KeySigner], Action::Sign, key("pay"));
-    check(&authorizer, &signer, "forbidden by policies/p#2");
 }
 
 #[test]

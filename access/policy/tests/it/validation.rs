@@ -14,7 +14,7 @@ use types::limits::{POLICY_DEPTH_MAX, POLICY_DIAGNOSTICS_MAX, POLICY_NESTING_MAX
 use types::{Action, NamespaceName, Principal};
 
 fn document(name: &str, text: &str) -> Document {
-    Document { name: name.parse().expect("valid name"), text: text.to_owned(), forbid_only: false }
+    Document { name: name.parse().expect("valid name"), text: text.to_owned() }
 }
 
 fn pay() -> NamespaceName {

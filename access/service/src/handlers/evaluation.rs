@@ -136,7 +136,7 @@ fn compile_proposal(
     super::policies::check_user_names(state, &set)?;
     let mut proposal = stored_documents(state, parent);
     proposal.retain(|document| !set.contains_key(&document.name) && !delete.contains(&document.name));
-    proposal.extend(set.clone().into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
+    proposal.extend(set.clone().into_iter().map(|(name, text)| Document { name, text }));
     proposal.sort_by(|a, b| a.name.cmp(&b.name));
     policy::validate_change(parent, &proposal, Some(state.path_prefixes()), &|name| set.contains_key(name)).map_err(
         |errors| {

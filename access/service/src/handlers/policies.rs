@@ -82,7 +82,6 @@ impl Query<AccessFeature> for wire::ListPoliciesRequest {
             text: row.text.clone(),
             update_time: timestamp(row.updated),
             updated_by: row.updated_by.to_string(),
-            outdated: row.is_outdated,
         };
         let row = state.policy_set(namespace);
         let policies: Vec<_> = row.into_iter().flat_map(|row| &row.documents).map(to_wire).collect();
@@ -94,10 +93,8 @@ impl Query<AccessFeature> for wire::ListPoliciesRequest {
 
 /// Checks that new policies name users in the form in which they authenticate.
 pub(super) fn check_user_names(state: &State, set: &BTreeMap<PolicyName, String>) -> Result<(), Refusal> {
-    let documents: Vec<_> = set
-        .iter()
-        .map(|(name, text)| Document { name: name.clone(), text: text.clone(), forbid_only: false })
-        .collect();
+    let documents: Vec<_> =
+        set.iter().map(|(name, text)| Document { name: name.clone(), text: text.clone() }).collect();
     policy::check_user_names(&documents, &case_rules(state))
         .map_err(|error| Refusal::invalid(format!("invalid policy: {error}")))
 }
@@ -153,7 +150,7 @@ impl Change {
     fn result(self, current: Option<&rows::PolicySet>) -> Vec<Document> {
         let mut result = current.map(documents).unwrap_or_default();
         result.retain(|document| !self.set.contains_key(&document.name) && !self.delete.contains(&document.name));
-        result.extend(self.set.into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
+        result.extend(self.set.into_iter().map(|(name, text)| Document { name, text }));
         result
     }
 }

@@ -266,9 +266,8 @@ impl MeshPolicy {
 
 impl CompiledPolicies {
     fn new(namespace: Option<&NamespaceName>, source: MeshPolicies) -> Self {
-        let documents: Vec<Document> = (source.documents.iter())
-            .map(|(name, file)| Document { name: name.clone(), text: file.text.clone(), forbid_only: file.forbid_only })
-            .collect();
+        let documents: Vec<Document> =
+            (source.documents.iter()).map(|(name, text)| Document { name: name.clone(), text: text.clone() }).collect();
         Self { compiled: Arc::new(PolicySet::compile(namespace, &documents)), source }
     }
 }
@@ -303,7 +302,7 @@ impl MeshPolicy {
         mut changes: Vec<MeshChange>,
     ) -> Self {
         let policies = |text: &str| {
-            let document = access::mesh::MeshDocument { text: text.to_owned(), forbid_only: false };
+            let document = text.to_owned();
             let name = types::PolicyName::parse("mesh").expect("valid name");
             Some(MeshPolicies { revision: 1, documents: [(name, document)].into() })
         };

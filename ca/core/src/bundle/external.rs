@@ -96,14 +96,6 @@ impl Bundle {
     pub fn authority_names(&self) -> BTreeSet<String> {
         self.roots.iter().map(|root| root_name(root)).chain(self.jwt_keys.iter().map(key_name)).collect()
     }
-
-    /// Removes the authority with a name from [`Self::authority_names`], and returns whether there was one.
-    pub fn remove_authority(&mut self, name: &str) -> bool {
-        let count = self.roots.len() + self.jwt_keys.len();
-        self.roots.retain(|root| root_name(root) != name);
-        self.jwt_keys.retain(|key| key_name(key) != name);
-        self.roots.len() + self.jwt_keys.len() < count
-    }
 }
 
 /// Returns whether an external authority may issue an ID. The paths under `/chancery` and `/spire` identify

@@ -49,6 +49,10 @@ pub(crate) fn issuer_with_chains(
 ) -> wire::CertificateIssuer {
     let mut issuer = issuer_summary(state, name, row);
     for (converted, version) in issuer.versions.iter_mut().zip(row.versions.values()) {
+        // Nothing may come to rely on a key that could still be lost (invariant 16).
+        if state.check_protected(state::MaterialId::IssuerKey(version.key.id)).is_err() {
+            continue;
+        }
         converted.csr.clone_from(&version.key.csr);
         converted.chain = version.chain.as_ref().map(|chain| chain.certificates().to_vec()).unwrap_or_default();
     }

@@ -36,10 +36,9 @@ pub(crate) enum NamespaceCommand {
     Update(UpdateArgs),
     /// Release a namespace from restore quarantine
     ///
-    /// A restore quarantines every namespace unless a revocation journal covers the time since the backup. In
-    /// quarantine, keys cannot be used, even to decrypt, and no SVIDs are issued. Review the keys, entries, operators
-    /// and agents first: anything destroyed or revoked after the backup is back, and must be destroyed or revoked
-    /// again.
+    /// A restore without a complete backup log quarantines every namespace. In quarantine, keys cannot be used, even to
+    /// decrypt, and no SVIDs are issued. Review the keys, entries, operators and agents first: anything destroyed or
+    /// revoked after the last restored entry is back, and must be destroyed or revoked again.
     Release {
         /// Name of the namespace
         name: NamespaceName,

@@ -54,13 +54,13 @@ struct Step {
 }
 
 impl Plan {
-    /// Compares files with the stored policies. An outdated policy is applied again even if its text is the same.
+    /// Compares files with the stored policies.
     pub(super) fn new(files: &[Document], stored: &[Policy], prune: bool, mark_reviewed: bool) -> Self {
         let mut plan = Self::default();
         for file in files {
             let result = match stored.iter().find(|stored| short_name(&stored.name) == file.name.as_str()) {
                 None => "created",
-                Some(stored) if stored.text != file.text || stored.outdated => "updated",
+                Some(stored) if stored.text != file.text => "updated",
                 Some(_) if mark_reviewed => "reviewed",
                 Some(_) => "unchanged",
             };
@@ -138,20 +138,18 @@ mod tests {
 
     #[test]
     fn plan_sends_only_what_changed() {
-        let file = |name: &str| Document { name: name.parse().expect("name"), text: "a".into(), forbid_only: false };
-        let stored = |name: &str, text: &str, outdated| Policy {
+        let file = |name: &str| Document { name: name.parse().expect("name"), text: "a".into() };
+        let stored = |name: &str, text: &str| Policy {
             name: format!("namespaces/pay/policies/{name}"),
             text: text.into(),
-            outdated,
             ..Policy::default()
         };
-        let files = ["new", "edit", "same", "old"].map(file);
-        let stored =
-            [stored("edit", "b", false), stored("same", "a", false), stored("old", "a", true), stored("x", "", false)];
+        let files = ["new", "edit", "same"].map(file);
+        let stored = [stored("edit", "b"), stored("same", "a"), stored("x", "")];
         for (prune, mark_reviewed, results, set, delete) in [
-            (false, false, "created updated unchanged updated", "edit new old", ""),
-            (true, false, "created updated unchanged updated deleted", "edit new old", "x"),
-            (false, true, "created updated reviewed updated", "edit new old same", ""),
+            (false, false, "created updated unchanged", "edit new", ""),
+            (true, false, "created updated unchanged deleted", "edit new", "x"),
+            (false, true, "created updated reviewed", "edit new same", ""),
         ] {
             let plan = Plan::new(&files, &stored, prune, mark_reviewed);
             assert_eq!(plan.steps.iter().map(|step| step.result).collect::<Vec<_>>().join(" "), results);

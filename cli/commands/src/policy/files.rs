@@ -130,7 +130,7 @@ impl Files {
         }
         let text = String::from_utf8(bytes).map_err(|_| unreadable(path, &"it is not UTF-8"))?;
         self.tests.extend(Some(path.with_file_name(format!("{stem}{TEST_SUFFIX}"))).filter(|test| test.exists()));
-        self.documents.push(Document { name, text, forbid_only: false });
+        self.documents.push(Document { name, text });
         self.paths.push(path.to_owned());
         Ok(true)
     }

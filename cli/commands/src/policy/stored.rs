@@ -54,7 +54,6 @@ const POLICY_COLUMNS: Columns<PolicyView> = &[
     ("STATEMENTS", |view| view.statements.to_string()),
     ("APPLIED", |view| table_time(view.policy.update_time.as_ref())),
     ("BY", |view| view.policy.updated_by.clone()),
-    ("STATE", |view| if view.policy.outdated { "outdated: only forbids" } else { "active" }.to_owned()),
 ];
 
 pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Failure> {
@@ -93,17 +92,11 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
     let stored = fetch(&context.client().await?, &parent).await?;
     let found = stored.policies.into_iter().find(|stored| stored.name == full_name);
     let view = PolicyView::from(found.ok_or_else(|| not_found(name, &parent))?);
-    let Policy { name, text, update_time, updated_by, outdated } = &view.policy;
+    let Policy { name, text, update_time, updated_by } = &view.policy;
     if context.format() == Format::Table {
         let command = format!("chancery policy apply {}.cedar {}", short_name(name), parent_flag(&parent));
         note(&printable(&format!("{name}, applied at {} by {updated_by}", table_time(update_time.as_ref()))));
-        if *outdated {
-            note(&format!(
-                "warning: after a restore, only its `forbid` statements are in effect until you run: {command}"
-            ));
-        } else {
-            note(&format!("to mark it as reviewed, run: {command} --mark-reviewed"));
-        }
+        note(&format!("to mark it as reviewed, run: {command} --mark-reviewed"));
     }
     let printable_line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
     context.print_as(&view, &text.lines().map(printable_line).collect::<Vec<_>>().join("\n"))
@@ -113,7 +106,7 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
 fn warn_if_invalid(policies: &[Policy], parent: &Scope) {
     for stored in policies {
         let Ok(name) = PolicyName::parse(short_name(&stored.name)) else { continue };
-        let document = Document { name, text: stored.text.clone(), forbid_only: false };
+        let document = Document { name, text: stored.text.clone() };
         for error in policy::validate(parent.namespace(), &[document]).err().into_iter().flatten() {
             note(&printable(&format!("warning: {error}")));
         }
@@ -136,7 +129,7 @@ pub(super) async fn fetch_if_visible(client: &Client, parent: &Scope) -> Result<
 /// Returns the statements of a stored policy.
 pub(super) fn statements(stored: &Policy) -> Vec<Statement> {
     let Ok(name) = PolicyName::parse(short_name(&stored.name)) else { return Vec::new() };
-    let document = Document { name, text: stored.text.clone(), forbid_only: false };
+    let document = Document { name, text: stored.text.clone() };
     policy::statements(namespace_of(&stored.name).as_ref(), &document)
 }
 

@@ -116,7 +116,15 @@ impl Context {
                 ));
             }
         };
-        Ok(Config { trust_cache, timeout: self.timeout(), ..Config::new(endpoints, credentials, cluster_key_hash) })
+        // There is no global flag for this, because `--site` of `server` is the node's own.
+        let site = std::env::var_os("CHANCERY_SITE").filter(|site| !site.is_empty());
+        let site = site.map(|site| site.to_string_lossy().into_owned());
+        Ok(Config {
+            site,
+            trust_cache,
+            timeout: self.timeout(),
+            ..Config::new(endpoints, credentials, cluster_key_hash)
+        })
     }
 
     /// Returns the token or SVID that the options select, and rejects conflicting options.

@@ -235,7 +235,13 @@ impl Context {
 
     /// Connects with `config`, and applies the options for reads.
     pub async fn connect(&self, config: Config) -> Result<Client, Failure> {
+        let (site, endpoints) = (config.site.clone(), config.endpoints.clone());
         let mut client = Client::connect(config).await?;
+        if let Some(site) = site.filter(|_| self.client.get().is_none())
+            && let Err(warning) = client.trust_document().statement().check_site(&site, &endpoints)
+        {
+            output::note(&format!("warning: CHANCERY_SITE: {}", output::printable(&warning)));
+        }
         if self.globals.stale {
             client = client.with_stale_reads();
         }
@@ -261,8 +267,7 @@ impl Context {
         }
     }
 
-    /// Prints trailing notes to stderr: dry run, staleness, credential expiry, missing revocation journal and log
-    /// index.
+    /// Prints trailing notes to stderr: dry run, staleness, credential expiry and log index.
     pub fn print_notes(&self) {
         let Some(client) = self.client.get() else { return };
         if self.globals.dry_run {
@@ -276,12 +281,6 @@ impl Context {
                 "warning: your credential expires at {expiry}: extend it with `chancery auth operator renew`, which \
                  needs the admin role"
             ));
-        }
-        if client.has_unjournaled_revocation() && !self.globals.dry_run {
-            output::note(
-                "note: this change is not in a revocation journal, so restoring an older backup would undo it: set \
-                 `journal.file` (docs/operate/backup.md)",
-            );
         }
         if let Some(index) = client.last_index().filter(|_| self.globals.show_index) {
             output::note(&format!("index: {index}"));

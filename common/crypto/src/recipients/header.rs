@@ -2,28 +2,31 @@
 
 use std::io::{self, BufRead, Read as _};
 
-use aws_lc_rs::agreement::{self, PrivateKey, UnparsedPublicKey, X25519};
 use base64ct::{Base64Unpadded as Base64, Encoding as _};
 
-use super::{AgeDecryptError, FileKey, Identity, Recipient, derive_cipher, hkdf_sha256};
-use crate::aead::{self, SINGLE_USE_NONCE};
-use crate::{Secret, VerificationError, mac};
+use super::{AgeDecryptError, FileKey, Identity, Recipient, abbreviate, derive_cipher, hkdf_sha256};
+use crate::aead::{self, Cipher, SINGLE_USE_NONCE};
+use crate::hpke::{x25519, xwing};
+use crate::{Secret, VerificationError, entropy, mac};
 
-/// Maximum header size that is read. A header with [`super::RECIPIENTS_MAX`] recipients is much smaller.
-const HEADER_BYTES_MAX: u64 = 16 * 1_024;
+/// Maximum header size that is read. A header with [`super::RECIPIENTS_MAX`] hybrid recipients has 25 kB.
+const HEADER_BYTES_MAX: u64 = 32 * 1_024;
 const VERSION: &str = "age-encryption.org/v1";
 /// The length of every line of a stanza's body except the last, which is shorter.
 const BODY_COLUMNS: usize = 64;
+/// The HPKE `info` of an `mlkem768x25519` stanza.
+const HYBRID_INFO: &[u8] = b"age-encryption.org/mlkem768x25519";
 
-/// An X25519 stanza.
-struct Stanza {
-    ephemeral: [u8; 32],
+/// A stanza whose argument is an encapsulated key of `N` bytes.
+struct Stanza<const N: usize> {
+    enc: [u8; N],
     wrapped_key: [u8; 32],
 }
 
 /// A header that is well formed, but not yet authenticated.
 struct Header<'a> {
-    stanzas: Vec<Stanza>,
+    hybrid_stanzas: Vec<Stanza<{ xwing::ENC_BYTES }>>,
+    x25519_stanzas: Vec<Stanza<{ x25519::PUBLIC_KEY_BYTES }>>,
     /// The text that the MAC covers: everything up to and including `---`.
     authenticated: &'a str,
     mac: [u8; 32],
@@ -32,12 +35,10 @@ struct Header<'a> {
 pub(super) fn encode(recipients: &[Recipient], file_key: &FileKey) -> io::Result<String> {
     let mut text = format!("{VERSION}\n");
     for recipient in recipients {
-        let (ephemeral, mut wrapped_key) = (Identity::generate(), Vec::new());
-        let public = ephemeral.recipient().0;
-        let key = wrapping_key(&ephemeral, &recipient.0, &public, recipient)
-            .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, format!("`{recipient}` is not a usable key")))?;
-        key.seal_into(SINGLE_USE_NONCE, &[], file_key.expose(), &mut wrapped_key).map_err(io::Error::other)?;
-        text += &format!("-> X25519 {}\n{}\n", Base64::encode_string(&public), Base64::encode_string(&wrapped_key));
+        text += &wrap(recipient, file_key).map_err(|_| {
+            let message = format!("`{}` is not a usable key", abbreviate(&recipient.to_string()));
+            io::Error::new(io::ErrorKind::InvalidInput, message)
+        })?;
     }
     text += "---";
     let mac = mac::hmac_sha256(mac_key(file_key).expose(), &[text.as_bytes()]);
@@ -55,16 +56,9 @@ pub(super) fn read_file_key(input: &mut dyn BufRead, identities: &[Identity]) ->
     }
     let header = str::from_utf8(&bytes).ok().and_then(parse).ok_or(AgeDecryptError::Header)?;
     for identity in identities {
-        let recipient = identity.recipient();
-        for Stanza { ephemeral, wrapped_key } in &header.stanzas {
-            let key = wrapping_key(identity, ephemeral, ephemeral, &recipient).map_err(|_| AgeDecryptError::Header)?;
-            let mut buffer = zeroize::Zeroizing::new(wrapped_key.to_vec());
-            if key.open(SINGLE_USE_NONCE, &[], &mut buffer).is_ok() {
-                let is_authentic = |file_key: &FileKey| {
-                    mac::verify(mac_key(file_key).expose(), &[header.authenticated.as_bytes()], &header.mac).is_ok()
-                };
-                return FileKey::from_slice(&buffer).filter(is_authentic).ok_or(AgeDecryptError::Header);
-            }
+        if let Some(file_key) = unwrap(identity, &header).map_err(|_| AgeDecryptError::Header)? {
+            let verified = mac::verify(mac_key(&file_key).expose(), &[header.authenticated.as_bytes()], &header.mac);
+            return verified.map(|()| file_key).map_err(|_| AgeDecryptError::Header);
         }
     }
     Err(AgeDecryptError::NoMatchingIdentity)
@@ -78,7 +72,7 @@ fn parse(text: &str) -> Option<Header<'_>> {
     if lines.next()? != VERSION {
         return None;
     }
-    let (mut stanzas, mut types) = (Vec::new(), Vec::new());
+    let (mut hybrid_stanzas, mut x25519_stanzas, mut types) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(line) = lines.next() {
         let arguments: Vec<&str> = line.strip_prefix("-> ")?.split(' ').collect();
         if !arguments.iter().all(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic())) {
@@ -92,32 +86,73 @@ fn parse(text: &str) -> Option<Header<'_>> {
                 break;
             }
         }
-        if let ["X25519", rest @ ..] = arguments.as_slice() {
-            let [ephemeral] = rest else { return None };
-            stanzas.push(Stanza { ephemeral: decode(ephemeral)?, wrapped_key: body.try_into().ok()? });
+        match arguments.as_slice() {
+            ["mlkem768x25519", rest @ ..] => hybrid_stanzas.push(parse_stanza(rest, &body)?),
+            ["X25519", rest @ ..] => x25519_stanzas.push(parse_stanza(rest, &body)?),
+            _ => {}
         }
         types.push(*arguments.first()?);
     }
     // A header needs a stanza, and a passphrase stanza must be the only one.
     let is_valid = types.len() == 1 || (types.len() > 1 && !types.contains(&"scrypt"));
-    is_valid.then_some(Header { stanzas, authenticated, mac: decode(mac)? })
+    is_valid.then_some(Header { hybrid_stanzas, x25519_stanzas, authenticated, mac: decode(mac)? })
 }
 
-fn decode(text: &str) -> Option<[u8; 32]> {
+fn parse_stanza<const N: usize>(arguments: &[&str], body: &[u8]) -> Option<Stanza<N>> {
+    let [enc] = arguments else { return None };
+    Some(Stanza { enc: decode(enc)?, wrapped_key: body.try_into().ok()? })
+}
+
+fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
     Base64::decode_vec(text).ok()?.try_into().ok()
 }
 
-/// Derives the key of one stanza from either side's private key. Fails if `peer` is a small-order point.
-fn wrapping_key(
-    private: &Identity,
-    peer: &[u8; 32],
-    ephemeral: &[u8; 32],
-    recipient: &Recipient,
-) -> Result<aead::Key, VerificationError> {
-    let private = PrivateKey::from_private_key(&X25519, private.0.expose()).map_err(|_| VerificationError)?;
-    agreement::agree(&private, UnparsedPublicKey::new(&X25519, peer), VerificationError, |shared| {
-        Ok(derive_cipher(shared, &[*ephemeral, recipient.0].concat(), b"age-encryption.org/v1/X25519"))
-    })
+/// Returns the stanza that wraps `file_key` to `recipient`. Fails if the recipient is not a usable key.
+fn wrap(recipient: &Recipient, file_key: &FileKey) -> Result<String, VerificationError> {
+    let (stanza_type, enc, body) = match recipient {
+        Recipient::Hybrid(public) => {
+            let (enc, context) = xwing::setup_sender(public, Cipher::ChaCha20Poly1305, HYBRID_INFO)?;
+            ("mlkem768x25519", enc, context.seal(Vec::new(), &[], file_key.expose())?)
+        }
+        Recipient::X25519(public) => {
+            let (ephemeral, mut body) = (entropy::secret(), Vec::new());
+            let enc = x25519::public_key(&ephemeral)?;
+            let key = x25519_wrapping_key(&x25519::agree(&ephemeral, public)?, &enc, public);
+            key.seal_into(SINGLE_USE_NONCE, &[], file_key.expose(), &mut body).map_err(|_| VerificationError)?;
+            ("X25519", enc.to_vec(), body)
+        }
+    };
+    Ok(format!("-> {stanza_type} {}\n{}\n", Base64::encode_string(&enc), Base64::encode_string(&body)))
+}
+
+/// Returns the file key of the first stanza that `identity` decrypts. Fails if a stanza has a small-order point.
+fn unwrap(identity: &Identity, header: &Header<'_>) -> Result<Option<FileKey>, VerificationError> {
+    match identity {
+        Identity::Hybrid(private) => {
+            let pair = xwing::KeyPair::expand(private)?;
+            for Stanza { enc, wrapped_key } in &header.hybrid_stanzas {
+                let context = pair.setup_recipient(enc, Cipher::ChaCha20Poly1305, HYBRID_INFO)?;
+                if let Ok(file_key) = context.open(&[], wrapped_key) {
+                    return Ok(FileKey::from_slice(file_key.expose()));
+                }
+            }
+        }
+        Identity::X25519(private) => {
+            let public = x25519::public_key(private)?;
+            for Stanza { enc, wrapped_key } in &header.x25519_stanzas {
+                let key = x25519_wrapping_key(&x25519::agree(private, enc)?, enc, &public);
+                let mut file_key = zeroize::Zeroizing::new(wrapped_key.to_vec());
+                if key.open(SINGLE_USE_NONCE, &[], &mut file_key).is_ok() {
+                    return Ok(FileKey::from_slice(&file_key));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn x25519_wrapping_key(shared_secret: &Secret<32>, enc: &[u8; 32], recipient: &[u8; 32]) -> aead::Key {
+    derive_cipher(shared_secret.expose(), &[*enc, *recipient].concat(), b"age-encryption.org/v1/X25519")
 }
 
 fn mac_key(file_key: &FileKey) -> Secret<32> {

@@ -7,6 +7,13 @@ use base64ct::{Base64Unpadded as Base64, Encoding as _};
 
 use super::*;
 
+/// A key generator for each type.
+const GENERATORS: [fn() -> Identity; 2] = [Identity::generate, generate_x25519];
+
+fn generate_x25519() -> Identity {
+    Identity::X25519(entropy::secret())
+}
+
 fn encrypt_bytes(recipients: &[Recipient], plain: &[u8]) -> Vec<u8> {
     let mut encryptor = encrypt(recipients, Vec::new()).expect("encrypt should succeed");
     encryptor.write_all(plain).expect("writes");
@@ -22,12 +29,26 @@ fn decrypt_bytes(ciphertext: &[u8], identity: &Identity) -> Result<Vec<u8>, AgeD
 
 #[test]
 fn only_recipients_can_decrypt() {
-    let [one, two, other] = [Identity::generate(), Identity::generate(), Identity::generate()];
-    let plain = vec![7; 200_000];
-    let bytes = encrypt_bytes(&[one.recipient(), two.recipient()], &plain);
-    assert_eq!(decrypt_bytes(&bytes, &one).expect("opens"), plain);
-    assert_eq!(decrypt_bytes(&bytes, &two).expect("opens"), plain);
-    assert!(matches!(decrypt_bytes(&bytes, &other), Err(AgeDecryptError::NoMatchingIdentity)));
+    for generate in GENERATORS {
+        let identities: Vec<_> = (0..RECIPIENTS_MAX).map(|_| generate()).collect();
+        let bytes = encrypt_bytes(&identities.iter().map(Identity::recipient).collect::<Vec<_>>(), b"data");
+        assert_eq!(decrypt_bytes(&bytes, &identities[0]).expect("opens"), b"data");
+        assert_eq!(decrypt_bytes(&bytes, &identities[RECIPIENTS_MAX - 1]).expect("opens"), b"data");
+        for other in GENERATORS {
+            assert!(matches!(decrypt_bytes(&bytes, &other()), Err(AgeDecryptError::NoMatchingIdentity)));
+        }
+    }
+}
+
+#[test]
+fn recipient_types_cannot_be_mixed_but_identity_types_can() {
+    let identities = GENERATORS.map(|generate| generate());
+    let recipients = identities.each_ref().map(Identity::recipient);
+    assert_eq!(check_same_type(&recipients), Err(AgeKeyError::MixedRecipients));
+    assert!(encrypt(&recipients, Vec::new()).is_err());
+    for recipient in recipients {
+        assert!(decrypt(encrypt_bytes(&[recipient], b"").as_slice(), &identities).is_ok());
+    }
 }
 
 #[test]
@@ -55,7 +76,7 @@ fn lengths_around_a_segment_round_trip_and_refuse_trailing_data() {
     let identity = Identity::generate();
     for (len, segments) in [(0, 1), (1, 1), (65_535, 1), (65_536, 1), (65_537, 2), (131_072, 2)] {
         let mut bytes = encrypt_bytes(&[identity.recipient()], &vec![7; len]);
-        assert_eq!(bytes.len(), 168 + 16 + len + 16 * segments);
+        assert_eq!(bytes.len(), 1_627 + 16 + len + 16 * segments);
         assert_eq!(decrypt_bytes(&bytes, &identity).expect("opens"), vec![7; len]);
         bytes.push(0);
         let mut reader = decrypt(bytes.as_slice(), std::slice::from_ref(&identity)).expect("valid header");
@@ -78,33 +99,48 @@ fn empty_last_segment_is_refused_after_data() {
 #[test]
 fn decrypts_files_from_the_age_tool() {
     let fixture = |name: &str| std::fs::read(format!("../../tests/fixtures/age/{name}")).expect("fixture exists");
-    let text = String::from_utf8(fixture("identity.txt")).expect("text");
-    let identity = &Identity::parse_all(&text).expect("parses")[0];
-    assert!(text.contains(&format!("# public key: {}\n", identity.recipient())));
-    assert!(text.trim_end().as_bytes().ends_with(identity.to_line().expose()));
-    assert_eq!(decrypt_bytes(&fixture("empty.age"), identity).expect("opens"), b"");
-    assert_eq!(decrypt_bytes(&fixture("two-segments.age"), identity).expect("opens"), vec![0; 65_537]);
+    for (identity_file, file, plain) in [
+        ("identity.txt", "empty.age", Vec::new()),
+        ("identity.txt", "two-segments.age", vec![0; 65_537]),
+        ("hybrid-identity.txt", "hybrid.age", b"post-quantum\n".to_vec()),
+    ] {
+        let text = String::from_utf8(fixture(identity_file)).expect("text");
+        let identity = &Identity::parse_all(&text).expect("parses")[0];
+        assert!(text.contains(&format!("# public key: {}\n", identity.recipient())));
+        assert!(text.trim_end().as_bytes().ends_with(identity.to_line().expose()));
+        assert_eq!(decrypt_bytes(&fixture(file), identity).expect("opens"), plain);
+    }
 }
 
 #[test]
-#[ignore = "needs the `age` tool"]
+#[ignore = "needs age 1.3 or later"]
 fn age_tool_decrypts_our_files_and_encrypts_to_our_keys() {
-    let (dir, identity) = (tempfile::tempdir().expect("create temp dir"), Identity::generate());
-    std::fs::write(dir.path().join("key"), identity.to_line().expose()).expect("writes");
-    let age = |args: &[&str], input: &[u8]| {
-        std::fs::write(dir.path().join("in"), input).expect("writes");
-        let output = Command::new("age").args(args).arg("in").current_dir(&dir).output().expect("age is installed");
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let run = |program: &str, args: &[&str]| {
+        let output = Command::new(program).args(args).current_dir(&dir).output().expect("age is installed");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         output.stdout
     };
-    let mut recipients: Vec<_> = (1..RECIPIENTS_MAX).map(|_| Identity::generate().recipient()).collect();
-    recipients.push(identity.recipient());
-    // The last length needs a second byte of the segment counter.
-    for len in [0, 1, 65_535, 65_536, 65_537, 131_072, 258 * 65_536 + 1] {
-        let plain: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
-        assert!(age(&["-d", "-i", "key"], &encrypt_bytes(&recipients, &plain)) == plain, "{len}");
-        let theirs = age(&["-r", &identity.recipient().to_string()], &plain);
-        assert!(decrypt_bytes(&theirs, &identity).expect("opens") == plain, "{len}");
+    let age = |args: &[&str], input: &[u8]| {
+        std::fs::write(dir.path().join("in"), input).expect("writes");
+        run("age", &[args, &["in"]].concat())
+    };
+    let theirs = String::from_utf8(run("age-keygen", &["-pq"])).expect("text");
+    let theirs = Identity::parse_all(&theirs).expect("parses").remove(0);
+    let [hybrid, x25519] = GENERATORS;
+    for (identity, generate) in [(theirs, hybrid), (hybrid(), hybrid), (x25519(), x25519)] {
+        std::fs::write(dir.path().join("key"), identity.to_line().expose()).expect("writes");
+        assert_eq!(run("age-keygen", &["-y", "key"]), format!("{}\n", identity.recipient()).into_bytes());
+        let mut recipients: Vec<_> = (1..RECIPIENTS_MAX).map(|_| generate().recipient()).collect();
+        recipients.push(identity.recipient());
+        let lines: Vec<_> = recipients.iter().map(ToString::to_string).collect();
+        std::fs::write(dir.path().join("recipients"), lines.join("\n")).expect("writes");
+        // The last length needs a second byte of the segment counter.
+        for len in [0, 1, 65_535, 65_536, 65_537, 131_072, 258 * 65_536 + 1] {
+            let plain: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+            assert!(age(&["-d", "-i", "key"], &encrypt_bytes(&recipients, &plain)) == plain, "{len}");
+            assert!(decrypt_bytes(&age(&["-R", "recipients"], &plain), &identity).expect("opens") == plain, "{len}");
+        }
     }
 }
 
@@ -115,7 +151,8 @@ fn unknown_stanzas_are_skipped_and_malformed_ones_refused() {
     let valid = header::encode(&[identity.recipient()], &file_key).expect("encodes");
     let (start, mac_key) =
         (valid.split_once("---").expect("has a MAC").0, hkdf_sha256(file_key.expose(), &[], b"header"));
-    let (key, full_line) = (Base64::encode_string(&identity.recipient().0), "A".repeat(64));
+    let (key, full_line) = (Base64::encode_string(&[9; 32]), "A".repeat(64));
+    let enc = Base64::encode_string(&[9; xwing::ENC_BYTES]);
     for (stanza, is_valid) in [
         ("-> other a b\nAAAA\n".to_owned(), true),
         (format!("-> other\n{full_line}\n\n"), true),
@@ -126,6 +163,11 @@ fn unknown_stanzas_are_skipped_and_malformed_ones_refused() {
         ("-> other\nAA==\n".to_owned(), false),
         ("-> other\nAB\n".to_owned(), false),
         ("-> scrypt AAAA 10\nAAAA\n".to_owned(), false),
+        (format!("-> mlkem768x25519 {enc}\n{key}\n"), true),
+        (format!("-> mlkem768x25519 {enc} extra\n{key}\n"), false),
+        (format!("-> mlkem768x25519 {key}\n{key}\n"), false),
+        (format!("-> mlkem768x25519 {enc}\n{key}A\n"), false),
+        (format!("-> X25519 {key}\n{key}\n"), true),
         (format!("-> X25519 {key} extra\n{key}\n"), false),
         (format!("-> X25519 {key}\n{key}A\n"), false),
     ] {
@@ -138,18 +180,25 @@ fn unknown_stanzas_are_skipped_and_malformed_ones_refused() {
 
 #[test]
 fn modified_header_and_small_order_points_are_refused() {
-    let identity = Identity::generate();
-    let bytes = encrypt_bytes(&[Identity::generate().recipient(), identity.recipient()], b"data");
-    for at in 0..bytes.len() {
-        let mut changed = bytes.clone();
-        changed[at] ^= 1;
-        assert!(decrypt_bytes(&changed, &identity).is_err(), "byte {at}");
-        assert!(decrypt_bytes(&bytes[..at], &identity).is_err(), "truncated at {at}");
+    // A hybrid header is 12 times as long, so only a sample of its bytes is changed.
+    for (generate, step) in GENERATORS.into_iter().zip([29, 1]) {
+        let identity = generate();
+        let bytes = encrypt_bytes(&[generate().recipient(), identity.recipient()], b"data");
+        for at in (0..bytes.len()).step_by(step) {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(decrypt_bytes(&changed, &identity).is_err(), "byte {at}");
+            assert!(decrypt_bytes(&bytes[..at], &identity).is_err(), "truncated at {at}");
+        }
     }
-    assert!(encrypt(&[Recipient([0; 32])], Vec::new()).is_err());
-    let zero = Base64::encode_string(&[0; 32]);
-    let header = format!("age-encryption.org/v1\n-> X25519 {zero}\n{zero}\n--- {zero}\n");
-    assert!(matches!(decrypt_bytes(header.as_bytes(), &identity), Err(AgeDecryptError::Header)));
+    assert!(encrypt(&[Recipient::X25519([0; 32])], Vec::new()).is_err());
+    assert!(encrypt(&[Recipient::Hybrid(Box::new([0; xwing::PUBLIC_KEY_BYTES]))], Vec::new()).is_err());
+    let (zero, enc) = (Base64::encode_string(&[0; 32]), Base64::encode_string(&[0; xwing::ENC_BYTES]));
+    let header =
+        format!("age-encryption.org/v1\n-> X25519 {zero}\n{zero}\n-> mlkem768x25519 {enc}\n{zero}\n--- {zero}\n");
+    for generate in GENERATORS {
+        assert!(matches!(decrypt_bytes(header.as_bytes(), &generate()), Err(AgeDecryptError::Header)));
+    }
 }
 
 #[test]
@@ -168,7 +217,10 @@ fn oversized_header_is_rejected_early() {
 fn key_encodings_match_age() {
     let identity = Identity::generate();
     let text = identity.recipient().to_string();
-    assert!(text.starts_with("age1"));
+    assert!(text.starts_with("age1pq1") && text.len() == 1_959);
+    assert_eq!(abbreviate(&text), format!("{}…{}", &text[..24], &text[1_951..]));
+    let short = generate_x25519().recipient().to_string();
+    assert_eq!(abbreviate(&short), short);
     assert_eq!(Recipient::parse(&text), Ok(identity.recipient()));
     assert_eq!(Recipient::parse("age1nothing"), Err(AgeKeyError::Recipient));
     assert_eq!(Identity::parse_all("# a comment\n").map(|identities| identities.len()), Err(AgeKeyError::Identity));

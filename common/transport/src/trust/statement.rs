@@ -17,6 +17,8 @@ pub struct TrustedNode {
     pub spki: SpkiHash,
     /// The node's API address.
     pub api_address: Address,
+    /// The node's site. Empty until the node has recorded it.
+    pub site: String,
 }
 
 /// The content that the cluster key signs.
@@ -43,6 +45,32 @@ impl TrustStatement {
         (self.generation, self.sequence)
     }
 
+    /// Returns whether a node of `site` advertises `address`.
+    #[must_use]
+    pub fn is_in_site(&self, address: &Address, site: &str) -> bool {
+        self.nodes.iter().any(|node| node.site == site && node.api_address == *address)
+    }
+
+    /// Checks that a client that calls `addresses` can prefer the nodes of `site`.
+    ///
+    /// # Errors
+    /// Returns a warning if no node is in the site, or if the client has a choice of addresses and none is in it.
+    pub fn check_site(&self, site: &str, addresses: &[Address]) -> Result<(), String> {
+        let Some(node) = self.nodes.iter().find(|node| node.site == site) else {
+            return Err(format!(
+                "no node is in site `{site}`, so any node is used: name a site that `chancery status` shows"
+            ));
+        };
+        if addresses.len() > 1 && !addresses.iter().any(|address| self.is_in_site(address, site)) {
+            return Err(format!(
+                "no configured address is in site `{site}`, so any node is used: add the address that one of its nodes \
+                 advertises, such as {}",
+                node.api_address
+            ));
+        }
+        Ok(())
+    }
+
     /// Encodes the statement into the bytes that are signed.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -50,6 +78,7 @@ impl TrustStatement {
             node: node.node.0,
             spki_sha256: node.spki.0.to_vec(),
             api_address: node.api_address.to_string(),
+            site: node.site.clone(),
         });
         let statement = wire::TrustStatement {
             cluster_id: self.cluster_id.to_hex(),
@@ -90,5 +119,5 @@ fn node(wire: wire::TrustedNode) -> Result<TrustedNode, TrustError> {
     let spki = <[u8; 32]>::try_from(wire.spki_sha256)
         .map_err(|_| TrustError::Malformed("a node's key hash is not 32 bytes long".to_owned()))?;
     let api_address = Address::parse(&wire.api_address).map_err(|error| TrustError::Malformed(error.to_string()))?;
-    Ok(TrustedNode { node: NodeId(wire.node), spki: SpkiHash(spki), api_address })
+    Ok(TrustedNode { node: NodeId(wire.node), spki: SpkiHash(spki), api_address, site: wire.site })
 }

@@ -15,6 +15,7 @@ fn statement(sequence: u64) -> TrustStatement {
             node: NodeId(1),
             spki: SpkiHash([1; 32]),
             api_address: Address::parse("127.0.0.1:7443").expect("valid address"),
+            site: "east".to_owned(),
         }],
         trust_domain: TrustDomain::parse("dev.chancery").expect("valid trust domain"),
         x509_authorities: vec![vec![1, 2, 3]],
@@ -23,6 +24,15 @@ fn statement(sequence: u64) -> TrustStatement {
 
 fn pin(key: &P256Signer) -> SpkiHash {
     ca::spki_hash(&key.spki_der())
+}
+
+#[test]
+fn site_that_has_no_effect_is_reported() {
+    let check = |site, list| statement(1).check_site(site, &Address::parse_list(list).expect("valid addresses"));
+    assert_eq!(check("east", "other:7443,127.0.0.1:7443"), Ok(()));
+    assert_eq!(check("east", "tunnel:7443"), Ok(()), "one address leaves no choice");
+    assert!(check("east", "a:7443,b:7443").is_err_and(|warning| warning.ends_with("such as 127.0.0.1:7443")));
+    assert!(check("west", "127.0.0.1:7443").is_err_and(|warning| warning.starts_with("no node is in site `west`")));
 }
 
 #[test]

@@ -11,8 +11,7 @@ use crate::reply::{Error, Reply};
 pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, serial: &str, path: &[&str]) -> Result<Reply, Error> {
     let name = format!("certificates/{}", parse_serial(serial)?);
     let found = call.client.invoke_in(engine.mount, wire::GetCertificateRequest { name }).await?;
-    // A row from the revocation journal has no certificate.
-    if found.issuer != engine.issuer_name() || found.certificate.is_empty() {
+    if found.issuer != engine.issuer_name() {
         return Err(Error::not_found());
     }
     let (pem, (seconds, text)) = (to_pem("CERTIFICATE", &found.certificate), revocation_time(&found));

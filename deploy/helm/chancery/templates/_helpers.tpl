@@ -9,10 +9,13 @@ nodes' Services, the agents' service account and the ConfigMap that it creates f
 {{- fail "set exactly one of seal.existingSecret and seal.awskms.keyId" }}
 {{- end }}
 {{- if not .Values.backup.recipients }}{{ fail "set backup.recipients to a key from `backup keygen`" }}{{ end }}
-{{- range $name := list "backup" "journal" }}
-{{- $values := get $.Values $name }}
-{{- if eq (empty $values.url) (empty $values.existingClaim) }}
-{{- fail (printf "set exactly one of %s.url and %s.existingClaim" $name $name) }}
+{{- if eq (empty .Values.backup.url) (empty .Values.backup.existingClaim) }}
+{{- fail "set exactly one of backup.url and backup.existingClaim" }}
+{{- end }}
+{{- with .Values.backup.existingClaim }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
+{{- if and $claim (not (has "ReadWriteMany" $claim.spec.accessModes)) }}
+{{- fail "backup.existingClaim must be ReadWriteMany, because all nodes share one destination" }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -45,6 +48,41 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
+{{/*
+The init container that copies a configuration file from the volume `settings` to `config`, and adds the site. Takes a
+list of the root context, the file's name and the container's resources.
+*/}}
+{{- define "chancery.setSite" -}}
+- name: set-site
+  {{- include "chancery.image" (first .) | nindent 2 }}
+  args:
+    - kubernetes
+    - set-site
+    - --node-name=$(NODE_NAME)
+    - --label={{ (first .).Values.siteLabel }}
+    - --config=/settings/{{ index . 1 }}
+    - --out=/etc/chancery/{{ index . 1 }}
+  env: [{ name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }]
+  resources: {{ toJson (last .) }}
+  securityContext:
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: { drop: [ALL] }
+  volumeMounts:
+    - { name: settings, mountPath: /settings, readOnly: true }
+    - { name: config, mountPath: /etc/chancery }
+{{- end }}
+
+{{/* The volumes of a pod's configuration. Takes a list of the root context and the ConfigMap's name. */}}
+{{- define "chancery.configVolumes" -}}
+{{- if (first .).Values.siteLabel -}}
+- { name: settings, configMap: { name: {{ last . }} } }
+- { name: config, emptyDir: {} }
+{{- else -}}
+- { name: config, configMap: { name: {{ last . }} } }
+{{- end }}
+{{- end }}
+
 {{/* Writes the settings of a dictionary that are not empty as TOML. */}}
 {{- define "chancery.settings" -}}
 {{- range $name, $value := . }}
@@ -74,12 +112,8 @@ type = "awskms"
 {{- end }}
 
 [backup]
-{{- include "chancery.settings" (pick .Values.backup "recipients" "url" "every" "keep") }}
+{{- include "chancery.settings" (pick .Values.backup "recipients" "url" "site" "every" "keep") }}
 {{- include "chancery.settings" (ternary (dict "dir" "/backups") $s3 (empty .Values.backup.url)) }}
-
-[journal]
-{{- include "chancery.settings" (pick .Values.journal "url") }}
-{{- include "chancery.settings" (ternary (dict "file" "/journal/chancery.journal") $s3 (empty .Values.journal.url)) }}
 
 [console]
 enabled = {{ .Values.console.enabled }}

@@ -18,6 +18,10 @@ spec:
       hostPID: true
       securityContext:
         seccompProfile: { type: RuntimeDefault }
+      {{- if .Values.siteLabel }}
+      initContainers:
+        {{- include "chancery.setSite" (list . "agent.toml" .Values.agents.resources) | nindent 8 }}
+      {{- end }}
       containers:
         - name: agent
           {{- include "chancery.image" . | nindent 10 }}
@@ -57,7 +61,7 @@ spec:
         - { name: socket, hostPath: { path: /run/chancery, type: DirectoryOrCreate } }
         - { name: data, hostPath: { path: /var/lib/chancery-agent, type: DirectoryOrCreate } }
         - { name: os-release, hostPath: { path: /etc/os-release, type: File } }
-        - { name: config, configMap: { name: {{ $name }} } }
+        {{- include "chancery.configVolumes" (list . $name) | nindent 8 }}
         - name: credentials
           projected:
             defaultMode: 0400
@@ -79,12 +83,15 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
 ---
-# Lets the agent list pods through the kubelet.
+# Lets the agent list pods through the kubelet, and read its site.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 rules:
   - { apiGroups: [""], resources: [nodes/pods], verbs: [get] }
+  {{- if .Values.siteLabel }}
+  - { apiGroups: [""], resources: [nodes], verbs: [get] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -26,10 +26,16 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: {{ $labels }} } }
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
+        - topologyKey: {{ .Values.siteLabel | default "topology.kubernetes.io/zone" | quote }}
           maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
           labelSelector: { matchLabels: {{ $labels }} }
+          {{- if .Values.siteLabel }}
+          # With fewer than three sites, one of them would hold a majority.
+          minDomains: 3
+          whenUnsatisfiable: DoNotSchedule
+          {{- else }}
+          whenUnsatisfiable: ScheduleAnyway
+          {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -38,6 +44,10 @@ spec:
         # `Always` would make the files accessible to the group on every start, and the node would reject them.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      {{- if .Values.siteLabel }}
+      initContainers:
+        {{- include "chancery.setSite" (list . "chancery.toml" .Values.nodes.resources) | nindent 8 }}
+      {{- end }}
       containers:
         - name: chancery
           {{- include "chancery.image" . | nindent 10 }}
@@ -99,14 +109,11 @@ spec:
             {{- if .Values.backup.existingClaim }}
             - { name: backups, mountPath: /backups }
             {{- end }}
-            {{- if .Values.journal.existingClaim }}
-            - { name: journal, mountPath: /journal }
-            {{- end }}
             {{- range .Values.nodes.volumeMounts }}
             - {{ toJson . }}
             {{- end }}
       volumes:
-        - { name: config, configMap: { name: {{ $name }} } }
+        {{- include "chancery.configVolumes" (list . $name) | nindent 8 }}
         - { name: tmp, emptyDir: {} }
         {{- with .Values.seal.existingSecret }}
         - name: seal
@@ -115,9 +122,6 @@ spec:
         {{- end }}
         {{- with .Values.backup.existingClaim }}
         - { name: backups, persistentVolumeClaim: { claimName: {{ quote . }} } }
-        {{- end }}
-        {{- with .Values.journal.existingClaim }}
-        - { name: journal, persistentVolumeClaim: { claimName: {{ quote . }} } }
         {{- end }}
         {{- range .Values.nodes.volumes }}
         - {{ toJson . }}
@@ -153,12 +157,15 @@ metadata:
   labels: {{ $labels }}
   annotations: {{ toJson .Values.nodes.serviceAccountAnnotations }}
 ---
-# Lets the nodes ask whether an agent's token is still valid.
+# Lets the nodes ask whether an agent's token is still valid, and read their site.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 rules:
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+  {{- if .Values.siteLabel }}
+  - { apiGroups: [""], resources: [nodes], verbs: [get] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -58,7 +58,7 @@ pub(super) async fn rotate_due(node: &Node, unsealed: &UnsealedNode, state: &Sta
 
 /// Rotates one key and returns whether a new version was created.
 async fn rotate_one(node: &Node, unsealed: &UnsealedNode, state: &State, due: &RotationDue<'_>) -> bool {
-    if unsealed.stop.is_cancelled() || !unsealed.is_leader() {
+    if unsealed.stop.is_cancelled() || !unsealed.is_leader() || unsealed.protection.is_stalled() {
         return false;
     }
     let rotated = rotate(unsealed, state, due).await;

@@ -336,7 +336,7 @@ service! {
     /// Manages the lifecycle of keys, key versions and aliases.
     ///
     /// A change that restricts the use of a key succeeds only once no node can serve the previous state. Until then the call
-    /// fails with PROPAGATION_PENDING or JOURNAL_PENDING, although the change is committed. Retry with the same
+    /// fails with PROPAGATION_PENDING or PROTECTION_PENDING, although the change is committed. Retry with the same
     /// `request_id`.
     Keys in kms, from keys;
     /// Creates a key and generates its first version. Fails with ALREADY_EXISTS if the name is in use.
@@ -467,7 +467,7 @@ service! {
     /// Streams a new backup, signed with the cluster key and encrypted to the age recipients in the node's configuration.
     /// Does not require a quorum.
     stream create(CreateBackupRequest) -> CreateBackupResponse;
-    /// Lists the backups in the node's directory for scheduled backups, newest first.
+    /// Lists the backups in the node's backup destination, newest first. All nodes have the same destination.
     local list(ListBackupsRequest) -> ListBackupsResponse;
 }
 

@@ -46,7 +46,7 @@ pub(super) static CHECKS: &[Check] = &[
         description: "Fails unless the audit logs record a scheduled or manual backup on any node within two days. It \
                       does not test that the file still exists or can be restored.",
         remediation: "In each node's configuration file: backup = { recipients = [\"age1...\"], dir = \
-                      \"/var/backups/chancery\", every = \"6h\" }",
+                      \"/mnt/backups\" }",
         rule: backup_recent,
     },
 ];

@@ -20,12 +20,13 @@ pub(super) static CHECKS: &[Check] = &[
         rule: erasure_on_time,
     },
     Check {
-        id: "revocation-journal",
+        id: "continuous-backup",
         title: "A restore cannot undo erasures and revocations",
-        description: "Fails if the assessing node has no revocation journal, or has been unable to write it for an \
+        description: "Fails if the assessing node has no backup destination, or has been unable to use it for an \
                       hour.",
-        remediation: r#"In each node's configuration file: journal.file = "/mnt/journal/chancery.journal""#,
-        rule: revocation_journal,
+        remediation: "In each node's configuration file: backup = { recipients = [\"age1...\"], dir = \
+                      \"/mnt/backups\" }",
+        rule: continuous_backup,
     },
     Check {
         id: "card-number-display",
@@ -49,14 +50,14 @@ fn erasure_on_time(facts: &Facts) -> Outcome {
     })
 }
 
-fn revocation_journal(facts: &Facts) -> Outcome {
-    match facts.local.journal_failing_since {
-        _ if !facts.local.has_journal => Outcome::configuration(facts, false, "has no revocation journal"),
+fn continuous_backup(facts: &Facts) -> Outcome {
+    match facts.local.destination_failing_since {
+        _ if !facts.local.has_destination => Outcome::configuration(facts, false, "has no backup destination"),
         Some(time) => {
-            let detail = format!("has a revocation journal, but writes have failed since {time}");
+            let detail = format!("has a backup destination, but has been unable to use it since {time}");
             Outcome::configuration(facts, facts.time.since(time) <= HOUR, &detail)
         }
-        None => Outcome::configuration(facts, true, "has a revocation journal"),
+        None => Outcome::configuration(facts, true, "has a backup destination"),
     }
 }
 

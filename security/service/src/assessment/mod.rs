@@ -115,7 +115,7 @@ async fn lost_records(store: &AuditStore, head: Head, row: &AuditLog, now: Time)
 }
 
 async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> LocalNode {
-    let (config, journal) = (&node.config.audit, unsealed.journal.status());
+    let (config, destination) = (&node.config.audit, unsealed.protection.destination_status());
     let mut remote_sinks = Vec::new();
     for sink in &config.sinks {
         if !matches!(sink.target, SinkTarget::Syslog { .. } | SinkTarget::Otlp { .. }) {
@@ -135,8 +135,8 @@ async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> Loca
         audit_max_age: config.max_age,
         archive_interval: config.archive.as_ref().map(|archive| archive.interval),
         remote_sinks,
-        has_journal: journal.enabled,
-        journal_failing_since: journal.failure.map(|failure| failure.since),
+        has_destination: destination.is_configured,
+        destination_failing_since: destination.failure.map(|failure| failure.since),
     }
 }
 

@@ -14,14 +14,13 @@ use proto::kms::v1 as kms;
 use server::Config;
 use server::backup::{self, BackupError};
 use server::config::BackupSettings;
-use server::restore::{RestoreOptions, restore};
+use server::restore::{RestoreOptions, RestoreOutcome};
 use types::{Generation, Reason, SpkiHash};
 
 const KEY: &str = "namespaces/default/keys/orders";
 
 fn backup_settings(identity: &Identity, dir: Option<PathBuf>) -> BackupSettings {
-    let every = dir.is_some().then(|| "1h".to_owned());
-    BackupSettings { recipients: Some(vec![identity.recipient().to_string()]), dir, every, ..BackupSettings::default() }
+    BackupSettings { recipients: Some(vec![identity.recipient().to_string()]), dir, ..BackupSettings::default() }
 }
 
 async fn back_up(client: &Client, path: &Path) {
@@ -94,17 +93,18 @@ async fn node_without_quorum_can_be_backed_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn scheduled_backup_is_written_and_listed() {
+async fn leader_writes_the_backup_that_every_node_lists() {
     let (identity, dir) = (Identity::generate(), tempfile::tempdir().expect("create temp dir"));
-    let cluster = Cluster::form_with_backups(1, backup_settings(&identity, Some(dir.path().to_owned()))).await;
-    let client = cluster.client().await;
+    let cluster = Cluster::form_with_backups(2, backup_settings(&identity, Some(dir.path().to_owned()))).await;
+    let client = cluster.node_client(1).await;
     let list = || async { client.backups().list(wire::ListBackupsRequest::default()).await.expect("lists") };
     wait_until("the first backup", || async { !list().await.backups.is_empty() }).await;
     let response = list().await;
     assert_eq!((response.retain_count, response.recipients), (7, vec![identity.recipient().to_string()]));
     let name = response.backups.first().map(|backup| backup.name.clone()).expect("a backup should be listed");
-    let path = dir.path().join("1").join(name);
-    backup::verify(&path, &[identity], &[], &mut |_| {}).expect("verify should succeed");
+    let path = dir.path().join(name);
+    let verified = backup::verify(&path, &[identity], &[], &mut |_| {}).expect("verify should succeed");
+    assert_eq!((verified.inspected.manifest.node, response.backups.len()), (1, 1));
     cluster.stop_all().await;
 }
 
@@ -148,12 +148,18 @@ async fn destroyed_key_ciphertext(client: &Client) -> Vec<u8> {
     ciphertext
 }
 
-fn restore_options(config: Config, backup: PathBuf, identity: Identity, cluster_key: SpkiHash) -> RestoreOptions {
+pub(crate) fn restore_options(
+    config: Config,
+    source: Option<PathBuf>,
+    identities: Vec<Identity>,
+    cluster_key: SpkiHash,
+) -> RestoreOptions {
     RestoreOptions {
         config,
-        backup,
-        identities: vec![identity],
-        journals: Vec::new(),
+        source,
+        identities,
+        until: None,
+        force: false,
         trusts_clock: false,
         pinned: vec![cluster_key],
         compromised: false,
@@ -161,6 +167,11 @@ fn restore_options(config: Config, backup: PathBuf, identity: Identity, cluster_
         shares: None,
         passphrase: None,
     }
+}
+
+pub(crate) async fn restore(options: RestoreOptions) -> Result<RestoreOutcome, BackupError> {
+    let restore = move || server::restore::restore(&options, &mut |_| Ok(()));
+    tokio::task::spawn_blocking(restore).await.expect("should finish")
 }
 
 /// Kills every node, then restores a new generation from a backup that was taken under load.
@@ -188,10 +199,9 @@ async fn lost_cluster_is_restored_from_backup() {
         lost.kill(node).await;
     }
 
-    let (slot, config) = Cluster::reserve_slot();
-    let options = restore_options(config, path, identity, lost.key_hash());
-    let result = tokio::task::spawn_blocking(move || restore(&options, &mut |_| Ok(()))).await.expect("should finish");
-    let restored = result.expect("restores");
+    let (slot, config) = Cluster::reserve_slot(BackupSettings::default());
+    let options = restore_options(config, Some(path), vec![identity], lost.key_hash());
+    let restored = restore(options).await.expect("restores");
     assert_eq!((restored.generation.get(), restored.quarantined), (2, 1));
     assert!(restored.node.0 > 3, "node IDs of the lost generation should not be reused");
 
@@ -262,11 +272,10 @@ async fn restore_rejects_backup_of_another_cluster() {
     let cluster = Cluster::form_with_backups(1, backup_settings(&identity, None)).await;
     let path = dir.path().join("one.chybackup");
     back_up(&cluster.client().await, &path).await;
-    let (_slot, config) = Cluster::reserve_slot();
+    let (_slot, config) = Cluster::reserve_slot(BackupSettings::default());
     let data = config.data_dir.clone();
-    let options = restore_options(config, path, identity, SpkiHash([7; 32]));
-    let result = tokio::task::spawn_blocking(move || restore(&options, &mut |_| Ok(()))).await.expect("should finish");
-    assert!(matches!(result, Err(BackupError::OtherCluster { .. })));
+    let options = restore_options(config, Some(path), vec![identity], SpkiHash([7; 32]));
+    assert!(matches!(restore(options).await, Err(BackupError::OtherCluster { .. })));
     assert!(!data.exists());
     cluster.stop_all().await;
 }

@@ -186,6 +186,7 @@ fn forged_trust_documents(attacker: &StolenNode, later: &State) -> Vec<wire::Tru
         node,
         spki: row.info.spki,
         api_address: chancery_client::Address::parse(&row.info.api_address).expect("valid address"),
+        site: String::new(),
     });
     let statement = TrustStatement {
         cluster_id: cluster.id,

@@ -88,17 +88,12 @@ async fn call_until_limited(client: &JsonClient, rpc: &str, request: impl Fn(usi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn revocations_are_charged_to_their_namespace() {
-    let dir = tempfile::tempdir().expect("create temp dir");
-    let cluster = Cluster::form_with_journals(1, dir.path()).await;
+    let cluster = Cluster::form(1).await;
     let admin = JsonClient::admin(&cluster);
     let eve = admin.enroll_operator("eve").await;
-    for (name, limit) in
-        [("audit", "namespace_audit_bytes_per_second"), ("journal", "namespace_journal_bytes_per_second")]
-    {
-        let request = json!({"namespaceId": name, "namespace": {"limits": {limit: "1"}}});
-        admin.must("NamespaceService.CreateNamespace", &request).await;
-        admin.grant("operators/eve", "policy-admin", &format!("namespaces/{name}")).await;
-    }
+    let request = json!({"namespaceId": "audit", "namespace": {"limits": {"namespace_audit_bytes_per_second": "1"}}});
+    admin.must("NamespaceService.CreateNamespace", &request).await;
+    admin.grant("operators/eve", "policy-admin", "namespaces/audit").await;
     let large = |number: usize| {
         let text =
             format!("// {number} {}\nforbid (principal, action == Action::\"Sign\", resource);", "x".repeat(14_000));
@@ -108,16 +103,5 @@ async fn revocations_are_charged_to_their_namespace() {
     let message = call_until_limited(&eve, rpc, large).await;
     assert!(message.contains("reserve"), "{message}");
     admin.must(rpc, &large(0)).await;
-
-    let many = |number: usize| {
-        let text = format!("// {number}\nforbid (principal, action == Action::\"Sign\", resource);");
-        let set: serde_json::Map<_, _> = (0..50).map(|name| (format!("p{name}"), text.clone().into())).collect();
-        json!({"parent": "namespaces/journal", "changes": {"set": set}})
-    };
-    let message = call_until_limited(&eve, rpc, many).await;
-    assert!(message.contains("namespace_journal_bytes_per_second"), "{message}");
-    let metrics = cluster.metrics(0).await;
-    let written = metrics.lines().find_map(|line| line.strip_prefix("chancery_journal_written_bytes_total "));
-    assert!(written.is_some_and(|bytes| bytes.len() >= 5), "{written:?}");
     cluster.stop_all().await;
 }

@@ -32,7 +32,7 @@ async fn is_sealed(cluster: &Cluster, index: usize) -> bool {
 /// its `node.json`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn failed_init_can_be_retried() {
-    let (_slot, config) = Cluster::reserve_slot();
+    let (_slot, config) = Cluster::reserve_slot(Default::default());
     let (dir, stop) = (config.data_dir.clone(), CancellationToken::new());
     let running = tokio::spawn(server::run(config, None, stop.clone()));
     let socket = dir.join("admin.sock");

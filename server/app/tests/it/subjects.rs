@@ -12,6 +12,7 @@ use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use types::Reason;
 
+use crate::support::destination::Destination;
 use crate::support::{Cluster, wait_until};
 
 const PARENT: &str = "namespaces/default";
@@ -42,15 +43,15 @@ fn any_file_contains(path: &Path, text: &str) -> bool {
     if let Ok(entries) = std::fs::read_dir(path) {
         return entries.flatten().any(|entry| any_file_contains(&entry.path(), text));
     }
-    // Skip preallocated files, which are slow to scan. The audit logs and the journals are small.
+    // Skip preallocated files, which are slow to scan. The audit logs are small.
     let is_small = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() < 8 << 20);
     is_small && String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(text)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn subject_is_created_held_erased_and_created_again() {
-    let journals = tempfile::tempdir().expect("create temp dir");
-    let cluster = Cluster::form_with_journals(3, journals.path()).await;
+    let destination = Destination::new();
+    let cluster = Cluster::form_with_backups(3, destination.settings()).await;
     let leader = cluster.leader().await;
     let (first, second) = (cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await);
     let subjects = first.subjects();
@@ -85,34 +86,33 @@ async fn subject_is_created_held_erased_and_created_again() {
     assert_eq!(get_receipt(ANN).await.expect_err("is active").reason(), Some(Reason::PreconditionFailed));
     subjects.delete_hold(kms::DeleteHoldRequest { name: HOLD.into(), ..Default::default() }).await.expect("releases");
 
-    // An erasure takes effect at once, but has no receipt while the key is on the disks or the journal lacks it.
-    let (journal, moved) = (journals.path().join(format!("{}.journal", leader + 1)), journals.path().join("away"));
-    std::fs::rename(&journal, &moved).expect("moves the journal");
+    // An erasure takes effect at once, but has no receipt while the key is on the disks or the backup log lacks it.
+    destination.disconnect();
     let without_retries = cluster.channel(leader);
-    let status = without_retries.unary(erase_request(false)).await.expect_err("the journal is missing");
-    assert!(status.message().contains("journal"), "{status}");
+    let status = without_retries.unary(erase_request(false)).await.expect_err("is not protected");
+    assert!(status.message().contains("backup destination"), "{status}");
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::SubjectErased));
     assert_eq!(decrypt(&second, BOB, &bob).await, Ok(PLAINTEXT.to_vec()));
-    let results = encrypt(&second, &[ANN, "new"]).await;
+    let results = encrypt(&second, &[ANN, BOB]).await;
     assert_eq!((&results[0], results[1].is_ok()), (&Err(Reason::SubjectErased), true));
     let response = get_receipt(ANN).await.expect("reports progress");
     assert!(response.receipt.is_empty() && response.pending.contains("disk"), "{response:?}");
 
-    without_retries.unary(erase_request(true)).await.expect_err("is urgent now, but still not journaled");
-    let waits_for_journal =
-        || async { get_receipt(ANN).await.is_ok_and(|response| response.pending.contains("journal")) };
-    wait_until("every node to erase its disk", waits_for_journal).await;
-    std::fs::rename(&moved, &journal).expect("moves the journal back");
+    without_retries.unary(erase_request(true)).await.expect_err("is urgent now, but still not protected");
+    let waits_for_backup =
+        || async { get_receipt(ANN).await.is_ok_and(|response| response.pending.contains("backup destination")) };
+    wait_until("every node to erase its disk", waits_for_backup).await;
+    destination.reconnect();
     wait_until("the receipt", || async { get_receipt(ANN).await.is_ok_and(|r| !r.receipt.is_empty()) }).await;
     assert_eq!(get_receipt(BOB).await.expect_err("is another ID").reason(), Some(Reason::InvalidArgument));
     let note = get_receipt(ANN).await.expect("issues the receipt").receipt;
     let heads = first.audit().get_heads(GetHeadsRequest::default()).await.expect("returns the key");
     let key: NoteVerifier = heads.public_key.parse().expect("valid key");
     let receipt = Receipt::open(&note, &key).expect("verifies");
-    assert!(receipt.journaled && receipt.subject_id.is_some_and(|id| id.matches(ANN)), "{note}");
+    assert!(receipt.protected && receipt.subject_id.is_some_and(|id| id.matches(ANN)), "{note}");
     assert_eq!(receipt.nodes.iter().filter(|(_, erased)| erased.is_some()).count(), 3, "{note}");
     assert_eq!(receipt.subject_name(), name);
-    assert!(Receipt::open(&note.replace("journal recorded", "journal none"), &key).is_err());
+    assert!(Receipt::open(&note.replace("protected yes", "protected no"), &key).is_err());
 
     let create = kms::CreateSubjectsRequest { parent: PARENT.into(), names: vec![name.clone()], ..Default::default() };
     assert_eq!(subjects.create(create.clone()).await.expect_err("is erased").reason(), Some(Reason::SubjectErased));
@@ -121,7 +121,7 @@ async fn subject_is_created_held_erased_and_created_again() {
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::InvalidCiphertext));
 
     let metrics = cluster.metrics(leader).await;
-    assert!(metrics.contains("chancery_subjects_active 3"), "{metrics}");
+    assert!(metrics.contains("chancery_subjects_active 2"), "{metrics}");
 
     // The audit logs find the subject by its name, and no file has its ID.
     let search = SearchRequest { resource: name.clone(), page_size: 1_000, ..Default::default() };
@@ -131,9 +131,8 @@ async fn subject_is_created_held_erased_and_created_again() {
     }
     assert!(records.iter().all(|record| !record.action.contains("Namespace")), "{records:?}");
     assert!(!format!("{records:?}").contains(ANN));
-    for dir in [cluster.dir(leader), journals.path().to_owned()] {
-        assert!(any_file_contains(&dir, &receipt.subject.to_hex()), "the scan should find the hash in {dir:?}");
-        assert!(!any_file_contains(&dir, ANN), "{dir:?}");
-    }
+    let dir = cluster.dir(leader);
+    assert!(any_file_contains(&dir, &receipt.subject.to_hex()), "the scan should find the hash");
+    assert!(!any_file_contains(&dir, ANN) && !any_file_contains(&destination.dir(), ANN));
     cluster.stop_all().await;
 }

@@ -52,6 +52,6 @@ mod tests {
         assert!(!is_accepted(at - Millis::from_hours(1).0 - 1, at, at), "behind the backup's creation time");
         assert!(!is_accepted(at, at - day, at + day), "behind cluster time");
         assert!(!is_accepted(at + 60 * day + 1, at, at) && !is_accepted(0, at, at), "too far ahead, or not set");
-        assert!(is_accepted(at + 90 * day, at, at + 40 * day), "the journal's time counts");
+        assert!(is_accepted(at + 90 * day, at, at + 40 * day), "the log's time counts");
     }
 }

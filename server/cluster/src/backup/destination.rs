@@ -12,11 +12,12 @@ use config::{BackupConfig, S3Location};
 use crypto::hash::Sha256;
 use kernel::common::bucket::{Bucket, ObjectStart};
 use tempfile::TempPath;
-use types::Time;
+use types::ClusterId;
 
+use super::log_store::LogStore;
 use super::read::front;
 use super::store::StoredBackup;
-use super::{BackupError, MANIFEST_BYTES_MAX, Manifest, store};
+use super::{BackupError, MANIFEST_BYTES_MAX, Manifest, inspect, store};
 
 /// The end of every backup's name.
 const SUFFIX: &str = ".chybackup";
@@ -31,19 +32,26 @@ pub(crate) enum Destination {
     Bucket { bucket: Bucket, url: PathBuf },
 }
 
+/// The backups that a cluster's leaders wrote.
+#[derive(Default)]
+pub(crate) struct ScheduledBackups {
+    /// Their names and manifests, latest in the log first.
+    pub(crate) readable: Vec<(String, Manifest)>,
+    /// The name of one that could not be read, if any.
+    unreadable: Option<String>,
+}
+
 /// Lists the backups in a directory or under an `s3://bucket/prefix` URL, newest first. Blocks. Reads only the
 /// manifests; use [`super::inspect`] to check integrity.
 ///
 /// # Errors
 /// Fails if the directory or the bucket cannot be read.
 pub fn list(source: &Path) -> Result<Vec<StoredBackup>, BackupError> {
-    let mut backups = match S3Location::from_argument(source).map_err(BackupError::Settings)? {
-        None => store::list(source)?,
-        Some(location) => {
-            let destination = Destination::in_bucket(&location)?;
-            destination.describe(&destination.names_newest_first()?)
-        }
-    };
+    let destination = Destination::at(source)?;
+    if let Destination::Directory(dir) = &destination {
+        fs::metadata(dir).map_err(BackupError::io(dir))?;
+    }
+    let mut backups = destination.describe(&destination.names_newest_first()?);
     // Sort by the manifest's time, because a manual or renamed backup can have any name.
     backups.sort_by_key(|backup| Reverse(backup.manifest.as_ref().map(|manifest| manifest.created_time_ms)));
     Ok(backups)
@@ -60,10 +68,7 @@ pub fn download(source: &Path) -> Result<Option<TempPath>, BackupError> {
     if key.is_empty() {
         return Err(BackupError::Settings(format!("`{location}` names no backup: see `chancery backup list`")));
     }
-    let file = tempfile::Builder::new().prefix("chancery-").suffix(SUFFIX).tempfile();
-    let mut file = file.map_err(|error| BackupError::Failed(format!("{error}: set TMPDIR to a writable directory")))?;
-    Bucket::open(&location).and_then(|bucket| bucket.download(&key, &mut file)).map_err(BackupError::io(source))?;
-    Ok(Some(file.into_temp_path()))
+    Destination::in_bucket(&location)?.download(&key)
 }
 
 impl Destination {
@@ -75,12 +80,47 @@ impl Destination {
         }
     }
 
+    /// Opens the destination of a node that has one.
+    pub(crate) fn require(config: &BackupConfig) -> Result<Self, BackupError> {
+        Self::open(config)?.ok_or_else(|| BackupError::Settings("no backup destination is configured".to_owned()))
+    }
+
+    /// Opens a directory or an `s3://` URL from the command line.
+    pub(crate) fn at(argument: &Path) -> Result<Self, BackupError> {
+        match S3Location::from_argument(argument).map_err(BackupError::Settings)? {
+            Some(location) => Self::in_bucket(&location),
+            None => Ok(Self::Directory(argument.to_owned())),
+        }
+    }
+
+    /// Whether `path` has the extension of a backup.
+    pub(crate) fn is_backup_name(path: &Path) -> bool {
+        path.to_string_lossy().ends_with(SUFFIX)
+    }
+
+    /// Returns the directory or the URL.
+    pub(crate) fn path(&self) -> &Path {
+        let (Self::Directory(path) | Self::Bucket { url: path, .. }) = self;
+        path
+    }
+
+    /// Downloads a backup to a temporary file, which is deleted when the result is dropped. Returns `None` for a
+    /// directory.
+    pub(crate) fn download(&self, name: &str) -> Result<Option<TempPath>, BackupError> {
+        let Self::Bucket { bucket, url, .. } = self else { return Ok(None) };
+        let file = tempfile::Builder::new().prefix("chancery-").suffix(SUFFIX).tempfile();
+        let mut file =
+            file.map_err(|error| BackupError::Failed(format!("{error}: set TMPDIR to a writable directory")))?;
+        bucket.download(name, &mut file).map_err(BackupError::io(&url.join(name)))?;
+        Ok(Some(file.into_temp_path()))
+    }
+
     /// Lists the names of the backups. A directory that has not been created yet has none.
     pub(crate) fn names_newest_first(&self) -> Result<Vec<String>, BackupError> {
         match self {
             Self::Directory(dir) if !dir.exists() => Ok(Vec::new()),
             Self::Directory(dir) => store::names_newest_first(dir),
-            Self::Bucket { bucket, url } => {
+            Self::Bucket { bucket, url, .. } => {
                 Ok(bucket.list(SUFFIX, None).map_err(BackupError::io(url))?.into_iter().rev().collect())
             }
         }
@@ -90,7 +130,7 @@ impl Destination {
     pub(crate) fn describe(&self, names: &[String]) -> Vec<StoredBackup> {
         let (bucket, url) = match self {
             Self::Directory(dir) => return names.iter().map(|name| store::describe(dir, name.clone())).collect(),
-            Self::Bucket { bucket, url } => (bucket, url),
+            Self::Bucket { bucket, url, .. } => (bucket, url),
         };
         let mut starts = bucket.read_each(names, FRONT_BYTES_MAX).unwrap_or_default().into_iter();
         let describe = |name: &String| match starts.next() {
@@ -112,7 +152,7 @@ impl Destination {
     ) -> Result<String, BackupError> {
         let (bucket, url) = match self {
             Self::Directory(dir) => return store::save(dir, manifest, write_backup),
-            Self::Bucket { bucket, url } => (bucket, url),
+            Self::Bucket { bucket, url, .. } => (bucket, url),
         };
         let (name, file) = (store::backup_file_name(manifest), data_dir.join(UPLOAD_FILE));
         // A crash may have left the file. If it cannot be removed, creating it reports the error.
@@ -123,48 +163,70 @@ impl Destination {
         result.map(|()| name)
     }
 
-    /// Deletes all but the newest `retain_count` backups of the node and cluster in `current`, and returns the number
-    /// deleted. In S3, every backup with a readable manifest counts: each was compared after its upload.
+    /// Deletes all but `retain_count` scheduled backups of the cluster, and the segments that only the deleted ones
+    /// needed. `current` is the newest that is kept; later ones are left alone. Returns the number of deleted backups.
+    ///
+    /// A damaged file does not count, and is deleted only if it is older than all the backups that are kept. In S3,
+    /// every backup counts: each was compared after its upload.
     pub(crate) fn prune(&self, current: &Manifest, retain_count: usize) -> Result<usize, BackupError> {
-        let (bucket, url) = match self {
-            Self::Directory(dir) => return store::prune(dir, current, retain_count),
-            Self::Bucket { bucket, url } => (bucket, url),
-        };
-        // The new backup is always kept, even if a wrong clock dated others later.
-        let newest = store::backup_file_name(current);
-        let own = self.own_backups(&current.cluster_id, current.node)?;
-        let others = own.into_iter().map(|(name, _)| name).filter(|name| *name != newest);
-        let surplus: Vec<String> = others.skip(retain_count.saturating_sub(1)).collect();
-        for name in &surplus {
-            bucket.delete(name).map_err(BackupError::io(url))?;
+        let cluster = current.cluster().ok_or_else(|| BackupError::Damaged("invalid cluster ID".to_owned()))?;
+        let ScheduledBackups { readable, unreadable } = self.scheduled_backups(cluster)?;
+        if let Some(name) = unreadable {
+            return Err(BackupError::Failed(format!("cannot read `{name}`, which may need a part of the log")));
         }
-        Ok(surplus.len())
+        let (mut kept, mut removed, mut log_start) = (1, 0, current.log_sequence);
+        for (name, manifest) in readable.into_iter().filter(|(_, other)| other.position() < current.position()) {
+            let path = self.path().join(&name);
+            if kept >= retain_count {
+                match self {
+                    Self::Directory(_) => fs::remove_file(&path).and_then(|()| File::open(self.path())?.sync_all()),
+                    Self::Bucket { bucket, .. } => bucket.delete(&name),
+                }
+                .map_err(BackupError::io(&path))?;
+                removed += 1;
+                continue;
+            }
+            log_start = log_start.min(manifest.log_sequence);
+            if matches!(self, Self::Bucket { .. }) || inspect(&path, &mut |_| {}).is_ok() {
+                kept += 1;
+            } else {
+                tracing::error!(name, "a backup is damaged, and does not count toward retention");
+            }
+        }
+        // The last segment of `current` stays. It can be the head, which shows that the log is complete.
+        LogStore::open(self, cluster).delete_before(log_start.saturating_add(1).min(current.log_sequence))?;
+        Ok(removed)
     }
 
-    /// Returns the creation time of the newest backup of `node` and `cluster`.
-    pub(crate) fn newest_time(&self, cluster: &str, node: u64) -> Option<Time> {
-        match self {
-            Self::Directory(dir) => store::newest_time(dir, cluster, node),
-            Self::Bucket { .. } => self.own_backups(cluster, node).ok()?.into_iter().map(|(_, time)| time).max(),
+    /// Returns the backups that the cluster's leaders wrote.
+    pub(crate) fn scheduled_backups(&self, cluster: ClusterId) -> Result<ScheduledBackups, BackupError> {
+        let mut backups = ScheduledBackups::default();
+        for StoredBackup { name, bytes, manifest } in self.describe(&self.names_newest_first()?) {
+            match manifest {
+                Some(manifest) if manifest.cluster() == Some(cluster) && name == store::backup_file_name(&manifest) => {
+                    backups.readable.push((name, manifest));
+                }
+                None if bytes == 0 && name.starts_with("chancery-") => backups.unreadable = Some(name),
+                _ => {}
+            }
         }
+        backups.readable.sort_by_key(|(_, manifest)| Reverse(manifest.position()));
+        Ok(backups)
+    }
+
+    /// Returns whether there is any backup of the cluster, also one that an admin put here.
+    pub(crate) fn has_backup_of(&self, cluster: ClusterId) -> Result<bool, BackupError> {
+        if matches!(self, Self::Directory(dir) if !dir.exists()) {
+            return Ok(false);
+        }
+        let mut manifests = self.describe(&self.names_newest_first()?).into_iter().filter_map(|backup| backup.manifest);
+        Ok(manifests.any(|manifest| manifest.cluster() == Some(cluster)))
     }
 
     fn in_bucket(location: &S3Location) -> Result<Self, BackupError> {
         let url = PathBuf::from(location.to_string());
         let bucket = Bucket::open(location).map_err(BackupError::io(&url))?;
         Ok(Self::Bucket { bucket, url })
-    }
-
-    /// Returns the names and creation times of a node's backups, newest first.
-    fn own_backups(&self, cluster: &str, node: u64) -> Result<Vec<(String, Time)>, BackupError> {
-        let (mut names, suffix) = (self.names_newest_first()?, format!("-node-{node}{SUFFIX}"));
-        names.retain(|name| name.ends_with(&suffix));
-        let if_own = |backup: StoredBackup| {
-            let manifest =
-                backup.manifest.filter(|manifest| manifest.cluster_id == cluster && manifest.node == node)?;
-            Some((backup.name, Time(manifest.created_time_ms)))
-        };
-        Ok(self.describe(&names).into_iter().filter_map(if_own).collect())
     }
 }
 

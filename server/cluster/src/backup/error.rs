@@ -3,9 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crypto::recipients::AgeDecryptError;
-use kernel::revocation_journal::replay::ReplayError;
-use types::{Refusal, SpkiHash, Time};
+use crypto::recipients::{AgeDecryptError, abbreviate};
+use types::{Generation, Millis, Refusal, SpkiHash, Time};
 
 /// An error reading, verifying or restoring a backup.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +29,7 @@ pub enum BackupError {
     /// None of the given backup keys matches a recipient.
     #[error("none of the given backup keys can decrypt the backup; it is encrypted to {}", recipients.join(", "))]
     NoIdentity {
-        /// The recipients that the backup is encrypted to.
+        /// The recipients that the backup is encrypted to, abbreviated.
         recipients: Vec<String>,
     },
     /// The backup is not signed by the pinned cluster key.
@@ -54,13 +53,23 @@ pub enum BackupError {
         /// The data directory.
         path: PathBuf,
     },
-    /// A revocation journal is invalid from its first line or belongs to another cluster.
-    #[error("`{}`: {source}", path.display())]
-    Journal {
-        /// The journal file.
-        path: PathBuf,
-        /// The underlying error.
-        source: audit::JournalError,
+    /// None of the given backup keys can decrypt this segment of the backup log.
+    #[error("none of the given backup keys can decrypt `{}`", .0.display())]
+    NoSegmentIdentity(PathBuf),
+    /// A recovery needs the backup key, and none was given.
+    #[error("the backup destination has changes that this node lacks: pass `--backup-key FILE` to restore them")]
+    NodeBehind,
+    /// The cluster that a new generation would supersede may still be running.
+    #[error(
+        "generation {generation} of the cluster wrote to the backup destination {} s ago, so it may still be running, \
+         and this would stop it for good: stop its nodes, and try again after a minute",
+        idle.0 / 1_000
+    )]
+    StillRunning {
+        /// The generation that wrote the newest segment.
+        generation: Generation,
+        /// The time since then.
+        idle: Millis,
     },
     /// This machine's clock is implausible.
     #[error("this machine's clock reads {}, which is {reason}: cluster time would continue from this value", now.to_rfc3339())]
@@ -97,7 +106,9 @@ impl BackupError {
 
     pub(crate) fn from_decrypt(error: AgeDecryptError, recipients: &[String], path: &Path) -> Self {
         match error {
-            AgeDecryptError::NoMatchingIdentity => Self::NoIdentity { recipients: recipients.to_vec() },
+            AgeDecryptError::NoMatchingIdentity => {
+                Self::NoIdentity { recipients: recipients.iter().map(|text| abbreviate(text)).collect() }
+            }
             AgeDecryptError::Header => Self::Damaged("the encrypted body has an invalid header".to_owned()),
             AgeDecryptError::Io(source) => Self::from_read(path)(source),
         }
@@ -113,16 +124,5 @@ impl BackupError {
 impl From<Refusal> for BackupError {
     fn from(refusal: Refusal) -> Self {
         Self::Damaged(refusal.message)
-    }
-}
-
-impl From<ReplayError> for BackupError {
-    fn from(error: ReplayError) -> Self {
-        match error {
-            ReplayError::NotInitialized => Self::Failed("the cluster is not initialized".to_owned()),
-            ReplayError::Read(path, source) => Self::Io { path, source },
-            ReplayError::Journal(path, source) => Self::Journal { path, source },
-            ReplayError::Refused(refusal) => refusal.into(),
-        }
     }
 }

@@ -6,9 +6,14 @@ use std::io::Write as _;
 
 use crypto::recipients::{Identity, Recipient, encrypt};
 use crypto::sign::P256Signer;
+use types::{ClusterId, Generation, SpkiHash, Time};
 
 use super::manifest::Manifest;
+use super::segment::{self, EntryRange, Header, Segment};
 use super::{END_MAGIC, MAGIC, SIGNATURE_BYTES_MAX, signed_message};
+
+const CLUSTER: ClusterId = ClusterId([1; 16]);
+const SEQUENCE: u64 = 2;
 
 /// Parses a manifest and re-encodes it.
 #[must_use]
@@ -25,6 +30,7 @@ pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
         generation: 1,
         cluster_spki: hex::encode(key.spki_der()),
         index: 7,
+        log_sequence: 0,
         term: 1,
         state_time_ms: 1,
         created_time_ms: 2,
@@ -62,4 +68,32 @@ pub fn sealed(manifest: &[u8], head: &[u8], rest: &[u8], key: &P256Signer, ident
         sealing.write_all(part).expect("seals");
     }
     signed(manifest, &sealing.finish().expect("seals"), key)
+}
+
+/// Builds a segment of the backup log, signed by `key`. With an empty `body`, it is a generation marker.
+#[must_use]
+pub fn write_segment(body: &[u8], key: &P256Signer) -> Vec<u8> {
+    let range = EntryRange { start_index: 7, end_index: 9, cut_id: [3; 16], keys_sha256: [4; 32] };
+    let header = Header {
+        cluster_id: CLUSTER.0,
+        generation: Generation::FIRST,
+        sequence: SEQUENCE,
+        cluster_spki: key.spki_der(),
+        previous_sha256: [5; 32],
+        time_ms: Time(6),
+        entries: (!body.is_empty()).then_some(range),
+    };
+    segment::sign(&header, body, key).expect("encodes")
+}
+
+/// Parses a segment that has the name of those from [`write_segment`], and returns the hash of the key that signed it.
+#[must_use]
+pub fn segment_signer(bytes: &[u8]) -> Option<SpkiHash> {
+    Segment::parse(bytes, CLUSTER, SEQUENCE).ok().map(|segment| segment.signer)
+}
+
+/// Parses the plaintext of a segment's body, and returns the indexes of its entries.
+#[must_use]
+pub fn segment_indexes(plaintext: &[u8]) -> Option<Vec<u64>> {
+    Some(segment::parse_contents(plaintext)?.entries.iter().map(|entry| entry.index).collect())
 }

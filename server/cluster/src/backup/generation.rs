@@ -43,7 +43,7 @@ pub(crate) fn dry_run(state: &State) -> Result<State, BackupError> {
         backup_hash: None,
         info,
         compromised: false,
-        quarantine: Some(QuarantineReason::NoJournal),
+        quarantine: Some(QuarantineReason::NoLog),
         replayed_count: 0,
         audit_copies: Vec::new(),
     };

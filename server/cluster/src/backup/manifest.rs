@@ -19,6 +19,9 @@ pub struct Manifest {
     pub cluster_spki: String,
     /// Index of the last log entry in the backup.
     pub index: u64,
+    /// Sequence number of the last segment of the backup log whose entries are all in the backup, or zero.
+    #[serde(default)]
+    pub log_sequence: u64,
     /// The Raft term of the creating node at the time of the backup.
     pub term: u64,
     /// Cluster time of the last entry, in milliseconds since the Unix epoch.
@@ -66,6 +69,7 @@ impl Manifest {
             generation: row.generation.get(),
             cluster_spki: hex::encode(&row.spki),
             index: state.index(),
+            log_sequence: state.protection().next_sequence().map_or(0, |next| next.saturating_sub(1)),
             term: origin.term,
             state_time_ms: state.time().0,
             created_time_ms: origin.now.0,
@@ -103,6 +107,11 @@ impl Manifest {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         ClusterId::from_hex(&self.cluster_id)
+    }
+
+    /// Returns the generation and the log index, by which backups are ordered whatever the clocks showed.
+    pub(crate) const fn position(&self) -> (u64, u64) {
+        (self.generation, self.index)
     }
 
     /// Returns the hash of the cluster key, which operators' credentials pin.

@@ -2,20 +2,33 @@
 //! (docs/spec/backup.md).
 //!
 //! `write` and `read` implement the file format, `verify` checks the contents, and `store` manages the backup
-//! directory; `destination` chooses between that and S3. For a restore, `clock_check` checks the
-//! clock, and `generation` starts the next cluster generation. Nothing here needs a running node:
-//! `prepared_backup` takes a backup, and `lifecycle::restore` restores one.
+//! directory; `destination` chooses between that and S3.
+//!
+//! The backup log (docs/spec/continuous-backup.md) has the entries since a backup. `segment` is its format, `log_store`
+//! holds its objects, and `log_end` compares the newest with a node's state.
+//!
+//! For a restore, `source` chooses the backup, `replay` applies the log, `clock_check` checks the clock, and
+//! `generation` starts the next cluster generation. Nothing here needs a running node: `prepared_backup` takes a
+//! backup, and `lifecycle::restore` restores one.
 
 pub(crate) mod clock_check;
 pub(crate) mod destination;
+mod drill;
 mod error;
 pub mod fuzzing;
 pub(crate) mod generation;
+pub(crate) mod log_end;
+pub(crate) mod log_store;
 pub mod manifest;
 pub(crate) mod probe;
 mod read;
+pub(crate) mod replay;
 mod section;
+pub(crate) mod segment;
+pub(crate) mod source;
 pub(crate) mod store;
+#[doc(hidden)]
+pub mod synthetic_log;
 pub(crate) mod verify;
 pub(crate) mod write;
 
@@ -24,11 +37,11 @@ mod tests;
 
 use crypto::LockedSecret;
 pub use destination::{download, list};
+pub use drill::{DrillOptions, DrillReport, drill};
 pub use error::BackupError;
-pub use kernel::revocation_journal::replay::{JournalReport, Reconciliation};
-pub use kernel::revocation_journal::{OldestBackup, compact_journal, read_journal};
 pub use manifest::Manifest;
 pub use read::{InspectedBackup, inspect};
+pub use replay::{MissingChange, RejectedObject, ReplayReport};
 pub use state::PendingReview;
 pub use state::rows::QuarantineReason;
 pub use store::StoredBackup;

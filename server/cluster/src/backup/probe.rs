@@ -6,7 +6,7 @@ use kernel::keystore::keyring::{Keyring, WrappedKek, namespace_kek};
 use kms::wrapping::MaterialWrapContext;
 use kms::{Binding, Ciphertext, EncryptionContext};
 use serde::{Deserialize, Serialize};
-use state::State;
+use state::{MaterialId, State};
 use types::{NamespaceName, Reason, Refusal, ResourceKind, limits};
 
 const INFO: &[u8] = b"chancery backup probe v1";
@@ -43,7 +43,8 @@ fn create(state: &State, keyring: &Keyring, namespace: NamespaceName) -> Result<
     let page = state.keys(&namespace, None, limits::PAGE_SIZE_MAX);
     for (_, key) in &page.items {
         let Some(version) = state.key_version(&key.id, key.primary) else { continue };
-        if key.check_usable().and_then(|()| version.check_usable()).is_err() || key.algorithm.suite().is_err() {
+        let protected = state.check_protected(MaterialId::KeyVersion(key.id, key.primary));
+        if protected.and(key.check_usable()).and(version.check_usable()).is_err() || key.algorithm.suite().is_err() {
             continue;
         }
         let wrap_context = MaterialWrapContext {
@@ -52,7 +53,7 @@ fn create(state: &State, keyring: &Keyring, namespace: NamespaceName) -> Result<
             version: key.primary,
             algorithm: key.algorithm,
         };
-        let material = keyring.material(wrapped_key(state, &namespace)?, wrap_context, &version.wrapped)?;
+        let material = keyring.material(state, wrap_context, &version.wrapped)?;
         let context = context()?;
         let binding = Binding::new(&namespace, &context, &[])?;
         let bytes = kms::encrypt(&material, &binding, crypto::entropy::array(), text.as_bytes())?;
@@ -101,7 +102,7 @@ impl Probe {
         }
         let wrap_context =
             MaterialWrapContext { namespace, key_id: key.id, version: header.version, algorithm: key.algorithm };
-        let material = keyring.material(wrapped_key(state, namespace)?, wrap_context, &version.wrapped)?;
+        let material = keyring.material(state, wrap_context, &version.wrapped)?;
         let context = context()?;
         let binding = Binding::new(namespace, &context, &[])?;
         Ok(kms::decrypt(&material, &binding, &ciphertext)?.expose().to_vec())

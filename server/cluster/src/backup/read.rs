@@ -9,6 +9,7 @@ use audit::{Frontier, LogName};
 use crypto::hash::Sha256;
 use crypto::recipients::{self, Identity};
 use crypto::{LockedSecret, SecretBytes};
+use rustix::fs::{Mode, OFlags};
 use state::State;
 use types::{SpkiHash, limits};
 use zeroize::Zeroizing;
@@ -57,7 +58,7 @@ pub(crate) struct BackupContents {
 /// # Errors
 /// Fails if the file is truncated, modified or has trailing data.
 pub fn inspect(path: &Path, on_progress: &mut dyn FnMut(u64)) -> Result<InspectedBackup, BackupError> {
-    let mut file = File::open(path).map_err(BackupError::io(path))?;
+    let mut file = open_nonblocking(path).map_err(BackupError::io(path))?;
     let bytes = file.metadata().map_err(BackupError::io(path))?.len();
     let trailer_offset = bytes.checked_sub(TRAILER_BYTES as u64);
     let trailer_offset = trailer_offset.ok_or_else(|| BackupError::NotABackup { path: path.to_owned() })?;
@@ -82,9 +83,14 @@ pub fn inspect(path: &Path, on_progress: &mut dyn FnMut(u64)) -> Result<Inspecte
     Ok(InspectedBackup { manifest, bytes, body_sha256, cluster_key_hash, path, front_sha256, body_start, body_bytes })
 }
 
+/// Opens a file of the destination for reading. Opening a named pipe in the usual way would block forever.
+pub(super) fn open_nonblocking(path: &Path) -> io::Result<File> {
+    Ok(rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
 /// Reads only the manifest, without verifying it. Blocks.
 pub(crate) fn read_manifest(path: &Path) -> Result<Manifest, BackupError> {
-    let file = File::open(path).map_err(BackupError::io(path))?;
+    let file = open_nonblocking(path).map_err(BackupError::io(path))?;
     front(&mut BufReader::new(file), path).map(|(_, manifest)| manifest)
 }
 
@@ -177,7 +183,7 @@ impl InspectedBackup {
         parse: impl FnOnce(&mut dyn Read) -> io::Result<T>,
     ) -> Result<T, BackupError> {
         let read_error = BackupError::from_read(&self.path);
-        let mut file = File::open(&self.path).map_err(BackupError::io(&self.path))?;
+        let mut file = open_nonblocking(&self.path).map_err(BackupError::io(&self.path))?;
         file.seek(SeekFrom::Start(self.body_start)).map_err(BackupError::io(&self.path))?;
         let input = BufReader::with_capacity(1 << 16, file.take(self.body_bytes));
         let mut input = HashingReader { input, hash: Sha256::new() };

@@ -1,8 +1,4 @@
-//! Manages a node's backup directory. Backups are written atomically, and old ones are deleted only after the new one
-//! was read back.
-//!
-//! Files other than this node's complete backups are neither counted nor modified, except for partial backups that this
-//! node left after a crash.
+//! Manages a backup directory. Backups are written atomically, and read back before they get their name.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -31,16 +27,7 @@ pub struct StoredBackup {
     pub manifest: Option<Manifest>,
 }
 
-/// Lists the backups in a directory, newest first by file name. Blocks. Reads only the manifests; use [`inspect`] to
-/// check integrity.
-///
-/// # Errors
-/// Fails if the directory cannot be read.
-pub(crate) fn list(dir: &Path) -> Result<Vec<StoredBackup>, BackupError> {
-    Ok(names_newest_first(dir)?.into_iter().map(|name| describe(dir, name)).collect())
-}
-
-/// Lists only the file names of the backups, newest first. Blocks.
+/// Lists the file names of the backups, newest first. Blocks.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
@@ -50,12 +37,14 @@ pub(crate) fn names_newest_first(dir: &Path) -> Result<Vec<String>, BackupError>
     Ok(names)
 }
 
-/// Reads the size and manifest of one backup. Blocks. If the file was pruned since it was listed, the size is 0 and
-/// there is no manifest.
+/// Reads the size and manifest of one backup. Blocks. If the file cannot be read, the size is 0 and there is no
+/// manifest.
 pub(crate) fn describe(dir: &Path, name: String) -> StoredBackup {
     let path = dir.join(&name);
-    let bytes = fs::metadata(&path).map_or(0, |metadata| metadata.len());
-    StoredBackup { name, bytes, manifest: read_manifest(&path).ok() }
+    let manifest = read_manifest(&path);
+    let is_readable = !matches!(manifest, Err(BackupError::Io { .. }));
+    let bytes = fs::metadata(&path).ok().filter(|_| is_readable).map_or(0, |metadata| metadata.len());
+    StoredBackup { name, bytes, manifest: manifest.ok() }
 }
 
 /// Saves a backup in `dir` and returns its file name. `write_backup` produces the content. Blocks.
@@ -98,55 +87,6 @@ pub(super) fn write_and_verify(
         return Err(BackupError::Damaged("the manifest that was read back differs from the one written".to_owned()));
     }
     Ok(())
-}
-
-/// Deletes all but the newest `retain_count` intact backups of the node and cluster in `current`, and returns the
-/// number deleted. Blocks. A damaged file does not count toward `retain_count`, and is deleted only if it is older than
-/// all the backups that are kept.
-///
-/// # Errors
-/// Fails if the directory cannot be read or a file cannot be removed.
-pub(crate) fn prune(dir: &Path, current: &Manifest, retain_count: usize) -> Result<usize, BackupError> {
-    let is_own =
-        |backup: &StoredBackup| backup.manifest.as_ref().is_some_and(|manifest| has_same_origin(manifest, current));
-    let mut backups: Vec<StoredBackup> = list(dir)?.into_iter().filter(is_own).collect();
-    backups.sort_by_key(|backup| std::cmp::Reverse(created_ms(backup)));
-    let mut intact = 0;
-    let mut surplus = Vec::new();
-    for backup in backups {
-        if intact >= retain_count.max(1) {
-            surplus.push(backup);
-        } else if inspect(&dir.join(&backup.name), &mut |_| {}).is_ok() {
-            intact += 1;
-        } else {
-            tracing::error!(
-                name = backup.name,
-                "a backup in the backup directory is damaged and does not count toward retention"
-            );
-        }
-    }
-    for backup in &surplus {
-        fs::remove_file(dir.join(&backup.name)).map_err(BackupError::io(dir))?;
-    }
-    if !surplus.is_empty() {
-        sync(dir)?;
-    }
-    Ok(surplus.len())
-}
-
-/// Returns the creation time of the newest backup of `node` and `cluster` in `dir`. Blocks.
-pub(crate) fn newest_time(dir: &Path, cluster: &str, node: u64) -> Option<Time> {
-    let is_own =
-        |backup: &StoredBackup| backup.manifest.as_ref().is_some_and(|m| m.cluster_id == cluster && m.node == node);
-    list(dir).ok()?.iter().filter(|backup| is_own(backup)).map(|backup| Time(created_ms(backup))).max()
-}
-
-fn has_same_origin(one: &Manifest, other: &Manifest) -> bool {
-    one.cluster_id == other.cluster_id && one.node == other.node
-}
-
-fn created_ms(backup: &StoredBackup) -> u64 {
-    backup.manifest.as_ref().map_or(0, |manifest| manifest.created_time_ms)
 }
 
 /// Returns a file name that sorts by time, such as `chancery-20261122T231500.000Z-node-1.chybackup`.

@@ -10,18 +10,22 @@ use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
 use kernel::keystore::keyring::{Keyring, WrappedKek};
 use kernel::keystore::root_key::{FIRST_EPOCH as EPOCH, Root};
+use kernel::node::log_tail::EncodedEntry;
 use kms::wrapping::MaterialWrapContext;
 use state::{
     AuditCommand, ClusterCommand, Command, Entry, KeyCommand, NamespaceCommand, NamespaceSettings, NewCluster,
-    NodeInfo, Proposal, PruneCause, Reply, State,
+    NodeInfo, Proposal, ProtectionCommand, PruneCause, Reply, State,
 };
 use types::{
     ClusterId, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, SpkiHash, Time,
     TrustDomain, limits,
 };
 
+use super::destination::Destination;
+use super::log_store::LogStore;
 use super::manifest::BackupOrigin;
 use super::probe::Probe;
+use super::segment::{self, EntryRange, Header, Segment, SegmentError};
 use super::write::{BackupContent, write};
 use super::{BackupError, END_MAGIC, MAGIC, Manifest, RootKey, inspect, probe, store, verify};
 use crate::lifecycle::restore;
@@ -367,6 +371,7 @@ fn save_backup(cluster: &TestCluster, dir: &Path, day: u64) -> String {
     let mut manifest = None;
     let bytes = cluster.backup(|parts| {
         parts.manifest.created_time_ms += day * 86_400_000;
+        parts.manifest.index += day;
         manifest = Some(parts.manifest.clone());
     });
     store::save(dir, &manifest.expect("manifest was captured"), |out| out.write_all(&bytes)).expect("backup is saved")
@@ -391,53 +396,70 @@ fn list_sorts_renamed_backups_by_time() {
 }
 
 #[test]
-fn prune_deletes_only_oldest_own_backups() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
-    let all: Vec<_> = (0..5).map(|day| save_backup(&cluster, dir.path(), day)).collect();
-    std::fs::write(dir.path().join("notes.txt"), "mine").expect("writes");
-    std::fs::write(dir.path().join("zz.chybackup"), "no backup").expect("writes");
-    let mut foreign = cluster.manifest();
-    foreign.node = 2;
-    assert_eq!(store::prune(dir.path(), &foreign, 1).expect("trims"), 0, "another node's backups are kept");
-    assert_eq!(store::prune(dir.path(), &cluster.manifest(), 2).expect("trims"), 3);
-    let left = names(dir.path());
-    assert_eq!(left, [all[3].clone(), all[4].clone(), "notes.txt".into(), "zz.chybackup".into()]);
-    assert_eq!(store::newest_time(dir.path(), &CLUSTER.to_hex(), 1), Some(START.after(Millis::from_days(4))));
-}
-
-#[test]
-fn bucket_keeps_the_newest_own_backups() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+fn prune_keeps_the_latest_backups_of_the_cluster_and_their_log() {
+    let (cluster, dir, data_dir) =
+        (TestCluster::new(), tempfile::tempdir().expect("temp dir"), tempfile::tempdir().expect("temp dir"));
     let bucket = kernel::common::bucket::Bucket::in_memory();
-    bucket.create("a-node-1.chybackup", b"no backup".to_vec()).expect("creates");
-    let destination = super::destination::Destination::Bucket { bucket, url: "s3://test".into() };
-    let save = |day: u64, node: u64| {
-        let manifest = Manifest { created_time_ms: START.0 + day * 86_400_000, node, ..cluster.manifest() };
-        let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
-        let name = destination.save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("saves");
-        destination.prune(&manifest, 2).expect("prunes");
-        name
-    };
-    let other = save(0, 2);
-    let own: Vec<_> = (1..5).map(|day| save(day, 1)).collect();
-    destination.save(dir.path(), &cluster.manifest(), |out| out.write_all(b"torn")).expect_err("is not uploaded");
-    let left = destination.names_newest_first().expect("lists");
-    assert_eq!(left, [own[3].clone(), own[2].clone(), other, "a-node-1.chybackup".to_owned()]);
-    assert_eq!(destination.newest_time(&CLUSTER.to_hex(), 1), Some(START.after(Millis::from_days(4))));
-    assert!(names(dir.path()).is_empty(), "nothing stays on the local disk");
+    bucket.create("a.chybackup", b"no backup".to_vec()).expect("creates");
+    std::fs::write(dir.path().join("a.chybackup"), "no backup").expect("writes");
+    for destination in [Destination::Directory(dir.path().into()), Destination::Bucket { bucket, url: "s3://a".into() }]
+    {
+        let save = |manifest: &Manifest| {
+            let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
+            destination.save(data_dir.path(), manifest, |out| out.write_all(&bytes)).expect("saves")
+        };
+        // Different nodes write them, and each has a clock that is further behind.
+        let manifests = [1, 2, 3, 4].map(|number| Manifest {
+            index: 10 * number,
+            log_sequence: number,
+            node: number,
+            created_time_ms: START.0 - number * 1_000,
+            ..cluster.manifest()
+        });
+        let foreign = save(&Manifest { cluster_id: "07".repeat(16), ..cluster.manifest() });
+        let [_, _, third, fourth] = manifests.each_ref().map(save);
+        let log = LogStore::open(&destination, CLUSTER);
+        assert!((1..=5).all(|sequence| log.create(sequence, vec![1]).expect("creates")));
+        assert!(!log.create(5, vec![2]).expect("finds the name taken"));
+        destination.save(data_dir.path(), &cluster.manifest(), |out| out.write_all(b"torn")).expect_err("is not kept");
+
+        assert_eq!(destination.prune(&manifests[3], 2).expect("prunes"), 2);
+        let left = destination.names_newest_first().expect("lists");
+        assert_eq!(left, [foreign, third, fourth, "a.chybackup".to_owned()]);
+        assert_eq!(log.list(0).expect("lists"), [4, 5]);
+        assert_eq!(log.read_newest(4).expect("reads"), Some((5, vec![1])), "a segment was replaced");
+        assert!(names(data_dir.path()).is_empty(), "nothing stays on the local disk");
+    }
 }
 
 #[test]
 fn damaged_backup_does_not_displace_intact_one() {
     let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
-    let all: Vec<_> = (0..3).map(|day| save_backup(&cluster, dir.path(), day)).collect();
-    let newest = dir.path().join(&all[2]);
-    let mut bytes = std::fs::read(&newest).expect("reads");
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    std::fs::write(&newest, bytes).expect("writes");
-    assert_eq!(store::prune(dir.path(), &cluster.manifest(), 1).expect("trims"), 1);
-    assert_eq!(names(dir.path()), [all[1].clone(), all[2].clone()], "the intact and the damaged backup remain");
+    let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();
+    let damaged = dir.path().join(&all[2]);
+    let mut bytes = std::fs::read(&damaged).expect("reads");
+    let last_of_body = bytes.len() - super::TRAILER_BYTES - 1;
+    bytes[last_of_body] ^= 1;
+    std::fs::write(&damaged, bytes).expect("writes");
+    let newest = store::describe(dir.path(), all[3].clone()).manifest.expect("is readable");
+    assert_eq!(Destination::Directory(dir.path().into()).prune(&newest, 2).expect("prunes"), 1);
+    assert_eq!(names(dir.path()), all[1..], "two intact backups and the damaged one remain");
+}
+
+#[test]
+fn later_or_unreadable_backup_displaces_nothing() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let all: Vec<_> = (0..4).map(|day| save_backup(&cluster, dir.path(), day)).collect();
+    let current = store::describe(dir.path(), all[1].clone()).manifest.expect("is readable");
+    let destination = Destination::Directory(dir.path().into());
+    assert_eq!(destination.prune(&current, 2).expect("prunes"), 0, "backups ahead of the state do not count");
+
+    let path = dir.path().join(&all[2]);
+    std::fs::remove_file(&path).expect("removes");
+    std::os::unix::fs::symlink("nowhere", &path).expect("links");
+    let error = destination.prune(&current, 1).expect_err("the backup may need a part of the log");
+    assert!(error.to_string().contains(&all[2]), "{error}");
+    assert_eq!(names(dir.path()), all);
 }
 
 #[test]
@@ -462,6 +484,65 @@ fn failed_write_keeps_existing_backups() {
     assert_eq!(names(dir.path()), [before, next]);
 }
 
+/// Returns the header of segment 7, which has the entries 11 to 13.
+fn segment_header(signer: &P256Signer) -> Header {
+    Header {
+        cluster_id: CLUSTER.0,
+        generation: Generation::FIRST,
+        sequence: 7,
+        cluster_spki: signer.spki_der(),
+        previous_sha256: [6; 32],
+        time_ms: START,
+        entries: Some(EntryRange { start_index: 10, end_index: 13, cut_id: [7; 16], keys_sha256: [8; 32] }),
+    }
+}
+
+#[test]
+fn segment_round_trips_ordered_entries_for_its_recipients() {
+    let (signer, identities) = (P256Signer::generate(), [Identity::generate()]);
+    let (header, root) = (segment_header(&signer), Root::from_locked(3, LockedSecret::new(&ROOT).expect("locks")));
+    let proposal =
+        Proposal::new(Principal::Node(NodeId(1)), START, ProtectionCommand::Cut { sequence: 7, id: [7; 16] }.into());
+    let payload = state::codec::encode_proposal(&proposal);
+    let write = |indexes: [u64; 2], payload: &[u8]| {
+        let entries = indexes.map(|index| EncodedEntry { index, payload: payload.into() });
+        let body = segment::encrypt(&[identities[0].recipient()], &root, &entries).expect("encrypts");
+        segment::sign(&header, &body, &signer).expect("signs")
+    };
+    let bytes = write([11, 13], &payload);
+    assert!(!bytes.windows(16).any(|window| window == &ROOT[..16]), "the root key appears in plaintext");
+    let parsed = Segment::parse(&bytes, CLUSTER, 7).expect("parses");
+    assert_eq!((&parsed.header, parsed.signer), (&header, ca::spki_hash(&signer.spki_der())));
+    let contents = parsed.decrypt(&identities).expect("decrypts");
+    assert_eq!((contents.root.epoch, contents.root.dangerous_bytes()), (3, &ROOT));
+    let entries: Vec<_> = contents.entries.iter().map(|entry| (entry.index, &entry.proposal)).collect();
+    assert_eq!(entries, [(11, &proposal), (13, &proposal)]);
+
+    assert_eq!(parsed.decrypt(&[Identity::generate()]).err(), Some(SegmentError::NoIdentity));
+    assert_eq!(Segment::parse(&bytes, CLUSTER, 8).err(), Some(SegmentError::Misplaced(7)));
+    assert_eq!(Segment::parse(&bytes, ClusterId([5; 16]), 7).err(), Some(SegmentError::OtherCluster));
+    for invalid in [write([13, 11], &payload), write([11, 11], &payload), write([11, 13], &payload[..3])] {
+        let parsed = Segment::parse(&invalid, CLUSTER, 7).expect("is signed");
+        assert_eq!(parsed.decrypt(&identities).err(), Some(SegmentError::Body));
+    }
+}
+
+#[test]
+fn segment_with_any_truncation_or_flipped_bit_is_refused() {
+    let signer = P256Signer::generate();
+    let bytes = segment::sign(&segment_header(&signer), b"body", &signer).expect("signs");
+    let is_accepted = |bytes: &[u8]| Segment::parse(bytes, CLUSTER, 7).is_ok();
+    assert!(is_accepted(&bytes) && !is_accepted(&[&bytes[..], &[0]].concat()));
+    for at in 0..bytes.len() {
+        assert!(!is_accepted(&bytes[..at]), "truncated at {at}");
+        for bit in 0..8 {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1 << bit;
+            assert!(!is_accepted(&changed), "bit {bit} of byte {at}");
+        }
+    }
+}
+
 /// Writes a backup into `dir` and returns options to restore it there.
 fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
     let backup = dir.join("one.chybackup");
@@ -474,17 +555,17 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
     let config = Config::resolve(settings).expect("resolves");
     let pinned = vec![ca::spki_hash(&cluster.signer.spki_der())];
     let identities = cluster.identities();
-    let (journals, latest_generation) = (Vec::new(), Generation::NONE);
     // The test cluster uses a fixed time, so skip the clock check.
     RestoreOptions {
         config,
-        backup,
-        journals,
+        source: Some(backup),
+        until: None,
+        force: false,
         trusts_clock: true,
         identities,
         pinned,
         compromised: false,
-        latest_generation,
+        latest_generation: Generation::NONE,
         shares: None,
         passphrase: None,
     }
@@ -557,10 +638,11 @@ async fn failed_restore_cleans_up() {
             _ => Ok(()),
         });
         assert!(matches!(full, Err(BackupError::Io { .. })));
-        let mut bytes = std::fs::read(&options.backup).expect("reads");
+        let backup = options.source.as_ref().expect("is set");
+        let mut bytes = std::fs::read(backup).expect("reads");
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
-        std::fs::write(&options.backup, bytes).expect("writes");
+        std::fs::write(backup, bytes).expect("writes");
         let damaged = restore::restore(&options, &mut |_| Ok(()));
         assert!(damaged.expect_err("damaged backup is rejected").is_damage());
     });

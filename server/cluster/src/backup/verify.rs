@@ -122,18 +122,21 @@ fn check_manifest(inspected: &InspectedBackup, state: &State, roots: &[RootKey])
 
 /// Checks that the cluster key in the state can be unwrapped and is the key that signed the backup.
 fn check_cluster_key(inspected: &InspectedBackup, state: &State, keyring: &Keyring) -> Result<(), BackupError> {
-    let row = state.cluster().ok_or_else(|| damaged("the state has no initialized cluster"))?;
-    let pkcs8 = keyring.cluster_key(state.root_epoch(), &row.key_wrapped)?;
-    let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(|_| damaged("cannot parse the cluster key"))?;
-    if ca::spki_hash(&signer.spki_der()) == inspected.cluster_key_hash {
+    if ca::spki_hash(&cluster_signer(state, keyring)?.spki_der()) == inspected.cluster_key_hash {
         return Ok(());
     }
     Err(damaged("the cluster key in the state is not the key that signed the backup"))
 }
 
+/// Unwraps the state's cluster key.
+pub(crate) fn cluster_signer(state: &State, keyring: &Keyring) -> Result<P256Signer, Refusal> {
+    let pkcs8 = keyring.cluster_key(state.root_epoch(), &state.require_cluster()?.key_wrapped)?;
+    P256Signer::from_pkcs8(pkcs8.expose()).map_err(kernel::common::errors::internal)
+}
+
 /// Unwraps the material of every key version and checks each private key against its public key. Returns the number of
 /// versions.
-fn check_material(state: &State, keyring: &Keyring) -> Result<u64, Refusal> {
+pub(super) fn check_material(state: &State, keyring: &Keyring) -> Result<u64, Refusal> {
     let mut count = 0;
     // The keys of a destroyed namespace can no longer be unwrapped.
     let live_keys = state.all_keys().filter(|((namespace, _), _)| state.check_not_destroyed(namespace).is_ok());

@@ -1,7 +1,8 @@
-//! Scheduled backups: writes a new backup whenever the newest one in the backup directory is older than the interval.
+//! Scheduled backups: the leader writes one whenever the newest in the destination is older than the interval or the
+//! log after it has a gap, and deletes those that have expired.
 //!
-//! The time of the last backup is read from the directory, so a restart neither skips nor repeats one. A failed backup
-//! is retried; it never stops the task or removes an existing backup.
+//! The time of the last backup is read from the destination, so neither a restart nor a new leader skips or repeats
+//! one. A failed backup is retried; it never stops the task or removes an existing backup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,131 +13,164 @@ use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 use types::{Action, Principal, Reason, Refusal, Time};
 
-use crate::backup::BackupError;
 use crate::backup::destination::Destination;
+use crate::backup::log_store::LogStore;
+use crate::backup::write::WrittenBackup;
+use crate::backup::{BackupError, Manifest};
 use crate::metrics::BackupMetrics;
 use crate::prepared_backup::PreparedBackup;
 
-/// How often to check whether a backup is due.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay before a failed backup is retried.
-const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// How often to read the destination while a backup is due.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// How often to read it otherwise, and the delay before a failed backup is retried.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// The background task that writes an unsealed node's scheduled backups.
-pub(crate) struct BackupScheduler {
-    pub(crate) node: Arc<Node>,
-    pub(crate) unsealed: Arc<UnsealedNode>,
+/// Coordinates the schedule with the backups that the backup log writes.
+#[derive(Default)]
+struct Backups {
+    /// Held while a backup is written.
+    turn: tokio::sync::Mutex<()>,
+    /// Wakes the schedule, which deletes the backups that have expired.
+    written: tokio::sync::Notify,
 }
 
-/// The result of a successful backup.
-struct CompletedBackup {
-    name: String,
-    /// The generation and index of the last log entry in the backup. Erasure receipts read them from the audit record.
-    generation: u64,
-    index: u64,
-    bytes: u64,
-    body_sha256: [u8; 32],
-    /// How many older backups were deleted. A failure must not repeat the backup, or each retry would add one more.
-    removed: Result<usize, BackupError>,
-}
-
-impl BackupScheduler {
-    /// Runs until the node is sealed or stopped. Returns at once unless a destination and an interval are configured.
-    pub(crate) async fn run(self) {
-        let settings = &self.node.config.backup;
-        let (Some(destination), Some(interval)) = (settings.destination(), settings.interval) else { return };
-        let (cluster, node) = (self.unsealed.cluster.to_hex(), self.unsealed.node.0);
-        let config = settings.clone();
-        let lookup =
-            tokio::task::spawn_blocking(move || Destination::open(&config).ok()??.newest_time(&cluster, node)).await;
-        let mut newest = lookup.ok().flatten();
-        self.node.metrics.health.set_last_backup(newest);
+/// Runs until the node is sealed or stopped. Returns at once if it has no destination.
+pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
+    if node.config.backup.destination().is_none() {
+        return;
+    }
+    let work = async {
         loop {
-            let mut pause = CHECK_INTERVAL;
-            if is_due(newest, interval) {
-                match self.back_up(&destination).await {
-                    Ok(()) => newest = Some(clock::now()),
-                    Err(()) => pause = RETRY_INTERVAL,
-                }
-                self.node.metrics.health.set_last_backup(newest);
-            }
-            tokio::select! {
-                () = self.unsealed.stop.cancelled() => return,
-                () = tokio::time::sleep(pause.min(interval)) => {}
-            }
+            let pause = reconcile(&node, &unsealed).await;
+            let written = unsealed.local::<Backups>().written.notified();
+            drop(tokio::time::timeout(pause.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), written).await);
         }
-    }
-
-    /// Creates one backup and reports the outcome in the metrics, the log and the audit log.
-    async fn back_up(&self, destination: &str) -> Result<(), ()> {
-        let result = self.create_backup().await;
-        let is_failing = !result.as_ref().is_ok_and(|backup| backup.removed.is_ok());
-        self.node.local::<BackupMetrics>().failing.set(i64::from(is_failing));
-        let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::CreateBackup);
-        event.resource = Text::sanitize(&format!("nodes/{}", self.unsealed.node.0));
-        let outcome = match result {
-            Ok(CompletedBackup { name, generation, index, bytes, body_sha256, removed }) => {
-                self.node.local::<BackupMetrics>().backups.inc();
-                let removed = removed.unwrap_or_else(|error| {
-                    self.node.local::<BackupMetrics>().backups_failed.inc();
-                    tracing::error!(%error, destination, "cannot delete old backups; retrying after the next backup");
-                    0
-                });
-                tracing::info!(name, bytes, removed, "backup written");
-                event.detail = Detail::new()
-                    .text("name", &name)
-                    .count("generation", generation)
-                    .count("index", index)
-                    .count("bytes", bytes)
-                    .text("body_sha256", &hex::encode(body_sha256))
-                    .count("removed", removed as u64);
-                Ok(())
-            }
-            Err(refusal) => {
-                self.node.local::<BackupMetrics>().backups_failed.inc();
-                tracing::error!(%refusal, destination, "backup failed; earlier backups are kept");
-                event.outcome = Outcome::Fail(refusal.reason);
-                Err(())
-            }
-        };
-        if let Err(refusal) = self.unsealed.record_audit(event).await {
-            tracing::warn!(%refusal, "cannot write the audit record for a backup");
-        }
-        outcome
-    }
-
-    async fn create_backup(&self) -> Result<CompletedBackup, Refusal> {
-        let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
-        let backup = PreparedBackup::prepare(&self.node, &self.unsealed).await?;
-        let (config, data_dir) = (self.node.config.backup.clone(), self.node.config.data_dir.clone());
-        let task = tokio::task::spawn_blocking(move || {
-            let destination = Destination::open(&config).map_err(|error| internal(&error))?;
-            let destination = destination.ok_or_else(|| internal(&"no backup destination is configured"))?;
-            let mut written = None;
-            let name = destination.save(&data_dir, backup.manifest(), |mut out| {
-                written = Some(backup.write(&mut out)?);
-                Ok(())
-            });
-            let name = name.map_err(|error| internal(&error))?;
-            let removed = destination.prune(backup.manifest(), config.keep);
-            let written = written.ok_or_else(|| internal(&"no backup was written"))?;
-            let (generation, index) = (backup.manifest().generation, backup.manifest().index);
-            Ok(CompletedBackup {
-                name,
-                generation,
-                index,
-                bytes: written.bytes,
-                body_sha256: written.body_sha256,
-                removed,
-            })
-        });
-        task.await.map_err(|error| internal(&error))?
-    }
+    };
+    unsealed.stop.run_until_cancelled(work).await;
 }
 
-/// Returns true if a backup is due. A newest backup dated in the future indicates a wrong clock, so one is due then
-/// too.
-fn is_due(newest: Option<Time>, interval: Duration) -> bool {
-    let (now, interval) = (clock::now(), u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
-    newest.is_none_or(|newest| newest > now || now.since(newest).0 >= interval)
+/// Creates one backup, reports the outcome in the metrics, the log and the audit log, and returns the backup's index.
+pub(super) async fn back_up(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u64, Refusal> {
+    let _turn = unsealed.local::<Backups>().turn.lock().await;
+    let (result, metrics) = (create_backup(node, unsealed).await, node.local::<BackupMetrics>());
+    record_result(node, result.is_ok());
+    let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), Action::CreateBackup);
+    event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
+    let outcome = match result {
+        Ok((name, manifest, written)) => {
+            metrics.backups.inc();
+            node.metrics.health.set_last_backup(Some(Time(manifest.created_time_ms)));
+            unsealed.local::<Backups>().written.notify_one();
+            tracing::info!(name, bytes = written.bytes, "backup written");
+            // Erasure receipts read the generation and the index.
+            event.detail = Detail::new()
+                .text("name", &name)
+                .count("generation", manifest.generation)
+                .count("index", manifest.index)
+                .count("bytes", written.bytes)
+                .text("body_sha256", &hex::encode(written.body_sha256));
+            Ok(manifest.index)
+        }
+        Err(refusal) => {
+            tracing::error!(%refusal, "backup failed; earlier backups are kept");
+            event.outcome = Outcome::Fail(refusal.reason);
+            Err(refusal)
+        }
+    };
+    if let Err(refusal) = unsealed.record_audit(event).await {
+        tracing::warn!(%refusal, "cannot write the audit record for a backup");
+    }
+    outcome
+}
+
+/// On the leader, writes a backup if one is due, and deletes those that have expired. Returns the time until the next is
+/// due.
+async fn reconcile(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Duration {
+    // The backup log writes the first backup, and halts a node whose state must not be backed up.
+    let is_log_current = || {
+        unsealed.is_leader()
+            && unsealed.has_leader_and_lease()
+            && unsealed.state().protection().head.is_some()
+            && unsealed.protection.destination_status().failure.is_none()
+    };
+    // Wait for a backup that is being written.
+    drop(unsealed.local::<Backups>().turn.lock().await);
+    let was_log_current = is_log_current();
+    let (config, cluster) = (node.config.backup.clone(), unsealed.cluster);
+    let head = unsealed.state().protection().head.map_or(0, |head| head.sequence);
+    let lookup = tokio::task::spawn_blocking(move || {
+        let destination = Destination::require(&config)?;
+        let backups = destination.scheduled_backups(cluster)?.readable;
+        let segments = if was_log_current { LogStore::open(&destination, cluster).list(0)? } else { Vec::new() };
+        Ok::<_, BackupError>((backups, segments, destination))
+    });
+    let Ok(Ok((backups, segments, destination))) = lookup.await else { return Duration::ZERO };
+    let has_segment = |sequence: u64| segments.binary_search(&sequence).is_ok();
+    // A backup that is ahead of the state is forged, or this node is behind.
+    let (state, count, keep) = (unsealed.state(), backups.len(), node.config.backup.keep);
+    let mut manifests = backups.into_iter().map(|(_, manifest)| manifest);
+    let newest = manifests.find(|manifest| manifest.position() <= (state.generation().get(), state.index()));
+    drop(state);
+    let created = newest.as_ref().map(|manifest| Time(manifest.created_time_ms));
+    node.metrics.health.set_last_backup(created);
+    let remaining = time_until_due(created, node.config.backup.interval);
+    if !unsealed.is_leader() {
+        node.local::<BackupMetrics>().failing.set(0);
+        return remaining;
+    }
+    if !was_log_current || !is_log_current() || !has_segment(head) {
+        return if count > keep { Duration::ZERO } else { remaining };
+    }
+    let has_gap = newest.as_ref().is_some_and(|newest| !(newest.log_sequence.saturating_add(1)..head).all(has_segment));
+    if has_gap {
+        tracing::warn!("a segment of the backup log is missing: writing a full backup");
+    }
+    if remaining.is_zero() || has_gap {
+        return back_up(node, unsealed).await.map_or(CHECK_INTERVAL_MAX, |_| Duration::ZERO);
+    }
+    if let Some(newest) = newest.filter(|_| count > keep) {
+        let pruned = tokio::task::spawn_blocking(move || destination.prune(&newest, keep)).await;
+        let pruned = pruned.unwrap_or_else(|error| Err(BackupError::Failed(error.to_string())));
+        record_result(node, pruned.is_ok());
+        match pruned {
+            Ok(removed) => tracing::info!(removed, "deleted old backups and their log"),
+            Err(error) => tracing::error!(%error, "cannot delete old backups"),
+        }
+    }
+    remaining
+}
+
+fn record_result(node: &Node, is_success: bool) {
+    let metrics = node.local::<BackupMetrics>();
+    metrics.failing.set(i64::from(!is_success));
+    metrics.backups_failed.inc_by(u64::from(!is_success));
+}
+
+/// Writes a backup to the destination, and returns its name, manifest, size and hash.
+async fn create_backup(
+    node: &Arc<Node>,
+    unsealed: &Arc<UnsealedNode>,
+) -> Result<(String, Manifest, WrittenBackup), Refusal> {
+    let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
+    let backup = PreparedBackup::prepare(node, unsealed).await?;
+    let (config, data_dir) = (node.config.backup.clone(), node.config.data_dir.clone());
+    let task = tokio::task::spawn_blocking(move || {
+        let destination = Destination::require(&config).map_err(|error| internal(&error))?;
+        let mut written = None;
+        let name = destination.save(&data_dir, backup.manifest(), |mut out| {
+            written = Some(backup.write(&mut out)?);
+            Ok(())
+        });
+        let name = name.map_err(|error| internal(&error))?;
+        Ok((name, backup.manifest().clone(), written.ok_or_else(|| internal(&"no backup was written"))?))
+    });
+    task.await.map_err(|error| internal(&error))?
+}
+
+/// Returns the time until a backup is due. One is due at once if the newest is dated further in the future than clocks
+/// differ, because a clock was wrong.
+fn time_until_due(newest: Option<Time>, interval: Duration) -> Duration {
+    let now = clock::now();
+    let plausible = newest.filter(|newest| newest.since(now).to_std() < interval);
+    plausible.map_or(Duration::ZERO, |newest| interval.saturating_sub(now.since(newest).to_std()))
 }

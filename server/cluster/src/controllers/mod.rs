@@ -1,5 +1,6 @@
 //! The background tasks. Each module reconciles the thing that it is named for.
 
+mod backup_log;
 mod backup_schedule;
 mod compromise_recovery;
 mod disk_failover;
@@ -7,18 +8,22 @@ mod membership;
 mod node_loop;
 mod node_report;
 mod peer_allowlist;
+mod protected_index;
 mod removal;
 mod rollback;
 mod root_key_rotation;
+mod supersession;
+mod survival_metric;
 
 use std::sync::Arc;
 
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 
-use self::backup_schedule::BackupScheduler;
+use self::backup_log::BackupLog;
 use self::peer_allowlist::PeerPinner;
 use self::root_key_rotation::RootKeyRotator;
+pub(crate) use self::survival_metric::SurvivalMetric;
 use crate::lifecycle::startup::RaftResources;
 use crate::peer_discovery::PeerDiscovery;
 
@@ -37,10 +42,14 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: Raft
     tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));
     tasks
         .spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed(), seals, storage_cipher }.run());
+    tasks.spawn("supersession check", supersession::run(node(), unsealed()));
     tasks.spawn("disk failover", disk_failover::run(node(), unsealed()));
-    tasks.spawn_finite("scheduled backups", BackupScheduler { node: node(), unsealed: unsealed() }.run());
+    tasks.spawn_finite("scheduled backups", backup_schedule::run(node(), unsealed()));
+    tasks.spawn_finite("backup log", BackupLog::new(node(), unsealed()).run());
+    tasks.spawn("survival metric", survival_metric::run(node(), unsealed()));
 
     // These are idle unless this node is the leader.
     tasks.spawn("membership", membership::run(node(), unsealed()));
+    tasks.spawn("protected index", protected_index::run(node(), unsealed()));
     tasks.spawn("compromise recovery", compromise_recovery::run(unsealed()));
 }

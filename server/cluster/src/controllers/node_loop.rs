@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use super::node_report::NodeReporter;
 use super::removal::RemovalCheck;
 use super::rollback::{OwnLog, RollbackCheck};
+use super::supersession;
 use crate::phase_control::PhaseControl;
 
 /// Interval between reconciliations when the membership does not change.
@@ -49,6 +50,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, members: w
 }
 
 async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: watch::Receiver<Members>) {
+    supersession::check_before_first_lease(node, unsealed).await;
     let mut steps = Steps::default();
     let mut tick = tokio::time::interval(TICK_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -1,4 +1,4 @@
-//! Reports this node's clock, audit log head and addresses to the cluster.
+//! Reports this node's clock, audit log head, addresses and sites to the cluster.
 
 use kernel::common::clock::ClockReading;
 use kernel::node::Node;
@@ -23,6 +23,9 @@ impl NodeReporter {
             return;
         }
         record_own_addresses(node, unsealed).await;
+        if let Err(refusal) = unsealed.record_placement().await {
+            tracing::debug!(%refusal, "failed to record this node's sites");
+        }
         let report = build_node_report(node, unsealed);
         match unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await {
             Ok(_) => self.last_report = Some(now),

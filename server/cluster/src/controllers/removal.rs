@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::{Address, Client, Config as ClientConfig};
+use chancery_client::Address;
 use kernel::common::clock::ClockReading;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
@@ -11,6 +11,7 @@ use raft::Members;
 use tokio::sync::watch;
 
 use crate::lifecycle::decommission;
+use crate::peers::fetch_trust_statement;
 
 /// How long a node goes without a lease before it checks whether it was removed, and the interval between such checks.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -69,17 +70,11 @@ async fn is_removed_per_peers(node: &Node, unsealed: &UnsealedNode) -> bool {
     let others = state.nodes().filter(|(id, _)| *id != unsealed.node);
     let endpoints: Vec<Address> =
         others.filter_map(|(_, other)| Address::parse(&other.info.api_address).ok()).collect();
-    if endpoints.is_empty() {
+    let Some(statement) = fetch_trust_statement(node, row, endpoints, REMOVAL_CHECK_TIMEOUT).await else {
         return false;
-    }
-    let config = ClientConfig {
-        timeout: REMOVAL_CHECK_TIMEOUT,
-        ..ClientConfig::new(endpoints, node.identity.clone(), ca::spki_hash(&row.spki))
     };
-    let Ok(client) = Client::connect(config).await else { return false };
-    let trust = client.trust_document();
-    let statement = trust.statement();
-    let is_current = (statement.generation, statement.sequence) >= (row.generation.get(), state.trust_sequence());
+    // A later generation does not list this node either, but `supersession` handles that.
+    let is_current = statement.generation == row.generation.get() && statement.sequence >= state.trust_sequence();
     let own_spki = node.identity.spki();
     let is_listed = statement.nodes.iter().any(|trusted| trusted.spki == own_spki);
     is_current && !is_listed && !is_accepted_by_any_peer(unsealed).await

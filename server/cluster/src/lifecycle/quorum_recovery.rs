@@ -1,11 +1,11 @@
 //! Turns the data directory of one surviving node into a single-node cluster after quorum was permanently lost.
 //!
 //! This is a restore whose source is the node's own snapshot and log instead of a backup. It starts a new generation,
-//! in which the lost nodes are removed and no key version or node ID is reused. The node keeps its seals.
+//! in which the lost nodes are removed and no key version or node ID is reused. The node keeps its seals. If the
+//! backup destination is ahead of the node, the state is restored from there instead.
 
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,23 +17,26 @@ use crypto::sign::P256Signer;
 use futures::future::join_all;
 use kernel::common::clock;
 use kernel::common::data_dir::{DataDir, DataDirError};
-use kernel::common::node_file::{IDENTITY_FILE, Membership, belongs_to_a_cluster, check_not_removed, read_members};
+use kernel::common::node_file::{
+    IDENTITY_FILE, Membership, belongs_to_a_cluster, check_not_halted, check_not_removed, read_members,
+};
 use kernel::keystore::keyring::Keyring;
 use kernel::keystore::root_key::Root;
 use kernel::node::state_machine::StateMachine;
-use kernel::revocation_journal::replay;
 use proto::member::v1::HelloRequest;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use raft::{Machine as _, Member, PeerHeaders};
 use state::{AuditLeaf, NodeInfo, SealKind, State};
 use tokio::runtime::Handle;
 use transport::tls::Identity;
-use types::{Generation, NodeId, Reason, Refusal, Time, limits};
+use types::{Generation, NodeId, Reason, Refusal, SpkiHash};
 
 use super::restore::{AuditLogWriter, failed};
 use super::{restore, staging};
 use crate::backup::generation::{NewGeneration, start_generation};
-use crate::backup::{BackupError, Reconciliation, clock_check};
+use crate::backup::replay::{Replay, ReplayOptions};
+use crate::backup::source::{LoadedBackup, Source};
+use crate::backup::{BackupError, QuarantineReason, ReplayReport, clock_check};
 use crate::lifecycle::operator_recovery;
 use crate::lifecycle::operator_recovery::SealSecret;
 use crate::peers::dial;
@@ -55,10 +58,10 @@ pub struct RecoverOptions {
     /// Shares of the node's Shamir seal. If empty, the configured passphrase file or a seal that needs no input is
     /// used.
     pub shares: Vec<SecretBytes>,
-    /// Revocation journals of the lost nodes.
-    pub journals: Vec<PathBuf>,
+    /// The backup keys. They are needed only if the configured destination has entries that this node lacks.
+    pub identities: Vec<crypto::recipients::Identity>,
     /// The current cluster key, if it was replaced since this node last ran.
-    pub cluster_key: Option<types::SpkiHash>,
+    pub cluster_key: Option<SpkiHash>,
     /// The operator confirms that the node missed no revocation, so no namespace is quarantined.
     pub up_to_date: bool,
     /// The operator confirms that the clock is right, although it is far from the cluster time.
@@ -76,14 +79,12 @@ pub struct RecoverOutcome {
     pub node: NodeId,
     /// The new generation.
     pub generation: Generation,
-    /// The cluster time of the last entry that the node had. Later changes are lost.
-    pub as_of: Time,
     /// The number of quarantined namespaces.
     pub quarantined: u64,
     /// What an admin has to review.
     pub review: state::PendingReview,
-    /// The result of replaying the revocation journals.
-    pub reconciliation: Reconciliation,
+    /// Where the state comes from, and what it lacks.
+    pub replay: ReplayReport,
 }
 
 /// Recovers the cluster from a stopped node. Must run on a blocking thread of a runtime.
@@ -91,7 +92,8 @@ pub struct RecoverOutcome {
 /// # Errors
 /// Fails if the node is running, it cannot be unsealed, its seal type is not approved, a quorum is still running, or
 /// its files are damaged. The node is then unchanged, unless the new files were already committed in the staging
-/// directory. In that case, the node's next start completes the recovery.
+/// directory. In that case, the node's next start completes the recovery. Also fails if the destination is ahead and
+/// cannot be restored. A late failure can leave the old generation superseded.
 pub fn recover(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
     let path = &options.config.data_dir;
     if !belongs_to_a_cluster(path) {
@@ -115,7 +117,8 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     check_not_removed(data_dir).map_err(|error| failed(&error))?.map_err(BackupError::Refused)?;
     let membership = Membership::read(data_dir).map_err(|error| failed(&error))?;
     let membership = membership.ok_or_else(|| failed(&"node.json is missing from the data directory"))?;
-    check_quorum_is_lost(data_dir, &membership)?;
+    let is_halted = check_not_halted(data_dir).map_err(|error| failed(&error))?.is_err();
+    check_quorum_is_lost(data_dir, &membership, is_halted)?;
 
     let shares = std::mem::take(&mut options.shares);
     let record = seal::read(data_dir).map_err(|error| failed(&error))?;
@@ -129,31 +132,44 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         return Err(failed(&"the node's log does not contain an initialized cluster"));
     };
 
-    let (reconciled, mut reconciliation) =
-        replay::reconcile(&state, &options.journals, options.cluster_key.as_slice())?;
-    if options.up_to_date {
-        reconciliation.quarantine = None;
+    let had_destination = node.placement.as_ref().is_some_and(|placement| placement.destination_site.is_some());
+    if had_destination && options.config.backup.destination().is_none() {
+        let text = "this node has a backup destination, which may have changes that the node lacks: pass `--config` \
+                    with its `[backup]` settings";
+        return Err(BackupError::Settings(text.to_owned()));
     }
-    let now = clock::now();
     if !options.trusts_clock {
-        clock_check::check_clock(now, state.time(), reconciled.state.time())?;
+        clock_check::check_clock(clock::now(), state.time(), state.time())?;
+    }
+    let pinned: Vec<SpkiHash> =
+        [ca::spki_hash(&state.require_cluster()?.spki)].into_iter().chain(options.cluster_key).collect();
+    let replay_options = ReplayOptions { identities: &options.identities, pinned: &pinned, until: None };
+    let mut own = Replay::new(state.clone(), keyring.roots(), ReplayReport::default(), replay_options)?;
+    own.leaves = leaves;
+    // A node halts because it is known to be behind.
+    let is_sufficient = !is_halted && state.holds_protected_entries(membership.node());
+    let CaughtUp { replay, backup, generation } = catch_up(own, is_sufficient, replay_options, &options)?;
+    let mut report = replay.report();
+    let needs_no_log = is_sufficient && backup.is_none() && report.quarantine == Some(QuarantineReason::NoLog);
+    if options.up_to_date || (needs_no_log && !report.is_exposed) {
+        report.quarantine = None;
     }
     let signer = P256Signer::generate();
     let params = state::NewGeneration {
-        generation: reconciled.state.next_generation(reconciled.latest_generation.max(options.latest_generation))?,
-        backup_hash: None,
+        generation,
+        backup_hash: backup.as_ref().map(|backup| backup.verified.inspected.body_sha256),
         info: NodeInfo { spki: ca::spki_hash(&signer.spki_der()), ..node.info.clone() },
-        compromised: options.compromised || reconciled.is_exposed,
-        quarantine: reconciliation.quarantine,
-        replayed_count: reconciled.replayed_count,
+        compromised: options.compromised || report.is_exposed,
+        quarantine: report.quarantine,
+        replayed_count: report.entries,
         audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,
     };
-    let generation = start_generation(reconciled.state, params, now)?;
+    let generation = start_generation(replay.state, params, clock::now())?;
 
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     restore::write_trust_document(&staged, &generation, &keyring)?;
-    copy_audit_logs(data_dir, membership.node(), &staged, &generation, leaves, &options.config)?;
+    copy_audit_logs(data_dir, membership.node(), &staged, &generation, backup.as_ref(), replay.leaves, &options)?;
     restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
     Membership::new(membership.cluster(), generation.node, membership.trust_domain)
         .write(&staged)
@@ -164,15 +180,71 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     Ok(RecoverOutcome {
         node: generation.node,
         generation: generation.state.generation(),
-        as_of: state.time(),
         quarantined,
         review: generation.state.pending_review(),
-        reconciliation,
+        replay: report,
     })
 }
 
+/// The state that the new generation starts from.
+struct CaughtUp<'a> {
+    replay: Replay<'a>,
+    /// The backup that the state comes from, or `None` if it is the node's own.
+    backup: Option<LoadedBackup>,
+    generation: Generation,
+}
+
+/// Chooses between the node's `own` state and the destination's, and claims the next generation there. `is_sufficient`
+/// says that the node has every protected entry, so that the destination may have been lost with the other site.
+fn catch_up<'a>(
+    mut own: Replay<'a>,
+    is_sufficient: bool,
+    replay_options: ReplayOptions<'a>,
+    options: &RecoverOptions,
+) -> Result<CaughtUp<'a>, BackupError> {
+    let (config, latest) = (&options.config, options.latest_generation);
+    let log = restore::configured_log(config, own.cluster())?;
+    let log = match (own.claim_generation(log.as_ref(), latest), log) {
+        (Err(BackupError::NodeBehind), Some(log)) if !options.identities.is_empty() => log,
+        (Err(error @ BackupError::Io { .. }), _) if is_sufficient => {
+            own.record_unreachable(&error);
+            return Ok(CaughtUp { generation: own.claim_generation(None, latest)?, replay: own, backup: None });
+        }
+        (Err(error @ BackupError::Io { .. }), _) => {
+            return Err(failed(&format!(
+                "the backup destination may have changes that this node lacks, and cannot be used: {error}. Repair \
+                 it or, if it is lost, configure another one, which quarantines every namespace"
+            )));
+        }
+        (generation, _) => return Ok(CaughtUp { generation: generation?, replay: own, backup: None }),
+    };
+    own.check_idle(&log, own.state.next_generation(Generation::NONE)?)?;
+    let (backup, mut replay) = Source::open(None, Some(&config.backup))?.load(replay_options, &mut |_| {})?;
+    let position = |state: &State| (state.generation(), state.index());
+    if replay.report().quarantine.is_some() && position(&replay.state) < position(&own.state) {
+        let text = "the backup log is ahead of this node, but too damaged to be restored: see `chancery backup drill`. \
+                    Repair it, or configure another destination to recover from this node alone";
+        return Err(BackupError::Damaged(text.to_owned()));
+    }
+    // The seal must hold the root key of the state.
+    let root_id = |state: &State| state.root_keys().and_then(|row| row.id);
+    let check_root = |replay: &Replay<'_>| {
+        let text = "the root key was rotated since this node last ran: use `chancery backup restore`";
+        if root_id(&replay.state) == root_id(&own.state) {
+            Ok(())
+        } else {
+            Err(refused(Reason::PreconditionFailed, text.to_owned()))
+        }
+    };
+    check_root(&replay)?;
+    let generation = replay.claim_generation(Some(&log), latest)?;
+    check_root(&replay)?;
+    Ok(CaughtUp { replay, backup: Some(backup), generation })
+}
+
 /// Fails if a majority of the voters, counting this node, is still running, because recovery would split the cluster.
-fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership) -> Result<(), BackupError> {
+/// A halted node does not count, because it cannot be started again.
+fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership, is_halted: bool) -> Result<(), BackupError> {
     let members = read_members(data_dir).map_err(|error| failed(&error))?;
     let key = data_dir.read_private(IDENTITY_FILE).map_err(|error| failed(&error))?.map(SecretBytes::from_vec);
     let signer = key.and_then(|key| P256Signer::from_pkcs8(key.expose()).ok());
@@ -183,7 +255,9 @@ fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership) -> Result<(
     let probes = voters.map(|(id, member)| {
         let identity = &identity;
         async move {
-            (*id == membership.node() || is_running(identity, membership, *id, member).await).then(|| id.to_string())
+            let is_own = *id == membership.node();
+            let is_available = if is_own { !is_halted } else { is_running(identity, membership, *id, member).await };
+            is_available.then(|| id.to_string())
         }
     });
     let available: Vec<String> = Handle::current().block_on(join_all(probes)).into_iter().flatten().collect();
@@ -269,12 +343,21 @@ fn copy_audit_logs(
     old_node: NodeId,
     staged: &DataDir,
     generation: &NewGeneration,
+    backup: Option<&LoadedBackup>,
     replayed: Vec<AuditLeaf>,
-    config: &Config,
+    options: &RecoverOptions,
 ) -> Result<(), BackupError> {
-    let old = restore::open_audit_store(source, old_node, config)?;
-    let new = restore::open_audit_store(staged, generation.node, config)?;
-    let copied = copy_cluster_log(&old, &new, generation, replayed).and_then(|()| {
+    let old = restore::open_audit_store(source, old_node, &options.config)?;
+    let new = restore::open_audit_store(staged, generation.node, &options.config)?;
+    let copied = restore::write_cluster_log(&new, generation, replayed, |writer, end| match backup {
+        Some(backup) => restore::copy_backup_records(backup, &options.identities, writer),
+        None => copy_records(&old, writer, end).map_err(|error| {
+            failed(&format!(
+                "cannot copy the cluster audit log ({error}): free disk space, or use another node or a backup"
+            ))
+        }),
+    });
+    let copied = copied.and_then(|()| {
         for head in generation.state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
             let mut writer =
                 AuditLogWriter::start(&new, &generation.state, head.log).map_err(|error| failed(&error))?;
@@ -292,32 +375,6 @@ fn copy_audit_logs(
     old.close();
     new.close();
     copied
-}
-
-/// Writes the cluster log: the stored records that are not pruned, the replayed ones, and the record of the recovery.
-fn copy_cluster_log(
-    old: &AuditStore,
-    new: &AuditStore,
-    generation: &NewGeneration,
-    replayed: Vec<AuditLeaf>,
-) -> Result<(), BackupError> {
-    let incomplete =
-        || failed(&"this node's copy of the cluster audit log is incomplete: use another node, or a backup");
-    let expected = generation.state.cluster_audit_head();
-    let mut writer = AuditLogWriter::start(new, &generation.state, LogName::Cluster).map_err(|error| failed(&error))?;
-    let unpruned = replayed.into_iter().filter(|leaf| leaf.index >= writer.end.size());
-    let mut tail: Vec<Vec<u8>> = unpruned.map(|leaf| leaf.bytes).collect();
-    tail.extend(generation.record.clone());
-    let stored = expected.size.saturating_sub(tail.len() as u64);
-    copy_records(old, &mut writer, stored).map_err(|error| {
-        failed(&format!(
-            "cannot copy the cluster audit log ({error}): free disk space, or use another node or a backup"
-        ))
-    })?;
-    for page in tail.chunks(limits::PAGE_SIZE_MAX) {
-        writer.append(page.to_vec()).map_err(|error| failed(&error))?;
-    }
-    if new.head(LogName::Cluster) == Some(expected) { Ok(()) } else { Err(incomplete()) }
 }
 
 /// Appends the given ranges of the writer's log. The records between them were accepted as lost.

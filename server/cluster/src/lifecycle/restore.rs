@@ -12,25 +12,27 @@ use std::sync::Arc;
 use audit::{Chunk, Frontier, LogName};
 use audit_store::AuditStore;
 use config::{Config, Port, SealKind};
+use crypto::SecretBytes;
 use crypto::recipients::Identity;
 use crypto::sign::P256Signer;
-use crypto::{LockedSecret, SecretBytes};
 use kernel::common::clock;
 use kernel::common::data_dir::DataDir;
 use kernel::common::node_file::{IDENTITY_FILE, Membership, write_members};
 use kernel::keystore::keyring::Keyring;
 use kernel::keystore::root_key::Root;
-use kernel::revocation_journal::replay;
 use prost::Message as _;
 use raft::{Member, Members};
-use state::{NodeInfo, State};
+use state::{AuditLeaf, NodeInfo, State};
 use tokio::runtime::Handle;
 use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
 
 use super::staging;
+use crate::backup::destination::Destination;
 use crate::backup::generation::{NewGeneration, start_generation};
-use crate::backup::verify::{DecryptedBackup, decrypt_and_verify};
-use crate::backup::{BackupError, Reconciliation, VerifiedBackup, clock_check};
+use crate::backup::log_store::LogStore;
+use crate::backup::replay::ReplayOptions;
+use crate::backup::source::{LoadedBackup, Source};
+use crate::backup::{BackupError, ReplayReport, VerifiedBackup, clock_check};
 use crate::seal::{AwsKmsSeal, NewSeal, SealContext};
 use crate::storage_cipher::StorageCipher;
 use crate::{seal, trust_document};
@@ -40,12 +42,15 @@ use crate::{seal, trust_document};
 pub struct RestoreOptions {
     /// Configuration of the first node: its data directory, addresses and seal.
     pub config: Config,
-    /// The backup file.
-    pub backup: PathBuf,
+    /// A backup file, or a directory or `s3://` URL whose newest backup is used. The default is the configured
+    /// destination. The log is read from beside the backup, and then from the configured destination.
+    pub source: Option<PathBuf>,
     /// The private keys to decrypt the backup with.
     pub identities: Vec<Identity>,
-    /// All surviving revocation journals. Their revocations are replayed onto the backup.
-    pub journals: Vec<PathBuf>,
+    /// Entries that were proposed after this time are not applied.
+    pub until: Option<Time>,
+    /// Restores even if the cluster has just written to the configured destination. That stops it for good.
+    pub force: bool,
     /// Skips the plausibility check of this machine's clock.
     pub trusts_clock: bool,
     /// Hashes of the cluster's keys, newest last, of which one must have signed the backup. If empty, any signer is
@@ -75,8 +80,8 @@ pub struct RestoreOutcome {
     pub quarantined: u64,
     /// What an admin has to review.
     pub review: state::PendingReview,
-    /// The result of replaying the revocation journals.
-    pub reconciliation: Reconciliation,
+    /// The result of applying the backup log.
+    pub replay: ReplayReport,
     /// Whether the restored cluster has an admin. If not, one must be recovered with a seal.
     pub has_admin: bool,
     /// The shares of the new Shamir seal, if any. This is the only copy.
@@ -103,7 +108,7 @@ pub enum Step {
 /// A callback for each step. Returning an error aborts the restore.
 pub type StepCallback<'a> = &'a mut (dyn FnMut(Step) -> Result<(), BackupError> + Send);
 
-/// Restores a backup. Must run on a blocking thread of a runtime.
+/// Restores a backup and the log after it. Must run on a blocking thread of a runtime.
 ///
 /// # Errors
 /// Fails if the backup is invalid, the data directory is not empty, the settings are unusable, or an I/O operation
@@ -155,26 +160,35 @@ pub(crate) fn restore_into(
     data: &DataDir,
     on_step: StepCallback<'_>,
 ) -> Result<RestoreOutcome, BackupError> {
-    let RestoreOptions { config, backup, identities, pinned, .. } = options;
+    let RestoreOptions { config, identities, pinned, .. } = options;
     let addresses = Addresses::from_config(config)?;
     let kind = seal_kind(options)?;
     let passphrase = passphrase(options, kind)?;
     let mut progress_result = Ok(());
-    let decrypted = decrypt_and_verify(backup, identities, pinned, &mut |bytes| {
+    let source = Source::open(options.source.as_deref(), Some(&config.backup))?;
+    let loaded = source.load(ReplayOptions { identities, pinned, until: options.until }, &mut |bytes| {
         if progress_result.is_ok() {
             progress_result = on_step(Step::Reading(bytes));
         }
     });
     progress_result?;
-    let DecryptedBackup { verified, state, roots } = decrypted?;
-    let (reconciled, reconciliation) = replay::reconcile(&state, &options.journals, pinned)?;
-    let now = clock::now();
+    let (backup, mut replay) = loaded?;
+    let (cluster, inspected) = (replay.cluster(), &backup.verified.inspected);
+    let log = configured_log(config, cluster)?;
+    if let Some(log) = &log {
+        if !options.force {
+            replay.check_idle(log, Generation::FIRST)?;
+        }
+        replay.follow(log)?;
+    }
     if !options.trusts_clock {
-        clock_check::check_clock(now, Time(verified.inspected.manifest.created_time_ms), reconciled.state.time())?;
+        clock_check::check_clock(clock::now(), Time(inspected.manifest.created_time_ms), replay.state.time())?;
     }
     on_step(Step::Verified)?;
 
-    let signer = P256Signer::generate();
+    let generation = replay.claim_generation(log.as_ref(), options.latest_generation)?;
+    let (report, keyring, signer) = (replay.report(), replay.keyring()?, P256Signer::generate());
+    let root = keyring.root(replay.state.root_epoch())?;
     let info = NodeInfo {
         spki: ca::spki_hash(&signer.spki_der()),
         peer_address: addresses.peer.clone(),
@@ -182,30 +196,25 @@ pub(crate) fn restore_into(
         seals: kind.with_recovery(),
     };
     let params = state::NewGeneration {
-        generation: reconciled.state.next_generation(reconciled.latest_generation.max(options.latest_generation))?,
-        backup_hash: Some(verified.inspected.body_sha256),
+        generation,
+        backup_hash: Some(inspected.body_sha256),
         info,
-        compromised: options.compromised || reconciled.is_exposed,
-        quarantine: reconciled.quarantine,
-        replayed_count: reconciled.replayed_count,
+        compromised: options.compromised || report.is_exposed,
+        quarantine: report.quarantine,
+        replayed_count: report.entries,
         audit_copies: Vec::new(),
     };
-    let new_generation = start_generation(reconciled.state, params, now)?;
-    let cluster =
-        verified.inspected.manifest.cluster().ok_or_else(|| failed(&"the manifest has an invalid cluster ID"))?;
-    let [root] = roots.as_slice() else { return Err(failed(&"the backup must contain exactly one root key")) };
-    let key = LockedSecret::new(root.key.expose()).map_err(|error| failed(&error))?;
-    let root = Root::from_locked(root.epoch, key);
+    let new_generation = start_generation(replay.state, params, clock::now())?;
     let dir = create_staging_dir(&data.join(staging::INCOMPLETE))?;
     dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     let shares = write_seal(options, kind, &dir, &passphrase, cluster, &root)?;
     on_step(Step::SealWritten)?;
-    write_audit(options, &verified, &dir, &new_generation)?;
+    write_audit(options, &backup, replay.leaves, &dir, &new_generation)?;
     on_step(Step::AuditWritten)?;
     write_state(&dir, cluster, &root, &new_generation, &signer, &addresses.peer)?;
-    write_trust_document(&dir, &new_generation, &Keyring::new(cluster, [root]))?;
+    write_trust_document(&dir, &new_generation, &keyring)?;
     on_step(Step::StateWritten)?;
-    let trust_domain = verified.inspected.manifest.trust_domain.clone();
+    let trust_domain = backup.verified.inspected.manifest.trust_domain.clone();
     Membership::new(cluster, new_generation.node, trust_domain).write(&dir).map_err(|error| failed(&error))?;
     sync_tree(dir.path())?;
     on_step(Step::Staged)?;
@@ -215,15 +224,20 @@ pub(crate) fn restore_into(
     let (generation, has_admin) =
         (new_generation.state.generation(), new_generation.state.has_admin(new_generation.state.time()));
     Ok(RestoreOutcome {
-        verified,
+        verified: backup.verified,
         node: new_generation.node,
         generation,
         quarantined,
         review: new_generation.state.pending_review(),
-        reconciliation,
+        replay: report,
         has_admin,
         shares,
     })
+}
+
+/// Opens the backup log in the node's destination, if it has one.
+pub(super) fn configured_log(config: &Config, cluster: ClusterId) -> Result<Option<LogStore>, BackupError> {
+    Ok(Destination::open(&config.backup)?.map(|destination| LogStore::open(&destination, cluster)))
 }
 
 /// The node's advertised addresses.
@@ -312,11 +326,11 @@ fn write_seal(
     Ok(shares)
 }
 
-/// Writes the cluster audit log: the records from the backup, followed by the record of the restore. The closed logs of
-/// the previous nodes are created without records.
+/// Writes the cluster audit log. The closed logs of the previous nodes are created without records.
 fn write_audit(
     options: &RestoreOptions,
-    verified: &VerifiedBackup,
+    backup: &LoadedBackup,
+    replayed: Vec<AuditLeaf>,
     dir: &DataDir,
     new_generation: &NewGeneration,
 ) -> Result<(), BackupError> {
@@ -324,20 +338,51 @@ fn write_audit(
     for head in state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
         AuditLogWriter::start(&store, state, head.log).map_err(|error| failed(&error))?;
     }
-    let mut writer = AuditLogWriter::start(&store, state, LogName::Cluster).map_err(|error| failed(&error))?;
-    let mut batch = Vec::new();
-    verified.inspected.read_audit_leaves(&options.identities, &mut |leaf| {
-        batch.push(leaf.to_vec());
-        if batch.len() < limits::PAGE_SIZE_MAX { Ok(()) } else { writer.append(std::mem::take(&mut batch)) }
-    })?;
-    batch.extend(new_generation.record.clone());
-    writer.append(batch).map_err(|error| failed(&error))?;
-    let head = store.head(LogName::Cluster);
+    let written = write_cluster_log(&store, new_generation, replayed, |writer, _| {
+        copy_backup_records(backup, &options.identities, writer)
+    });
     store.close();
-    if head == Some(state.cluster_audit_head()) {
+    written
+}
+
+/// Writes the cluster audit log: the records that `copy_stored` appends up to the index that it is given, those of the
+/// `replayed` entries, and the record of the new generation. Pruned records are left out.
+pub(super) fn write_cluster_log(
+    store: &AuditStore,
+    generation: &NewGeneration,
+    replayed: Vec<AuditLeaf>,
+    copy_stored: impl FnOnce(&mut AuditLogWriter<'_>, u64) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let expected = generation.state.cluster_audit_head();
+    let mut writer =
+        AuditLogWriter::start(store, &generation.state, LogName::Cluster).map_err(|error| failed(&error))?;
+    let unpruned = replayed.into_iter().filter(|leaf| leaf.index >= writer.end.size());
+    let tail: Vec<Vec<u8>> = unpruned.map(|leaf| leaf.bytes).chain(generation.record.clone()).collect();
+    copy_stored(&mut writer, expected.size.saturating_sub(tail.len() as u64))?;
+    for page in tail.chunks(limits::PAGE_SIZE_MAX) {
+        writer.append(page.to_vec()).map_err(|error| failed(&error))?;
+    }
+    if store.head(LogName::Cluster) == Some(expected) {
         return Ok(());
     }
-    Err(failed(&"the restored audit log does not match the audit head in the state"))
+    Err(failed(&"the cluster audit log does not match the audit head in the state: use another node or backup"))
+}
+
+/// Appends the backup's audit records from the writer's position on.
+pub(super) fn copy_backup_records(
+    backup: &LoadedBackup,
+    identities: &[Identity],
+    writer: &mut AuditLogWriter<'_>,
+) -> Result<(), BackupError> {
+    let (mut batch, mut pruned) = (Vec::new(), writer.end.size().saturating_sub(backup.first_leaf));
+    backup.verified.inspected.read_audit_leaves(identities, &mut |leaf| {
+        match pruned.checked_sub(1) {
+            Some(remaining) => pruned = remaining,
+            None => batch.push(leaf.to_vec()),
+        }
+        if batch.len() < limits::PAGE_SIZE_MAX { Ok(()) } else { writer.append(std::mem::take(&mut batch)) }
+    })?;
+    writer.append(batch).map_err(|error| failed(&error))
 }
 
 /// Opens the audit logs in a data directory that no running node uses.

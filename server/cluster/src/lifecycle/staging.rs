@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use kernel::common::data_dir::{DataDir, DataDirError};
-use kernel::common::node_file::{Membership, NODE_FILE};
+use kernel::common::node_file::{HALTED_FILE, Membership, NODE_FILE};
 use transport::private_file::FileError;
 
 /// The directory with files that are still being written. A node ignores it, and the next attempt clears it.
@@ -42,6 +42,7 @@ pub fn finish(data: &DataDir) -> Result<(), DataDirError> {
         rename(&data.join("audit"), &data.join(&format!("audit.{}", old.node())))?;
     }
     data.remove("authority.sealed")?;
+    data.remove(HALTED_FILE)?;
     let entries = fs::read_dir(&staged).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io_error(&staged))?;
     let mut names: Vec<_> = entries.iter().map(fs::DirEntry::file_name).filter(|name| name != LOCK).collect();
     names.sort_by_key(|name| name == NODE_FILE);

@@ -135,14 +135,15 @@ impl StartedRaft {
         let ca_keys = open_ca_keys(node, &keyring, &record, cluster, id)?;
         let seals = Arc::new(SealStore::new(Arc::clone(&node.data_dir), &node.config, record));
         locals.get_or_init(|| Arc::clone(&seals));
-        let MachineChannels { leaves, durable_leaves, members } = channels;
+        let MachineChannels { leaves, durable_leaves, members, log_tail } = channels;
         locals.get_or_init(|| RaftResources {
             storage_cipher: Arc::clone(&storage_cipher),
             discovered_peers: Arc::clone(&discovered_peers),
             members: members.clone(),
             seals: Arc::clone(&seals),
         });
-        let unsealed = UnsealedNode::new(node, UnsealedParts { membership, raft, keyring, ca_keys, audit, locals });
+        let unsealed =
+            UnsealedNode::new(node, UnsealedParts { membership, raft, keyring, ca_keys, audit, log_tail, locals });
         kernel::controllers::spawn(
             node,
             &unsealed,

@@ -14,7 +14,7 @@ use super::hex::Hex;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AwsKmsSeal {
-    pub(super) recipient: Hex<32>,
+    pub(super) recipient: Hex<{ sealed_box::PUBLIC_KEY_BYTES }>,
     /// The KMS key. The seal keeps working when the configured key, or the target of its alias, changes.
     key_arn: String,
     /// The encrypted private key, in base64 as KMS returned it.
@@ -54,6 +54,6 @@ impl AwsKmsSeal {
 }
 
 /// Binds the ciphertext to its cluster and seal. Key policies can match these values, and CloudTrail records them.
-fn encryption_context(cluster: ClusterId, recipient: &[u8; 32]) -> EncryptionContext {
-    [("chancery:cluster", cluster.to_hex()), ("chancery:slot", ::hex::encode(recipient))].into()
+fn encryption_context(cluster: ClusterId, recipient: &sealed_box::PublicKey) -> EncryptionContext {
+    [("chancery:cluster", cluster.to_hex()), ("chancery:slot", ::hex::encode(crypto::hash::sha256(recipient)))].into()
 }

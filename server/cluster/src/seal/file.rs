@@ -14,7 +14,7 @@ const KEY_FILE: &str = "seal.key";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FileSeal {
-    pub(super) recipient: Hex<32>,
+    pub(super) recipient: Hex<{ sealed_box::PUBLIC_KEY_BYTES }>,
 }
 
 impl FileSeal {

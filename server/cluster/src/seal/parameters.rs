@@ -1,7 +1,7 @@
 //! The stored parameters of each type of seal.
 
 use config::SealKind;
-use crypto::Secret;
+use crypto::{Secret, sealed_box};
 use serde::{Deserialize, Serialize};
 
 use super::SealError;
@@ -46,7 +46,7 @@ impl SealParameters {
     }
 
     /// Returns the seal's public key.
-    pub(super) fn recipient(&self) -> [u8; 32] {
+    pub(super) fn recipient(&self) -> sealed_box::PublicKey {
         match self {
             Self::File(seal) => seal.recipient.0,
             Self::Passphrase(seal) => seal.recipient.0,

@@ -15,7 +15,7 @@ pub(super) const CHARACTERS_MIN: usize = 12;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PassphraseSeal {
-    pub(super) recipient: Hex<32>,
+    pub(super) recipient: Hex<{ sealed_box::PUBLIC_KEY_BYTES }>,
     argon2id: Argon2id,
 }
 

@@ -14,7 +14,7 @@ use super::{SealError, hsm};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pkcs11Seal {
-    pub(super) recipient: Hex<32>,
+    pub(super) recipient: Hex<{ sealed_box::PUBLIC_KEY_BYTES }>,
     nonce: Hex<{ hsm::NONCE_BYTES }>,
     /// The encrypted private key and GCM tag, in hexadecimal.
     wrapped: String,
@@ -40,6 +40,6 @@ impl Pkcs11Seal {
 }
 
 /// Returns the associated data that binds the wrapped key to its cluster and seal.
-fn aad(cluster: ClusterId, recipient: &[u8; 32]) -> Vec<u8> {
-    [b"chancery pkcs11 seal v1".as_slice(), &cluster.0, recipient].concat()
+fn aad(cluster: ClusterId, recipient: &sealed_box::PublicKey) -> Vec<u8> {
+    [b"chancery pkcs11 seal v1".as_slice(), &cluster.0, &crypto::hash::sha256(recipient)].concat()
 }

@@ -1,8 +1,8 @@
 //! The Shamir seal. Its private key exists only as shares, any `threshold` of which can unseal every node of the
 //! cluster.
 //!
-//! The shared secret is an X25519 key, and the root key is encrypted to it in a sealed box. Sealing a joining node or a
-//! new root key therefore needs only the public key, and no shares.
+//! The shared secret is the private key of the sealed boxes that hold the root keys. Sealing a joining node or a new
+//! root key therefore needs only the public key, and no shares.
 
 use crypto::shamir::{self, ShamirError, Share};
 use crypto::{Secret, SecretBytes, sealed_box};
@@ -21,8 +21,8 @@ pub struct ShamirParams {
     pub id: String,
     /// Number of shares needed to unseal.
     pub threshold: u8,
-    /// The X25519 public key.
-    pub recipient: Hex<32>,
+    /// The public key that root keys are encrypted to.
+    pub recipient: Hex<{ sealed_box::PUBLIC_KEY_BYTES }>,
     /// The SHA-256 verifier of each share in hexadecimal, in the order of the share indexes, which start at 1.
     pub verifiers: Vec<String>,
 }
@@ -75,7 +75,7 @@ impl ShamirParams {
         let wire::ShamirSeal { id, threshold, public_key: recipient, share_hashes: verifiers } = seal;
         let malformed = || Refusal::new(Reason::InvalidArgument, "invalid shamir seal parameters");
         let id: [u8; 16] = id.as_slice().try_into().map_err(|_| malformed())?;
-        let recipient: [u8; sealed_box::PUBLIC_KEY_BYTES] = recipient.as_slice().try_into().map_err(|_| malformed())?;
+        let recipient: sealed_box::PublicKey = recipient.as_slice().try_into().map_err(|_| malformed())?;
         // Reject a public key that cannot be encrypted to now, before a root key depends on it.
         sealed_box::seal(&recipient, b"", b"").map_err(|_| malformed())?;
         let quorum = Self {

@@ -29,7 +29,7 @@ impl Failure {
                 | Reason::RateLimited
                 | Reason::AuditUnavailable
                 | Reason::PropagationPending
-                | Reason::JournalPending
+                | Reason::ProtectionPending
                 | Reason::Internal
         )
     }
@@ -74,7 +74,7 @@ impl Failure {
                 parts.extend(command.map(Part::Command));
                 parts
             }
-            Reason::PropagationPending | Reason::JournalPending => {
+            Reason::PropagationPending | Reason::ProtectionPending => {
                 vec![notice(Tone::Info, "The change is committed", "Submit again to wait until it is complete.")]
             }
             _ if self.is_transient() => vec![notice(Tone::Bad, "Temporarily unavailable", "Try again in a moment.")],

@@ -63,13 +63,7 @@ pub(crate) async fn explain(context: Context) -> Response {
 
 fn policy_section(policy: Policy) -> Section {
     let updated = policy.update_time.map(time).unwrap_or_default();
-    let mut parts = Vec::new();
-    if policy.outdated {
-        let text = "It changed after the restored backup. Only its forbid statements apply until it is applied again.";
-        parts.push(Part::notice(Tone::Warning, "This policy is outdated", text));
-    }
-    parts.push(Part::Code(policy.text));
-    Section::new(short_name(&policy.name), parts)
+    Section::new(short_name(&policy.name), vec![Part::Code(policy.text)])
         .description(&format!("Applied by {} at {updated}.", policy.updated_by))
 }
 

@@ -1,4 +1,4 @@
-//! Blocking access to the objects under an S3 prefix, for backups and the revocation journal.
+//! Blocking access to the objects under an S3 prefix, for backups and the backup log.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use config::S3Location;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
+use object_store::prefix::PrefixStore;
 use object_store::{GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode};
 
 use super::aws;
@@ -37,6 +38,12 @@ impl Bucket {
         aws::open_s3(location).map(|store| Self { store }).map_err(io::Error::other)
     }
 
+    /// Returns the objects under a longer prefix.
+    #[must_use]
+    pub fn below(&self, prefix: &str) -> Self {
+        Self { store: Arc::new(PrefixStore::new(Arc::clone(&self.store), prefix)) }
+    }
+
     #[doc(hidden)]
     pub fn in_memory() -> Self {
         Self { store: Arc::new(object_store::memory::InMemory::new()) }
@@ -44,14 +51,13 @@ impl Bucket {
 
     /// Lists the objects directly under the prefix whose names end with `suffix` and sort after `after`, in order.
     pub fn list(&self, suffix: &'static str, after: Option<&str>) -> io::Result<Vec<String>> {
-        let objects = match after {
-            Some(after) => self.store.list_with_offset(None, &Path::from(after)),
-            None => self.store.list(None),
-        };
-        let names = objects
-            .map_ok(|object| object.location.to_string())
-            .try_filter(move |name| std::future::ready(name.ends_with(suffix) && !name.contains('/')));
-        let mut names = run(names.try_collect::<Vec<String>>().boxed())?;
+        let store = Arc::clone(&self.store);
+        let objects = run(match after {
+            Some(after) => store.list_with_offset(None, &Path::from(after)).try_collect().boxed(),
+            None => async move { store.list_with_delimiter(None).await.map(|listing| listing.objects) }.boxed(),
+        })?;
+        let names = objects.into_iter().map(|object| object.location.to_string());
+        let mut names: Vec<String> = names.filter(|name| name.ends_with(suffix) && !name.contains('/')).collect();
         names.sort_unstable();
         Ok(names)
     }
@@ -81,12 +87,6 @@ impl Bucket {
     pub fn create(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let (store, path) = (Arc::clone(&self.store), Path::from(name));
         run(async move { store.put_opts(&path, bytes.into(), PutMode::Create.into()).await.map(drop) }.boxed())
-    }
-
-    /// Creates or replaces an object.
-    pub fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let (store, path) = (Arc::clone(&self.store), Path::from(name));
-        run(async move { store.put(&path, bytes.into()).await.map(drop) }.boxed())
     }
 
     /// Stores a file of any size. The object appears only when it is complete.

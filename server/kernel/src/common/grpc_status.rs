@@ -67,7 +67,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::Draining
         | Reason::Removed
         | Reason::DiskFull
-        | Reason::JournalPending => Code::Unavailable,
+        | Reason::ProtectionPending => Code::Unavailable,
         Reason::PropagationPending => Code::DeadlineExceeded,
         Reason::Unimplemented => Code::Unimplemented,
         Reason::Internal => Code::Internal,
@@ -81,7 +81,7 @@ pub fn retry_after(refusal: &Refusal) -> Option<Duration> {
         // A short delay is enough, because the node waits while handling the retry if it needs to.
         Reason::Conflict | Reason::PropagationPending | Reason::ChecksumMismatch => Some(Duration::from_millis(50)),
         // Slightly longer than a leadership transfer takes.
-        Reason::DiskFull | Reason::JournalPending => Some(Duration::from_secs(1)),
+        Reason::DiskFull | Reason::ProtectionPending => Some(Duration::from_secs(1)),
         Reason::NoQuorum | Reason::NodeNotReady | Reason::NoAuthority => Some(Duration::from_millis(500)),
         _ => None,
     }

@@ -23,7 +23,6 @@ pub struct HealthMetrics {
     pub disk_size_bytes: Gauge,
     pub backup_interval: Gauge,
     last_backup: Gauge,
-    pub journal_enabled: Gauge,
     pub recovery_unfinished: Gauge,
     pub external_sync_stopped: Gauge,
     pub has_leader: Gauge,
@@ -65,7 +64,6 @@ impl HealthMetrics {
             ("disk_size_bytes", "Size of the data directory's file system", &metrics.disk_size_bytes),
             ("backup_interval_seconds", "Interval between scheduled backups; 0 if none", &metrics.backup_interval),
             ("backup_last_success_timestamp_seconds", "When the newest backup was written", &metrics.last_backup),
-            ("journal_enabled", "1 if this node is unsealed and has a revocation journal", &metrics.journal_enabled),
             ("recovery_unfinished", "1 until a compromise recovery is finished", &metrics.recovery_unfinished),
             ("external_sync_stopped", "1 while the sync with SPIRE is overdue", &metrics.external_sync_stopped),
             ("raft_has_leader", "1 while this node has a leader with a quorum", &metrics.has_leader),
@@ -88,7 +86,7 @@ impl HealthMetrics {
         metrics
     }
 
-    /// Sets the time of this node's newest scheduled backup.
+    /// Sets the time of the newest backup in the destination.
     pub fn set_last_backup(&self, at: Option<Time>) {
         self.last_backup.set(at.map_or(0, unix_seconds));
     }

@@ -39,10 +39,6 @@ pub struct Metrics {
     pub state_hash_matching: Gauge,
     /// Nodes whose latest state hash differs from ours at the same index.
     pub state_hash_mismatched: Gauge,
-    /// 1 while the revocation journal cannot be written, otherwise 0. `journal_failures` counts the failed writes.
-    pub journal_behind: Gauge,
-    pub(crate) journal_failures: Counter,
-    pub(crate) journal_written_bytes: Counter,
     /// The gauges that most alerts use.
     pub health: HealthMetrics,
 }
@@ -91,13 +87,6 @@ impl Metrics {
             applied: add(&mut registry, "raft_applied_index", "Last applied log index"),
             lease: add(&mut registry, "node_lease", "1 while the node may serve and sign"),
             audit_records: add(&mut registry, "audit_records", "Records in this node's audit log"),
-            journal_failures: add(&mut registry, "journal_failures", "Failed writes to the revocation journal"),
-            journal_written_bytes: add(&mut registry, "journal_written_bytes", "Bytes appended to the journal"),
-            journal_behind: add(
-                &mut registry,
-                "journal_behind",
-                "1 while the revocation journal cannot be written and revocations are waiting for it",
-            ),
             state_hash_matching: add(
                 &mut registry,
                 "state_hash_matching_nodes",

@@ -15,6 +15,8 @@ pub const IDENTITY_FILE: &str = "identity.key";
 pub const NODE_FILE: &str = "node.json";
 const MEMBERS_FILE: &str = "members.json";
 const REMOVED_FILE: &str = "removed.json";
+/// The file that says why a node must not start again.
+pub const HALTED_FILE: &str = "halted.json";
 
 /// The contents of `node.json`: this node's ID and cluster. Written once, when the node initializes or joins a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +49,12 @@ struct MemberRow {
 #[must_use]
 pub fn belongs_to_a_cluster(data_dir: &std::path::Path) -> bool {
     data_dir.join(NODE_FILE).exists()
+}
+
+/// Returns whether the node has halted because its state was rolled back or superseded. It then refuses to start.
+#[must_use]
+pub fn has_halted(data_dir: &std::path::Path) -> bool {
+    data_dir.join(HALTED_FILE).exists()
 }
 
 /// Returns the seal type that a node without a seal will use, if that is known yet.
@@ -132,6 +140,26 @@ pub fn check_not_removed(dir: &DataDir) -> Result<Result<(), Refusal>, DataDirEr
         NodeId(node)
     );
     Ok(Err(Refusal::new(Reason::Removed, text)))
+}
+
+/// The contents of `halted.json`.
+#[derive(Debug, Serialize, Deserialize)]
+struct HaltedFile {
+    reason: String,
+}
+
+/// Records that the node must not start again.
+pub(crate) fn write_halted(dir: &DataDir, reason: &str) -> Result<(), DataDirError> {
+    dir.write_json(HALTED_FILE, &HaltedFile { reason: reason.to_owned() })
+}
+
+/// Checks that the node has not halted. The inner result has the reason if it has.
+///
+/// # Errors
+/// Fails if `halted.json` is unreadable or damaged.
+pub fn check_not_halted(dir: &DataDir) -> Result<Result<(), Refusal>, DataDirError> {
+    let halted: Option<HaltedFile> = dir.read_json(HALTED_FILE)?;
+    Ok(halted.map_or(Ok(()), |file| Err(Refusal::new(Reason::PreconditionFailed, file.reason))))
 }
 
 /// Reads `members.json`. Returns an empty membership if the file does not exist.

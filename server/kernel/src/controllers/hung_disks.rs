@@ -31,14 +31,10 @@ pub(crate) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     };
     let (data_dir, audit_dir) = (node.data_dir.path().to_owned(), node.data_dir.join("audit"));
     let audit = unsealed.audit.disk_writes().into_iter().chain([probed(audit_dir.clone())]);
-    let mut disks = vec![
+    let mut disks = [
         (Disk::Raft, data_dir, Watchdog::new(unsealed.raft.disk_writes())),
         (Disk::Audit, audit_dir, Watchdog::new(audit)),
     ];
-    if let Some(path) = &node.config.journal {
-        let journal = unsealed.journal.disk_writes().into_iter().chain([probed(path.clone())]);
-        disks.push((Disk::Journal, path.clone(), Watchdog::new(journal)));
-    }
     let timeout = node.config.raft.disk_timeout;
     while unsealed.stop.run_until_cancelled(sleep(TICK)).await.is_some() {
         for (disk, path, watchdog) in &mut disks {
@@ -52,9 +48,6 @@ pub(crate) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
                 tracing::error!(%path, "the disk of the {contents} is hung: no write has finished for {timeout:?}");
             } else {
                 tracing::info!(%path, "the disk of the {contents} works again");
-            }
-            if is_hung && *disk == Disk::Journal {
-                unsealed.journal.record_hung_disk();
             }
         }
     }

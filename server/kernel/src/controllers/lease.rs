@@ -32,6 +32,10 @@ impl LeaseRenewal {
             unsealed.lease.clear();
             return;
         }
+        // The disks of all nodes may have been rolled back, which only the backup destination shows.
+        if !unsealed.protection.may_serve() {
+            return;
+        }
         let renew_after = self
             .lease_length
             .map_or(Duration::ZERO, |lease| (lease / LEASE_RENEWAL_DIVISOR).min(LEASE_RENEWAL_INTERVAL_MAX));

@@ -24,7 +24,6 @@ pub fn spawn(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>, recorder: AuditReco
     unsealed.spawn("lease settlement", lease::settle(Arc::clone(unsealed)));
     unsealed.spawn("hung disks", hung_disks::run(Arc::clone(node), Arc::clone(unsealed)));
     unsealed.spawn("health log", health_log::run(Arc::clone(node), Arc::clone(unsealed)));
-    unsealed.spawn_finite("revocation journal", Arc::clone(unsealed).run_journal_sync());
 
     // Each of these tasks watches a component that has its own threads. If the component fails, the task ends, which
     // stops the node.

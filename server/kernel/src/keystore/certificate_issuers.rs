@@ -61,8 +61,9 @@ pub fn wrap(
 /// Unwraps an issuer key.
 ///
 /// # Errors
-/// Fails if the key is damaged or belongs to another cluster.
+/// Fails if the key is damaged, belongs to another cluster, or is not protected yet (invariant 16).
 pub fn load(keyring: &Keyring, state: &State, key: &CertificateIssuerKey) -> Result<IssuerKey, Refusal> {
+    state.check_protected(state::MaterialId::IssuerKey(key.id))?;
     let (key_set, wrapped) = split_key_set(&key.key_wrapped);
     let wrapping_key = wrapping_key(keyring, state, key_set)?;
     let pkcs8 = crypto::wrap::unwrap(wrapping_key.expose(), &associated_data(key.id), wrapped);

@@ -267,21 +267,33 @@ impl Keyring {
         }
     }
 
-    /// Returns a key version's material, unwrapping and caching it on first use.
+    /// Returns a key version's material, unwrapping and caching it on first use. Material above the protected index is
+    /// never unwrapped, so a cached version needs no check (invariant 16).
     ///
     /// # Errors
-    /// Returns `Internal` if the material is damaged or the root key is from another cluster. Also fails if the version
-    /// or its namespace was just destroyed.
+    /// Returns `ProtectionPending` if the version is not protected yet, and `Internal` if the material is damaged or
+    /// the root key is from another cluster. Also fails if the version or its namespace was just destroyed.
     pub fn material(
+        &self,
+        state: &state::State,
+        binding: MaterialWrapContext<'_>,
+        wrapped: &[u8],
+    ) -> Result<Arc<KeyMaterial>, Refusal> {
+        if let Some(cached) = self.key_cache.get((binding.key_id, binding.version)) {
+            return Ok(cached);
+        }
+        state.check_protected(state::MaterialId::KeyVersion(binding.key_id, binding.version))?;
+        let row = state.namespace(binding.namespace).ok_or_else(kms::invalid_ciphertext)?;
+        self.unwrap_material(namespace_kek(state, row), binding, wrapped)
+    }
+
+    fn unwrap_material(
         &self,
         kek: WrappedKek<'_>,
         binding: MaterialWrapContext<'_>,
         wrapped: &[u8],
     ) -> Result<Arc<KeyMaterial>, Refusal> {
         let id = (binding.key_id, binding.version);
-        if let Some(cached) = self.key_cache.get(id) {
-            return Ok(cached);
-        }
         let kek = self.namespace_key_of(binding.namespace, kek, wrapping::split_key_set(wrapped).0)?;
         let material =
             wrapping::unwrap_material(kek.expose(), binding, wrapped).map_err(|fault| unwrap_failure(&fault))?;
@@ -531,12 +543,12 @@ mod tests {
         let kek = ours.generate_namespace_key(1, &namespace).expect("generates");
         let kek = WrappedKek { epoch: 1, bytes: &kek, key_set: 0, previous: &[] };
         let wrapped = ours.wrap_material(kek, place, None).expect("generates").wrapped;
-        assert!(ours.material(kek, place, &wrapped).is_ok());
-        assert!(keyring(&[1; 32]).material(kek, place, &wrapped).is_ok());
+        assert!(ours.unwrap_material(kek, place, &wrapped).is_ok());
+        assert!(keyring(&[1; 32]).unwrap_material(kek, place, &wrapped).is_ok());
         let reason = |outcome: Result<_, Refusal>| outcome.map(drop).map_err(|refusal| refusal.reason);
-        assert_eq!(reason(keyring(&[2; 32]).material(kek, place, &wrapped)), Err(Reason::Internal));
+        assert_eq!(reason(keyring(&[2; 32]).unwrap_material(kek, place, &wrapped)), Err(Reason::Internal));
         let elsewhere = WrappedKek { epoch: 2, ..kek };
-        assert_eq!(reason(keyring(&[1; 32]).material(elsewhere, place, &wrapped)), Err(Reason::Internal));
+        assert_eq!(reason(keyring(&[1; 32]).unwrap_material(elsewhere, place, &wrapped)), Err(Reason::Internal));
     }
 
     #[test]
@@ -552,9 +564,9 @@ mod tests {
         let new = ours.rewrap_namespace_key(old, &namespace, 2).expect("wraps");
         let new = WrappedKek { epoch: 2, bytes: &new, key_set: 0, previous: &[] };
         let later = Keyring::new(ClusterId([1; 16]), [root(2, &[2; 32])]);
-        assert!(later.material(new, place, &wrapped).is_ok());
-        assert!(later.material(old, place, &wrapped).is_ok(), "the material is cached");
-        assert!(Keyring::new(ClusterId([1; 16]), [root(2, &[2; 32])]).material(old, place, &wrapped).is_err());
+        assert!(later.unwrap_material(new, place, &wrapped).is_ok());
+        assert!(later.unwrap_material(old, place, &wrapped).is_ok(), "the material is cached");
+        assert!(Keyring::new(ClusterId([1; 16]), [root(2, &[2; 32])]).unwrap_material(old, place, &wrapped).is_err());
     }
 
     #[test]

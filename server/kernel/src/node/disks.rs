@@ -12,8 +12,6 @@ pub enum Disk {
     Raft,
     /// The audit logs.
     Audit,
-    /// The revocation journal, if it is a file.
-    Journal,
 }
 
 /// The hung disks of a node.
@@ -21,8 +19,6 @@ pub enum Disk {
 pub struct HungDisks {
     raft: DiskState,
     audit: DiskState,
-    journal: DiskState,
-    is_journal_writable_elsewhere: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -33,14 +29,13 @@ struct DiskState {
 
 impl Disk {
     /// Every disk.
-    pub const ALL: [Self; 3] = [Self::Raft, Self::Audit, Self::Journal];
+    pub const ALL: [Self; 2] = [Self::Raft, Self::Audit];
 
     /// Returns the value of the metrics' `disk` label.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Raft => "raft",
             Self::Audit => "audit",
-            Self::Journal => "journal",
         }
     }
 
@@ -49,7 +44,6 @@ impl Disk {
         match self {
             Self::Raft => "Raft log",
             Self::Audit => "audit log",
-            Self::Journal => "revocation journal",
         }
     }
 
@@ -65,29 +59,12 @@ impl HungDisks {
         self.state(disk).is_hung.load(Ordering::SeqCst)
     }
 
-    /// Checks the disks without which the node cannot serve any request.
+    /// Checks that no disk is hung.
     ///
     /// # Errors
     /// Returns [`Reason::NodeNotReady`] if one is hung.
     pub fn check(&self) -> Result<(), Refusal> {
-        [Disk::Raft, Disk::Audit]
-            .into_iter()
-            .find(|disk| self.contains(*disk))
-            .map_or(Ok(()), |disk| Err(disk.refusal()))
-    }
-
-    /// Records whether another voter is ready and can write its revocation journal.
-    pub fn set_journal_writable_elsewhere(&self, is_writable: bool) {
-        self.is_journal_writable_elsewhere.store(is_writable, Ordering::Relaxed);
-    }
-
-    /// Fails if the journal's disk is hung and clients are better off with another node. Nodes may share that disk, and
-    /// it must not take all of them out of a load balancer: only revocations need it.
-    pub(crate) fn check_journal(&self) -> Result<(), Refusal> {
-        if self.contains(Disk::Journal) && self.is_journal_writable_elsewhere.load(Ordering::Relaxed) {
-            return Err(Disk::Journal.refusal());
-        }
-        Ok(())
+        Disk::ALL.into_iter().find(|disk| self.contains(*disk)).map_or(Ok(()), |disk| Err(disk.refusal()))
     }
 
     /// Resolves when `disk` is hung, with the error for a call that is waiting for it.
@@ -112,7 +89,6 @@ impl HungDisks {
         match disk {
             Disk::Raft => &self.raft,
             Disk::Audit => &self.audit,
-            Disk::Journal => &self.journal,
         }
     }
 }

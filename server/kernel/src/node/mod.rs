@@ -15,12 +15,13 @@ pub mod connection_limits;
 pub mod disks;
 pub mod fence;
 pub mod https_fetch;
-pub mod journal;
 pub mod key_generation;
 pub mod lease;
+pub mod log_tail;
 pub mod peer_auth;
 pub mod policies;
 pub mod proposal_queue;
+pub mod protection;
 pub mod provider_keys;
 pub mod rate_limits;
 pub mod revocation_gate;
@@ -29,8 +30,8 @@ pub mod state_machine;
 pub mod stream_wakers;
 pub mod unsealed;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use config::Config;
 use crypto::sign::P256Signer;
@@ -49,7 +50,7 @@ use crate::common::clock::ClockReading;
 use crate::common::data_dir::DataDir;
 use crate::common::locals::Locals;
 use crate::common::metrics::Metrics;
-use crate::common::node_file::Membership;
+use crate::common::node_file::{self, Membership};
 use crate::common::trace::Tracer;
 use crate::node::authn_failures::AuthnFailureCounter;
 use crate::node::connection_limits::Limiters;
@@ -106,6 +107,8 @@ pub struct Node {
     drain_token: Mutex<CancellationToken>,
     /// True from startup until the first unseal, if the node can unseal without an operator.
     starting: AtomicBool,
+    /// Why the node has halted, if it has.
+    halt_reason: OnceLock<String>,
 }
 
 /// The application that assembles the features. Through it, the kernel and each feature reach the other features
@@ -194,6 +197,7 @@ impl Node {
             in_flight_requests: TaskTracker::new(),
             drain_token: Mutex::default(),
             starting: AtomicBool::new(auto_unseal),
+            halt_reason: OnceLock::new(),
         })
     }
 
@@ -278,7 +282,6 @@ impl Node {
         // Check the audit log before the lease. A node that cannot write audit records also drops its lease, and the
         // audit error is the more useful one to report.
         unsealed.check_audit_writable()?;
-        unsealed.hung_disks.check_journal()?;
         unsealed.lease.check(ClockReading::now())?;
         // Use the later of the estimated cluster clock and the system clock. The estimate lags for a few seconds when
         // all clocks jump forward.
@@ -330,6 +333,25 @@ impl Node {
         if draining.is_cancelled() {
             *draining = CancellationToken::new();
         }
+    }
+
+    /// Stops a node whose state must not be served again. It also refuses to start, until the cluster is recovered from
+    /// its data directory. `reason` must say what to do.
+    pub fn halt(&self, reason: &str) {
+        if let Ok(unsealed) = self.unsealed() {
+            unsealed.lease.relinquish();
+        }
+        tracing::error!("{reason}");
+        if let Err(error) = node_file::write_halted(&self.data_dir, reason) {
+            tracing::error!(%error, "cannot record that this node has halted: do not start it again");
+        }
+        self.halt_reason.get_or_init(|| reason.to_owned());
+        self.stop.cancel();
+    }
+
+    /// Returns the reason that was given to [`Node::halt`], if any.
+    pub fn halt_reason(&self) -> Option<&str> {
+        self.halt_reason.get().map(String::as_str)
     }
 
     /// Returns the failure that stopped Raft, if any.

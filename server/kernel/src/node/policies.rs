@@ -101,7 +101,6 @@ pub fn documents(set: &rows::PolicySet) -> Vec<Document> {
     let document = |(name, row): (&types::PolicyName, &rows::PolicyDocument)| Document {
         name: name.clone(),
         text: row.text.clone(),
-        forbid_only: row.is_outdated,
     };
     set.documents.iter().map(document).collect()
 }

@@ -16,6 +16,7 @@ use types::{NamespaceName, NodeId, Reason, Refusal, Time};
 
 use crate::common::clock;
 use crate::keystore::key_cache::KeyCache;
+use crate::node::log_tail::LogTail;
 
 /// This node's Raft state machine.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ pub struct StateMachine {
     durable_leaves: watch::Receiver<u64>,
     members: watch::Sender<Members>,
     key_cache: Arc<KeyCache>,
+    log_tail: Arc<LogTail>,
 }
 
 /// An immutable snapshot of the state after some entry. Cheap to hold.
@@ -58,6 +60,8 @@ pub struct MachineChannels {
     pub durable_leaves: watch::Sender<u64>,
     /// The applied Raft membership.
     pub members: watch::Receiver<Members>,
+    /// The applied entries that the backup destination lacks.
+    pub log_tail: Arc<LogTail>,
 }
 
 impl StateMachine {
@@ -79,8 +83,13 @@ impl StateMachine {
             durable_leaves,
             members,
             key_cache,
+            log_tail: Arc::default(),
         };
-        (machine, MachineChannels { leaves: leaves_rx, durable_leaves: durable_leaves_tx, members: members_rx })
+        let log_tail = Arc::clone(&machine.log_tail);
+        (
+            machine,
+            MachineChannels { leaves: leaves_rx, durable_leaves: durable_leaves_tx, members: members_rx, log_tail },
+        )
     }
 
     /// Compares a reported state hash with ours, and stops this node if a majority of the voters agree on another.
@@ -132,6 +141,7 @@ impl Machine for StateMachine {
         };
         let proposed_at = proposal.at;
         let outcome = self.state.apply_with(&Entry { index, proposal }, &self.versions);
+        self.log_tail.push(&self.state, payload);
         self.hashes.record(&self.state);
         self.hashes.update_checkpoint(proposed_at);
         if let Some((reporter, reporter_clock, hash)) = reported {
@@ -196,6 +206,7 @@ impl Machine for StateMachine {
 
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
         self.state = state::read_snapshot(input).map_err(io::Error::other)?;
+        self.log_tail.reset(&self.state);
         self.hashes = HashMonitor::default();
         self.hashes.record(&self.state);
         // Installing a snapshot skips log entries, so wipe the cached keys that those entries destroyed. None is

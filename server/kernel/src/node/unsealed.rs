@@ -30,11 +30,12 @@ use crate::node::Node;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::disks::{Disk, HungDisks};
 use crate::node::fence::{GrantId, LeaseTracker};
-use crate::node::journal::RevocationJournal;
 use crate::node::lease::Lease;
+use crate::node::log_tail::LogTail;
 use crate::node::peer_auth::PeerAuthInterceptor;
 use crate::node::policies::PolicyCache;
 use crate::node::proposal_queue::ProposalQueue;
+use crate::node::protection::ProtectionMonitor;
 use crate::node::revocation_gate::RevocationGate;
 use crate::node::state_machine::{AppliedState, StateMachine, decode_reply};
 
@@ -76,8 +77,10 @@ pub struct UnsealedNode {
     pub ca_keys: CaKeyStore,
     /// This node's clock skew relative to the cluster.
     pub clock_monitor: ClockMonitor,
-    /// The revocation journal, which may be disabled.
-    pub journal: RevocationJournal,
+    /// Whether entries can be protected against the loss of a site.
+    pub protection: ProtectionMonitor,
+    /// The entries that the backup destination lacks.
+    pub log_tail: Arc<LogTail>,
     /// The compiled policies.
     pub policies: PolicyCache,
     /// The audit logs on this node's disk.
@@ -104,6 +107,7 @@ pub struct UnsealedParts {
     pub keyring: Arc<Keyring>,
     pub ca_keys: CaKeyStore,
     pub audit: AuditStore,
+    pub log_tail: Arc<LogTail>,
     pub locals: Locals,
 }
 
@@ -181,7 +185,7 @@ impl CaughtUp {
 impl UnsealedNode {
     /// Assembles an unsealed node. It has no background tasks yet.
     pub fn new(node: &Node, parts: UnsealedParts) -> Arc<Self> {
-        let UnsealedParts { membership, raft, keyring, ca_keys, audit, locals } = parts;
+        let UnsealedParts { membership, raft, keyring, ca_keys, audit, log_tail, locals } = parts;
         let stop = node.stop.child_token();
         Arc::new(Self {
             cluster: membership.cluster(),
@@ -195,7 +199,8 @@ impl UnsealedNode {
             proposals: ProposalQueue::default(),
             ca_keys,
             clock_monitor: ClockMonitor::default(),
-            journal: RevocationJournal::new(&node.config, &node.metrics),
+            protection: ProtectionMonitor::new(node.config.placement()),
+            log_tail,
             policies: PolicyCache::default(),
             audit,
             hung_disks: HungDisks::default(),
@@ -356,6 +361,7 @@ impl UnsealedNode {
     /// Fails if the entry was not acknowledged. A refusal by `apply` is returned in [`AppliedEntry::reply`] instead.
     pub async fn propose(&self, proposal: &Proposal) -> Result<AppliedEntry, ProposalError> {
         self.versions.check_command(&self.state(), &proposal.command)?;
+        self.check_protectable(proposal).await?;
         let payload = state::codec::encode_proposal(proposal);
         check_decodable(&payload)?;
         let _span = trace::child("commit");

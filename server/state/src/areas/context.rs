@@ -4,7 +4,7 @@ use audit::Detail;
 use types::{NamespaceName, Principal, Reason, Refusal, Revision, Time};
 
 use super::values::Values;
-use crate::model::{Effect, Reply, RevokedItem};
+use crate::model::{Effect, Reply};
 use crate::store::State;
 
 /// The result of a handler. Handlers do all checks before they write, so a refusal leaves the state unchanged.
@@ -64,11 +64,6 @@ impl ApplyContext<'_> {
     /// Records the old and new value of one switch if they differ.
     pub(crate) fn audit_flag_change(&mut self, name: &'static str, old: bool, new: bool) {
         self.audit_changes(&Values::new().flag(name, old), &Values::new().flag(name, new));
-    }
-
-    /// Records a change for the revocation journal, so that a restore does not undo it.
-    pub(crate) fn add_to_journal(&mut self, event: impl Into<RevokedItem>) {
-        self.state.add_journal_row(self.revision, self.now, event.into());
     }
 
     /// Invalidates all pending authorization decisions, after a change to a principal, a cluster-wide role or a node.

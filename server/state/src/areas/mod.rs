@@ -29,13 +29,18 @@ mod memory;
 mod mounts;
 mod namespaces;
 mod pki;
+pub(crate) mod protection;
 mod seal;
 pub(crate) mod security;
 mod values;
 
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
-use crate::model::{Command, OperatorCommand, Reply, RootKeyCommand};
+use crate::model::{
+    AccessTokenCommand, AcmeCommand, Command, CompromiseCommand, Durability, JoinTokenCommand, KeyCommand, NodeCommand,
+    OperatorCommand, PeerUnsealCommand, Proposal, Reply, RootKeyCommand,
+};
+use types::Action;
 
 impl Command {
     /// Whether the command may revoke access. A node that has not applied such a command could still allow that access,
@@ -54,11 +59,66 @@ impl Command {
     pub fn grows_state(&self) -> bool {
         describe(self).impact.grows_state
     }
+
+    /// Whether the command adds or activates a key version, or adds the key of a data subject or a certificate issuer.
+    #[must_use]
+    pub fn adds_key_material(&self) -> bool {
+        matches!(self, Self::Key(KeyCommand::ActivateVersion { .. }))
+            || !compromise::exposure::wrapped_material(self).is_empty()
+    }
+
+    /// Whether the command starts a compromise recovery.
+    #[must_use]
+    pub const fn reports_compromise(&self) -> bool {
+        matches!(
+            self,
+            Self::Node(NodeCommand::Remove { compromised: true, .. }) | Self::Compromise(CompromiseCommand::Start)
+        )
+    }
+
+    /// Returns the action and the resource that the command's audit record names.
+    #[must_use]
+    pub fn action_and_resource(&self) -> (Action, String) {
+        let Description { action, target, .. } = describe(self);
+        (action, target.name)
+    }
 }
 
-/// Runs a command's handler, and the steps by which the table of creators and a compromise recovery follow the other
-/// areas.
-pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &crate::Proposal) -> HandlerResult {
+impl Proposal {
+    /// Returns whether the response waits until the entry is protected (`docs/spec/continuous-backup.md` §2). Every
+    /// request does, unless it is listed here. Losing a listed change must neither grant access nor endanger a key.
+    #[must_use]
+    pub fn durability(&self) -> Durability {
+        match &self.command {
+            command if command.requires_fence() || command.adds_key_material() => Durability::Required,
+            Command::AccessToken(AccessTokenCommand::Create { token, .. }) if token.kind().is_long_lived() => {
+                Durability::Preferred
+            }
+            Command::Acme(AcmeCommand::CreateKey { .. }) => Durability::Preferred,
+            // These are frequent, and a client can simply repeat them after a restore.
+            Command::AccessToken(_) | Command::Certificate(_) | Command::Acme(_) | Command::Posture(_) => {
+                Durability::Routine
+            }
+            _ if self.request.is_none() => Durability::Routine,
+            // Admins need these to repair the cluster, and workloads to keep running, while nothing can be protected.
+            Command::Cluster(_)
+            | Command::Node(_)
+            | Command::JoinToken(JoinTokenCommand::Create { .. })
+            | Command::PeerUnseal(PeerUnsealCommand::Approve { .. })
+            | Command::Approval(_)
+            | Command::Operator(_)
+            | Command::Role(_)
+            | Command::Agent(_)
+            | Command::Entry(_)
+            | Command::Usage(_) => Durability::Preferred,
+            _ => Durability::Required,
+        }
+    }
+}
+
+/// Runs a command's handler, and the steps by which the table of creators, a compromise recovery and the protected
+/// index follow the other areas.
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &Proposal) -> HandlerResult {
     let command = &proposal.command;
     compromise::exposure::check_not_exposed(ctx.state, command)?;
     let before = creators::AccessTables::of(ctx.state);
@@ -69,6 +129,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &crate::Proposal) -> H
     creators::record(ctx, &before, proposal);
     if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
         compromise::root_key_activated(ctx);
+    }
+    if proposal.durability() != Durability::Routine {
+        ctx.state.await_protection(ctx.revision);
     }
     Ok(reply)
 }
@@ -132,6 +195,7 @@ routes! {
     Mount => mounts,
     LoginRole => access::login_roles,
     ExternalAuthorities => identity::external_authorities,
+    Protection => protection,
 }
 
 #[cfg(test)]

@@ -106,7 +106,7 @@ impl State {
     ///
     /// - for a node's accepted reports about its own audit log, and an agent's report of an unchanged posture;
     /// - for accepted leases and pruning of plaintext budgets, because each call that uses one has its own record;
-    /// - for accepted archive and delivery progress, and for pruning that changed nothing;
+    /// - for accepted archive, delivery and backup log progress, and for pruning that changed nothing;
     /// - for failed preconditions, because the request is authorized and proposed again;
     /// - before the cluster is initialized.
     fn append_audit_record(
@@ -122,6 +122,7 @@ impl State {
                     UsageCommand::Count { .. } | UsageCommand::LeaseBudget { .. } | UsageCommand::PruneBudgets
                 )
                 | Command::Posture(PostureCommand::Refresh { .. })
+                | Command::Protection(_)
         );
         let is_audit_progress = matches!(proposal.command, Command::Audit(_)) && result.detail == Detail::new();
         if ((is_periodic_report || is_audit_progress) && result.reply.is_ok())

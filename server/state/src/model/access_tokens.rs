@@ -252,8 +252,7 @@ impl TokenGrant {
 }
 
 impl AccessTokenKind {
-    /// Returns whether only an admin can replace such a token. Its revocation is journaled, so that a restore can keep
-    /// the others.
+    /// Returns whether only an admin can replace such a token.
     #[must_use]
     pub const fn is_long_lived(self) -> bool {
         matches!(self, Self::Scim | Self::SecretId | Self::FixedToken)

@@ -170,8 +170,6 @@ pub struct AcmeAccount {
     pub profile: CertificateProfileName,
     /// The key that signs its requests. No other account of the profile has it.
     pub key: AccountKey,
-    /// How many times the key was replaced.
-    pub key_changes: u32,
     /// Whether it may send requests.
     pub status: AcmeAccountStatus,
     /// `mailto:` URLs.
@@ -194,7 +192,7 @@ types::named_enum! {
         Valid = "valid",
         /// The client deactivated it.
         Deactivated = "deactivated",
-        /// An admin or a restore deactivated it.
+        /// An admin deactivated it.
         Revoked = "revoked",
     }
 }

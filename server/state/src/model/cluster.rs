@@ -92,12 +92,19 @@ pub struct NewGeneration {
     pub info: NodeInfo,
     /// Whether the previous generation's nodes may be compromised. If so, their authorities are tainted.
     pub compromised: bool,
-    /// Reason to quarantine all namespaces, or `None` if a revocation journal covers everything after the backup.
+    /// Reason to quarantine all namespaces, or `None` if the backup log is complete.
     pub quarantine: Option<QuarantineReason>,
-    /// Number of journal records that were replayed onto the backup.
+    /// Number of log entries that were applied to the backup.
     pub replayed_count: u64,
     /// The heads of the nodes' audit logs that the surviving node has. Empty for a backup, which has none.
     pub audit_copies: Vec<audit::Head>,
+}
+
+/// The earlier generations that this state descends from. Each restore starts a new one.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct GenerationHistory {
+    /// Each earlier generation, with the index of its last log entry in this state, in ascending order.
+    pub previous: Vec<(Generation, Revision)>,
 }
 
 /// The cluster's identity, set by `init`.

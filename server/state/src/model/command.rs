@@ -12,8 +12,8 @@ use super::{
     ClusterCommand, ComplianceCommand, CompromiseCommand, DetectionCommand, EntryCommand, ExternalAuthoritiesCommand,
     FederationCommand, FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IdentityProviderCommand,
     JoinTokenCommand, KeyCommand, LoginRoleCommand, MountCommand, NamespaceCommand, NodeCommand, OperatorCommand,
-    PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand,
-    ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
+    PeerUnsealCommand, PolicyCommand, PostureCommand, ProtectionCommand, ResponseCommand, RevocationCommand,
+    RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -173,6 +173,8 @@ commands! {
     LoginRole(LoginRoleCommand),
     /// The authorities of another issuer in the same trust domain.
     ExternalAuthorities(ExternalAuthoritiesCommand),
+    /// The protected index and the backup log.
+    Protection(ProtectionCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

@@ -78,8 +78,6 @@ pub struct Subject {
     pub generation: Generation,
     /// The entry of that generation that created the first key.
     pub revision: Revision,
-    /// The generation and entry that created the latest key, if the subject was recreated.
-    pub recreated: Option<(Generation, Revision)>,
     /// Whether the key still exists.
     pub state: SubjectState,
 }
@@ -115,12 +113,6 @@ impl Subject {
             SubjectState::Active(_) => None,
             SubjectState::Erased { revision, .. } => Some(revision),
         }
-    }
-
-    /// Returns the generation and entry that created the latest key. They order a subject's keys.
-    #[must_use]
-    pub fn latest_creation(&self) -> (Generation, Revision) {
-        self.recreated.unwrap_or((self.generation, self.revision))
     }
 }
 

@@ -17,6 +17,9 @@ pub struct IdempotencyRecord {
     pub index: u64,
     /// Whether the request revoked access. If so, the response is sent only when no node can serve the earlier state.
     pub fenced: bool,
+    /// Whether the response must wait until the entry is protected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_protection: bool,
 }
 
 /// Identifies a request across retries: the caller's request ID and a hash of the request.

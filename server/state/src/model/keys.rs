@@ -31,7 +31,7 @@ pub enum KeyCommand {
         /// The settings to change.
         change: kms::KeyChange,
     },
-    /// Adds a version and makes it primary, so that a rotation is a single entry (invariant 4).
+    /// Adds a version, which becomes the primary as soon as it is protected (invariant 4).
     AddVersion {
         /// Namespace of the key.
         namespace: NamespaceName,

@@ -69,16 +69,12 @@ pub struct Quarantine {
 /// The reason that restored namespaces are quarantined.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum QuarantineReason {
-    /// No revocation journal was supplied, so destructions and revocations after the backup are unknown.
-    NoJournal,
-    /// The journal ends before the backup does.
-    JournalBehind,
-    /// The journal is corrupt.
-    JournalCorrupt,
-    /// The journal has a gap marker after the end of the backup.
-    JournalGap,
-    /// The journal shows a change to a policy, or to a group or label that decides access, which cannot be replayed.
-    PolicyChanged,
+    /// There was no backup log, so destructions and revocations after the backup are unknown.
+    NoLog,
+    /// The backup log has missing or invalid segments.
+    LogIncomplete,
+    /// The restore stopped at a requested time, before the end of the backup log.
+    PointInTime,
 }
 
 impl QuarantineReason {
@@ -86,13 +82,11 @@ impl QuarantineReason {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::NoJournal => {
-                "it was restored without a revocation journal, so destructions and revocations after the backup are unknown"
+            Self::NoLog => "it was restored without a backup log, so later destructions and revocations are unknown",
+            Self::LogIncomplete => {
+                "it was restored from an incomplete backup log, so destructions and revocations may be missing"
             }
-            Self::JournalBehind => "it was restored with a revocation journal that is older than the backup",
-            Self::JournalCorrupt => "it was restored with a corrupt revocation journal",
-            Self::JournalGap => "it was restored with a revocation journal that has a gap after the backup",
-            Self::PolicyChanged => "a policy, or a group or key label that decides access, changed after the backup",
+            Self::PointInTime => "it was restored to a point in time, which undid later destructions and revocations",
         }
     }
 }
@@ -177,8 +171,7 @@ pub struct Namespace {
     pub lifecycle: NamespaceLifecycle,
     /// Last change to the namespace's settings or role bindings.
     pub revision: Revision,
-    /// Path prefixes that were removed but not released yet, each with the time of its removal. The time is
-    /// [`Time::NEVER`] if a restore removed it.
+    /// Path prefixes that were removed but not released yet, each with the time of its removal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed_path_prefixes: BTreeMap<String, Time>,
     /// The key-encryption keys that compromise recoveries replaced, oldest first. Each is wrapped under the next, and

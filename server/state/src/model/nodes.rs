@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::{NodeId, Revision, SpkiHash, Time, TokenId};
 
-use super::SealKind;
+use super::{Placement, SealKind};
 
 /// A change to a node, or a report by one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub enum NodeCommand {
     },
     /// Reports a node's audit log head and clock, which advances cluster time.
     Report(NodeReport),
-    /// Records a change of a node's own addresses or seal types.
+    /// Records a change of a node's own addresses, seal types or placement.
     Update {
         /// The node, which is also the proposer.
         node: NodeId,
@@ -90,6 +90,8 @@ pub enum NodeChange {
     },
     /// An admin added or dropped a seal; these are the node's seal types now.
     Seals(BTreeSet<SealKind>),
+    /// The node was started for the first time, or with other sites in its configuration.
+    Placement(Placement),
 }
 
 /// A node's report of its audit log and clock.
@@ -132,6 +134,9 @@ pub struct Node {
     pub is_voter: bool,
     /// The node to remove once this one is a voter.
     pub replaces: Option<NodeId>,
+    /// The sites that the node depends on. `None` until it has recorded them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
     /// When the node was admitted.
     pub admitted: Time,
     /// The entry that last changed this row.

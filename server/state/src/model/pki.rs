@@ -225,7 +225,7 @@ pub struct SignedCertificate {
 /// A certificate in the inventory, keyed by its serial number.
 ///
 /// A revocation may add a certificate that was issued after the backup from which the cluster was restored. Such a row
-/// has no profile or requester. If it comes from the revocation journal, it has no names, start or DER either.
+/// has no profile or requester.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Certificate {
     /// The namespace that owns it.
@@ -243,7 +243,7 @@ pub struct Certificate {
     /// Its subject alternative names.
     pub names: Vec<CertificateName>,
     /// Start of validity.
-    pub not_before: Option<Time>,
+    pub not_before: Time,
     /// End of validity.
     pub not_after: Time,
     /// The certificate.

@@ -33,9 +33,9 @@ pub struct PolicySet {
 pub struct PolicyDocument {
     /// The Cedar text.
     pub text: String,
-    /// Whether a restore found that the policy changed after the backup. Until it is applied again, only its `forbid`
-    /// statements are in effect.
-    pub is_outdated: bool,
+    /// Has no effect, and is `None` in new rows. Older backups have this field, and their hash covers it.
+    #[serde(default, rename = "is_outdated", skip_serializing_if = "Option::is_none")]
+    pub retired: Option<bool>,
     /// When the policy was last applied.
     pub updated: Time,
     /// Who last applied it.

@@ -12,12 +12,12 @@ pub(crate) struct RowSum([u64; 4]);
 impl RowSum {
     /// Adds a row.
     pub(crate) fn add(&mut self, table: u8, key: &dyn Encode, row: &dyn Encode) {
-        self.merge(&Self::from_row(table, key, row));
+        self.merge(&Self::from_row(&encode_row(table, key, row)));
     }
 
     /// Subtracts a row that was added before.
     pub(crate) fn subtract(&mut self, table: u8, key: &dyn Encode, row: &dyn Encode) {
-        let Self(other) = Self::from_row(table, key, row);
+        let Self(other) = Self::from_row(&encode_row(table, key, row));
         let mut borrow = false;
         for (limb, other) in self.0.iter_mut().zip(other) {
             let (difference, under) = limb.overflowing_sub(other);
@@ -48,9 +48,9 @@ impl RowSum {
         bytes
     }
 
-    /// Returns SHA-256(table ‖ key ‖ row) as a number.
-    fn from_row(table: u8, key: &dyn Encode, row: &dyn Encode) -> Self {
-        let hash = crypto::hash::sha256(&encode_row(table, key, row));
+    /// Returns the SHA-256 of an encoded row (table ‖ key ‖ row) as a number.
+    pub(super) fn from_row(encoded: &[u8]) -> Self {
+        let hash = crypto::hash::sha256(encoded);
         let mut limbs = [0; 4];
         for (limb, chunk) in limbs.iter_mut().zip(hash.chunks_exact(8)) {
             *limb = chunk.try_into().map(u64::from_le_bytes).unwrap_or_default();

@@ -21,15 +21,19 @@ use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
     CheckStatus, Cluster, ComplianceException, CompromiseRecovery, Destruction, ErasureReport, Federation, Finding,
-    FindingId, GenerationHistory, Group, Hold, IdempotencyRecord, IdentityProvider, JournalRow, LastUse, Namespace,
-    Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report,
-    Response, RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation,
-    Token, Version, VersionKey,
+    FindingId, GenerationHistory, Group, Hold, IdempotencyRecord, IdentityProvider, LastUse, Namespace, Node, Operator,
+    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
+    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
+    VersionKey,
 };
+use crate::model::{MaterialId, Protection, UnprotectedMaterial};
 
 /// The table number of [`Progress`]. That row changes with every entry, so it is kept outside a [`Table`] and hashed on
 /// demand.
 pub(super) const PROGRESS: u8 = 2;
+
+/// The number of a table that no longer exists. Older backups have its rows, which the snapshot reader skips.
+pub(super) const RETIRED: u8 = 24;
 
 /// Defines [`State`] from lines of the form `number accessor: Table<Key, Row>, writers;`. The writers are one of:
 ///
@@ -166,8 +170,6 @@ tables! {
     22 removed_node_table: Table<NodeId, RemovedNode>, plain(put_removed_node, delete_removed_node);
     /// Empty until the first root key rotation starts.
     23 root_keys_row: HotTable<(), RootKeys>, single(put_root_keys);
-    /// Keyed by log index, then by the row's position among the rows of that log entry.
-    24 journal_table: Table<(Revision, u32), JournalRow>, plain(put_journal_row, remove_journal_row);
     /// Empty until the first restore.
     25 generation_history_table: HotTable<(), GenerationHistory>, single(put_generation_history);
     /// Break-glass recovery marks.
@@ -253,6 +255,9 @@ tables! {
     /// The latest period of each caller that has used a plaintext budget.
     74 budget_period_table: Table<BudgetAccount, BudgetPeriod>,
         indexed(put_budget_period, remove_budget_period, budgets.set_period);
+    /// Empty until the cluster has a backup destination or a second site.
+    75 protection_row: HotTable<(), Protection>, single(put_protection, remove_protection);
+    76 unprotected_table: HotTable<MaterialId, UnprotectedMaterial>, plain(put_unprotected, remove_unprotected);
 }
 
 const _: () = {

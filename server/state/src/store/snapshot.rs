@@ -8,7 +8,8 @@ use std::thread;
 
 use super::State;
 use super::codec::{DecodeError, encode_row};
-use super::schema::PROGRESS;
+use super::row_sum::RowSum;
+use super::schema::{PROGRESS, RETIRED};
 use super::table::AnyTable;
 
 /// Prefix of every snapshot. The last byte is the format version.
@@ -93,11 +94,12 @@ pub fn read_snapshot(reader: &mut dyn Read) -> Result<State, SnapshotError> {
     if read_array::<8>(reader)? != MAGIC {
         return Err(SnapshotError::Magic);
     }
+    let mut sum = RowSum::default();
     let (state, rows) = thread::scope(|scope| {
         let (key_sender, buffers) = mpsc::channel();
         let key_state =
             thread::Builder::new().name("snapshot-keys".to_owned()).spawn_scoped(scope, || read_key_rows(buffers))?;
-        let result = read_rows(reader, key_sender);
+        let result = read_rows(reader, key_sender, &mut sum);
         let key_state = key_state.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let (mut state, rows) = result?;
         state.take_keys(key_state?);
@@ -105,7 +107,8 @@ pub fn read_snapshot(reader: &mut dyn Read) -> Result<State, SnapshotError> {
     })?;
     let expected_rows = u64::from_be_bytes(read_array(reader)?);
     let hash: [u8; 32] = read_array(reader)?;
-    if expected_rows != rows || hash != state.hash() {
+    sum.merge(&state.sum_except(&[], &state.progress));
+    if expected_rows != rows || hash != sum.to_bytes() {
         return Err(SnapshotError::Hash);
     }
     match reader.read(&mut [0; 1])? {
@@ -136,8 +139,13 @@ fn encode_table(table: &dyn AnyTable) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Reads all rows, and returns the state and the row count. Key rows are sent to a second thread. That splits the work
-/// about evenly, because key rows are short but are inserted into three trees.
-fn read_rows(reader: &mut dyn Read, key_sender: mpsc::Sender<Vec<u8>>) -> Result<(State, u64), SnapshotError> {
+/// about evenly, because key rows are short but are inserted into three trees. Rows of the retired table are only added
+/// to `skipped`.
+fn read_rows(
+    reader: &mut dyn Read,
+    key_sender: mpsc::Sender<Vec<u8>>,
+    skipped: &mut RowSum,
+) -> Result<(State, u64), SnapshotError> {
     let mut state = State::new();
     let (mut rows, mut row, mut buffer) = (0_u64, Vec::new(), Vec::with_capacity(BUFFER_BYTES * 2));
     loop {
@@ -151,6 +159,10 @@ fn read_rows(reader: &mut dyn Read, key_sender: mpsc::Sender<Vec<u8>>) -> Result
         row.resize(usize::try_from(length).unwrap_or(0), 0);
         reader.read_exact(&mut row)?;
         rows = rows.saturating_add(1);
+        if row.first() == Some(&RETIRED) {
+            skipped.merge(&RowSum::from_row(&row));
+            continue;
+        }
         if row.first() != Some(&state.key_table.number()) {
             state.read_row(&row)?;
             continue;
@@ -197,7 +209,8 @@ mod tests {
         let last = state.tables().last().expect("has tables").number();
         for number in 0..=u8::MAX {
             let error = state.read_row(&[number]).expect_err("the row has no contents");
-            assert_eq!(error == RowError::UnknownTable(number), !(1..=last).contains(&number), "{error}");
+            let is_declared = (1..=last).contains(&number) && number != RETIRED;
+            assert_eq!(error == RowError::UnknownTable(number), !is_declared, "{error}");
         }
     }
 }

@@ -10,7 +10,7 @@ use types::limits::{ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, CERTIFICATE_NAMES_MAX};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, NodeId, Principal, Time};
 
 use crate::common::{Cluster, INIT_TIME, ns, proposal};
-use crate::pki::{corp, create_namespace, day, restore, serial, signed, web};
+use crate::pki::{corp, create_namespace, day, serial, signed, web};
 
 /// The reply, or the problem type that the client would get.
 type Outcome = Result<Reply, &'static str>;
@@ -194,11 +194,10 @@ fn revocation_needs_the_order_or_control_of_the_names() {
 }
 
 #[test]
-fn replaced_keys_and_deactivated_accounts_stay_rejected_after_a_restore() {
+fn replaced_keys_and_deactivated_accounts_are_rejected() {
     let mut cluster = cluster("example.org");
     register(&mut cluster, 3, 3).expect("registered");
     authorize(&mut cluster, 2);
-    let backup = cluster.state.clone();
     assert_eq!(send(&mut cluster, 1, AcmeChange::ChangeKey(key(2))), Err("malformed"), "another account has it");
     send(&mut cluster, 1, AcmeChange::ChangeKey(key(5))).expect("changed");
     assert_eq!(send(&mut cluster, 1, AcmeChange::Deactivate), Err("unauthorized"), "signed with the old key");
@@ -207,13 +206,10 @@ fn replaced_keys_and_deactivated_accounts_stay_rejected_after_a_restore() {
     assert_eq!(register(&mut cluster, 9, 2), Err("unauthorized"));
     cluster.execute(AcmeCommand::DeleteKey { namespace: pay(), id: BINDING }).expect("deleted");
 
-    let restored = restore(&backup, &cluster, 20).state;
-    assert_eq!(
-        [1, 2, 3].map(|number| restored.valid_acme_account(&pay(), account(number)).is_ok()),
-        [false, false, true]
-    );
-    assert!(restored.acme_key(&pay(), BINDING).is_none());
-    assert_eq!(restored.acme_orders_of(&pay(), account(2)).count(), 0);
+    let state = &cluster.state;
+    assert_eq!([1, 2, 3].map(|number| state.valid_acme_account(&pay(), account(number)).is_ok()), [true, false, true]);
+    assert!(state.acme_key(&pay(), BINDING).is_none());
+    assert_eq!(state.acme_orders_of(&pay(), account(2)).count(), 0);
 }
 
 #[test]

@@ -180,15 +180,9 @@ fn concurrent_alias_update_fails_preconditions() {
 }
 
 #[test]
-fn alias_changes_are_fenced_but_not_journaled() {
+fn alias_changes_are_fenced() {
     assert!(update("default", "a", "blue").requires_fence() && delete("default", "a").requires_fence());
     assert!(!create("default", "a", "blue").requires_fence());
-    let mut cluster = cluster_with_keys();
-    cluster.execute(create("default", "current", "blue")).expect("create alias");
-    cluster.execute(update("default", "current", "green")).expect("moved");
-    assert!(!cluster.state.has_journal_rows(cluster.index));
-    cluster.execute(delete("default", "current")).expect("deleted");
-    assert!(!cluster.state.has_journal_rows(cluster.index));
 }
 
 #[test]

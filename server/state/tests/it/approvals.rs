@@ -207,7 +207,7 @@ fn guarded_changes() -> [GuardedChange; 5] {
             kind: ApprovalKind::Release,
             action: Action::ReleaseNamespace,
             command: release,
-            prepare: restore_without_journal,
+            prepare: restore_without_log,
         },
         GuardedChange {
             kind: ApprovalKind::ResetTime,
@@ -229,11 +229,11 @@ fn raise_minimums(cluster: &mut Cluster) {
     cluster.execute(NamespaceCommand::Update { name, settings }).expect("raising a minimum needs no approval");
 }
 
-/// Restores from a backup without a revocation journal, which quarantines every namespace.
-fn restore_without_journal(cluster: &mut Cluster) {
+/// Restores from a backup without a backup log, which quarantines every namespace.
+fn restore_without_log(cluster: &mut Cluster) {
     let generation = cluster.state.generation().next().expect("next generation");
     let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
-    let new = new_generation(generation, spki, Some(QuarantineReason::NoJournal));
+    let new = new_generation(generation, spki, Some(QuarantineReason::NoLog));
     cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
     // Request IDs from the moment of the restore may belong to the previous generation and are refused.
     cluster.advance_to(cluster.state.time().after(Millis(1)));

@@ -2,9 +2,10 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use kms::subject::SubjectKey;
+use state::rows::QuarantineReason;
 use state::{
-    Command, DestructionDue, ErasureStatus, HoldCommand, NamespaceCommand, NamespaceSettings, NodeCommand, Reply,
-    State, SubjectCommand,
+    Command, DestructionDue, HoldCommand, NamespaceCommand, NamespaceSettings, NodeCommand, Reply, State,
+    SubjectCommand,
 };
 use types::limits::{
     BATCH_ITEMS_MAX, DESTROYED_KEY_RETENTION, ERASED_SUBJECT_ROWS_MIN, SUBJECTS_REMOVED_MAX, WAITING_PERIOD_DEFAULT,
@@ -12,7 +13,7 @@ use types::limits::{
 use types::{HoldName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SubjectHash};
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id, snapshot_bytes};
-use crate::journal::{build_journal, open_next_generation, reconcile};
+use crate::restore::restore;
 
 const ALICE: SubjectHash = SubjectHash([0; 16]);
 const BOB: SubjectHash = SubjectHash([0xff; 16]);
@@ -94,11 +95,6 @@ fn report_erasure(cluster: &mut Cluster) {
     as_node(cluster, NodeCommand::ReportErasure { node: NODE, through }).expect("report is accepted");
 }
 
-/// Restores `backup` with the journal that `latest` would start.
-fn restore(backup: &State, latest: &Cluster, spki: u8) -> Cluster {
-    open_next_generation(reconcile(backup, build_journal(&latest.state, latest.index)), spki)
-}
-
 #[test]
 fn first_key_wins_and_erased_subject_needs_recreation() {
     let mut cluster = cluster_with(&[ALICE]);
@@ -172,16 +168,12 @@ fn tombstones_and_receipts_stop_creation_only_in_their_namespace() {
 #[test]
 fn tombstone_spans_every_key_of_a_recreated_subject() {
     let mut cluster = cluster_with(&[ALICE]);
-    let (backup, first) = (cluster.state.clone(), Revision(cluster.index));
+    let first = Revision(cluster.index);
     run(&mut cluster, erase(&[ALICE], false)).expect("erased");
     run(&mut cluster, create(&[ALICE], 2, true)).expect("recreated");
-    let with_second_key = cluster.state.clone();
     run(&mut cluster, erase(&[ALICE], false)).expect("erased again");
-    let restored = [&backup, &with_second_key].map(|backup| restore(backup, &cluster, 0xe1).state);
-    for state in restored.iter().chain([&cluster.state]) {
-        let row = state.subject(&ns(), ALICE).expect("has a row");
-        assert_eq!((row.revision, row.key().is_some()), (first, false));
-    }
+    let row = cluster.state.subject(&ns(), ALICE).expect("has a row");
+    assert_eq!((row.revision, row.key().is_some()), (first, false));
 }
 
 #[test]
@@ -266,8 +258,6 @@ fn purge_removes_old_tombstones_that_every_node_erased() {
     assert_eq!(run(&mut cluster, purge), Ok(Reply::Count(1)));
     assert_eq!((key_of(&cluster.state, ALICE), key_of(&cluster.state, BOB)), (Ok(None), Err(Reason::SubjectErased)));
     assert_eq!((cluster.state.destructions().count(), cluster.state.check()), (1, Ok(())));
-    let restored = restore(&cluster.state, &cluster, 0xe1);
-    assert_eq!(key_of(&restored.state, ALICE), Ok(None), "a restore does not bring back a purged tombstone");
 }
 
 #[test]
@@ -289,73 +279,7 @@ fn leader_removes_subjects_of_destroyed_namespace_in_batches() {
 }
 
 #[test]
-fn restore_erases_again_and_keeps_recreated_key() {
-    let mut cluster = cluster_with(&[]);
-    let before_creation = cluster.state.clone();
-    as_node(&mut cluster, first_use(&[ALICE, BOB], 1)).expect("created");
-    let before_erasure = cluster.state.clone();
-    run(&mut cluster, erase(&[ALICE], false)).expect("erased");
-    run(&mut cluster, create(&[ALICE], 2, true)).expect("recreated");
-    assert_eq!(key_of(&restore(&before_creation, &cluster, 0xe1).state, ALICE), Err(Reason::SubjectErased));
-    assert_eq!(key_of(&restore(&cluster.state, &cluster, 0xe1).state, ALICE), Ok(Some(2)));
-
-    let mut second = restore(&before_erasure, &cluster, 0xe1);
-    assert_eq!((key_of(&second.state, ALICE), key_of(&second.state, BOB)), (Err(Reason::SubjectErased), Ok(Some(1))));
-    // The second generation journals the erasure again, at a position after the recreation.
-    assert_eq!(key_of(&restore(&cluster.state, &second, 0xe2).state, ALICE), Ok(Some(2)));
-
-    let (node, _) = second.state.nodes().next().expect("has a node");
-    let through = second.state.erasure_due(node, second.state.time()).expect("the new node erases at once");
-    let report = proposal(Principal::Node(node), NodeCommand::ReportErasure { node, through }.into());
-    second.propose(report).reply.expect("report is accepted");
-    let revision = second.state.subject(&ns(), ALICE).and_then(|row| row.erased_by()).expect("is erased");
-    let nodes = second.state.receipt(revision).expect("has a receipt").nodes;
-    assert!(matches!(nodes[..], [(NODE, ErasureStatus::Removed), (_, ErasureStatus::Done { .. })]), "{nodes:?}");
-}
-
-#[test]
-fn erasure_covers_key_of_lost_generation() {
-    let mut first = cluster_with(&[]);
-    let empty = first.state.clone();
-    as_node(&mut first, first_use(&[ALICE], 1)).expect("created");
-    let mut second = restore(&empty, &first, 0xe1);
-    run(&mut second, create(&[ALICE], 2, false)).expect("created with another key");
-    run(&mut second, erase(&[ALICE], false)).expect("erased");
-    assert_eq!(key_of(&restore(&first.state, &second, 0xe2).state, ALICE), Err(Reason::SubjectErased));
-}
-
-#[test]
-fn erasure_is_carried_through_backup_without_the_namespace() {
-    let mut first = Cluster::initialized();
-    let before_namespace = first.state.clone();
-    run(&mut first, create_namespace(None)).expect("created");
-    as_node(&mut first, first_use(&[ALICE], 1)).expect("created");
-    let before_erasure = first.state.clone();
-    run(&mut first, erase(&[ALICE], false)).expect("erased");
-    let journal = || (build_journal(&first.state, first.index), None);
-    let reconciled = before_namespace.reconcile_with_journals(&[journal(), journal()]).expect("same cluster");
-    assert_eq!(reconciled.replayed_count, 1);
-    let second = open_next_generation(reconciled, 0xe1);
-    assert_eq!(key_of(&restore(&before_erasure, &second, 0xe2).state, ALICE), Err(Reason::SubjectErased));
-}
-
-#[test]
-fn restore_replays_holds_but_not_releases() {
-    let mut cluster = cluster_with(&[ALICE, BOB]);
-    let before_hold = cluster.state.clone();
-    run(&mut cluster, hold(Some(ALICE))).expect("placed");
-    let with_hold = cluster.state.clone();
-    run(&mut cluster, release()).expect("released");
-    assert!(!restore(&cluster.state, &cluster, 0xe1).state.has_holds(&ns()));
-    let mut restored = restore(&before_hold, &cluster, 0xe1);
-    assert_eq!(run(&mut restored, erase(&[ALICE], true)), Err(Reason::LegalHold));
-    assert_eq!(run(&mut restored, erase(&[BOB], true)), Ok(Reply::Count(1)));
-
-    run(&mut cluster, erase(&[ALICE], true)).expect("erased");
-    run(&mut cluster, hold(Some(BOB))).expect("name is reused");
-    let restored = restore(&with_hold, &cluster, 0xe1).state;
-    assert_eq!((key_of(&restored, ALICE), restored.holds_on(&ns(), BOB)), (Err(Reason::SubjectErased), vec![&case()]));
-
-    let mut quarantined = open_next_generation(before_hold.reconcile_with_journals(&[]).expect("no journal"), 0xe1);
+fn quarantine_blocks_erasure() {
+    let mut quarantined = restore(&cluster_with(&[ALICE]).state, Some(QuarantineReason::NoLog));
     assert_eq!(run(&mut quarantined, erase(&[ALICE], true)), Err(Reason::RestoreQuarantine));
 }

@@ -1,16 +1,16 @@
-//! Tests of the external authorities: approval, the sync, the activation of our own CAs, and replay after a restore.
+//! Tests of the external authorities: approval, the sync, the activation of our own CAs, and restores.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use ca::pki::{IssuerKey, IssuerKeyType, Subject};
 use ca::{Bundle, JwtKey, Serial};
 use crypto::sign::P256Signer;
+use state::rows::QuarantineReason;
 use state::{AuthorityCommand, AuthorityStep, Command, ExternalAuthoritiesCommand as Change, ExternalSource};
 use types::{Action, Millis, NodeId, Principal, Reason, TrustDomain};
 
 use crate::approvals::ApprovalFixture;
 use crate::common::{Cluster, INIT_TIME, proposal, refusal_reason};
-use crate::journal::open_next_generation;
-use crate::restore_access::check;
+use crate::restore::restore;
 use crate::time::publish_authority;
 
 /// Returns a new root and a JWT key with the ID `name`.
@@ -148,20 +148,8 @@ fn own_authority_signs_only_once_the_other_issuer_has_it() {
 }
 
 #[test]
-fn restore_does_not_revive_withdrawn_trust() {
-    let (old, new) = (authorities("old"), authorities("new"));
-    let trusting = || cluster_after([start_sync(), sync(&old.clone().with_external(&new), 0), set_api(true)]);
-    let run = |change: Change| move |cluster: &mut Cluster| drop(cluster.execute(change).expect("accepted"));
-    for removal in [sync(&new, 0), set(&new)] {
-        check(trusting(), run(removal), |cluster| cluster.state.external_api_bundle().as_ref() == Some(&new));
-    }
-    let closed = check(trusting(), run(set_api(false)), |cluster| cluster.state.external_api_bundle().is_none());
-    assert!(closed.state.external_bundle().is_some());
-    check(trusting(), run(set(&old)), |cluster| {
-        cluster.state.external_authorities().is_some_and(|row| row.sync.is_none())
-    });
-    check(trusting(), run(Change::Delete), |cluster| cluster.state.external_authorities().is_none());
-
-    let without_journal = trusting().state.reconcile_with_journals(&[]).expect("needs no journal");
-    assert_eq!(open_next_generation(without_journal, 0x77).state.external_authorities(), None);
+fn restore_keeps_them_only_with_a_complete_log() {
+    let backup = cluster_after([set(&authorities("key"))]).state;
+    assert!(restore(&backup, None).state.external_authorities().is_some());
+    assert_eq!(restore(&backup, Some(QuarantineReason::NoLog)).state.external_authorities(), None);
 }

@@ -2,7 +2,7 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::JwtConditions;
-use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings};
+use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings, QuarantineReason};
 use state::{
     AccessTokenCommand, IdentityProviderCommand, LoginRoleCommand, OperatorCommand, RevocationAction, State,
     TokenGrant, TokenOrigin,
@@ -11,7 +11,7 @@ use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
 use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, TokenId, UserId};
 
 use crate::common::{Cluster, default_ns, proposal, refusal_reason, root};
-use crate::journal::{build_journal, open_next_generation, reconcile};
+use crate::restore::restore;
 use crate::signals::{at, cluster_with_provider, corp, jump_to};
 use crate::trust::revocation_command;
 
@@ -188,34 +188,11 @@ fn narrowing_a_role_or_its_provider_ends_its_logins() {
 }
 
 #[test]
-fn restore_ends_role_logins_and_revives_no_secret() {
-    type Change = fn(&mut Cluster);
-    let cases: [(Change, &[u16]); 6] = [
-        (|_| (), &[SECRET_ID, FIXED_TOKEN]),
-        (|cluster| revoke(cluster, SECRET_ID), &[FIXED_TOKEN]),
-        (|cluster| revoke(cluster, FIXED_TOKEN), &[SECRET_ID]),
-        (|cluster| assert!(cluster.execute(LoginRoleCommand::Delete { name: app() }).is_ok()), &[]),
-        (
-            |cluster| set(cluster, LoginRoleSettings { token_max_ttl: Millis::from_hours(1), ..settings(None) }),
-            &[SECRET_ID, FIXED_TOKEN],
-        ),
-        (
-            |cluster| {
-                let allowed_ip_ranges = vec![ca::pki::IpRange::parse("10.0.0.0/8").expect("valid range")];
-                set(cluster, LoginRoleSettings { allowed_ip_ranges, ..settings(None) });
-            },
-            &[],
-        ),
-    ];
-    for (number, (change, expected)) in cases.into_iter().enumerate() {
-        let mut cluster = populated();
-        let backup = cluster.state.clone();
-        change(&mut cluster);
-        let restored = open_next_generation(reconcile(&backup, build_journal(&cluster.state, cluster.index)), 0x77);
-        assert_eq!(working(&restored), expected, "case {number}");
-    }
-    let without_journal = open_next_generation(populated().state.reconcile_with_journals(&[]).expect("own"), 0x77);
-    let is_revoked = |number| without_journal.state.access_token(&id(number)).is_some_and(|row| row.revoked.is_some());
+fn restore_ends_secrets_only_without_a_complete_log() {
+    let cluster = populated();
+    assert_eq!(working(&restore(&cluster.state, None)), working(&cluster));
+    let restored = restore(&cluster.state, Some(QuarantineReason::NoLog));
+    let is_revoked = |number| restored.state.access_token(&id(number)).is_some_and(|row| row.revoked.is_some());
     assert!(is_revoked(SECRET_ID) && is_revoked(FIXED_TOKEN));
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use access::mesh::{MeshChange, MeshGroup};
 use access::provider::ProviderConfig;
 use ca::RevocationTarget;
+use state::rows::QuarantineReason;
 use state::{
     AgentCommand, Command, GroupCommand, IdentityProviderCommand, JoinKind, JoinTokenCommand, MeshFeed, MeshSnapshot,
     Outcome, PolicyCommand, PostureCommand, RevocationAction, RevocationCommand, ScimCommand, ScimGroupChange,
@@ -18,7 +19,7 @@ use types::{
 };
 
 use crate::common::{Cluster, INIT_TIME, edge, proposal};
-use crate::journal::{build_journal, open_next_generation, reconcile};
+use crate::restore::restore;
 use crate::signals::{cluster_with_provider, corp, send};
 use crate::{roles, scim};
 
@@ -153,13 +154,13 @@ fn feed_has_only_what_an_agent_needs_and_what_changed() {
 }
 
 #[test]
-fn restore_drops_posture() {
+fn restore_without_log_drops_posture() {
     let mut cluster = Cluster::initialized();
     enroll(&mut cluster, 0x51);
     report(&mut cluster, "debian").reply.expect("stored");
     let backup = &cluster.state;
-    assert!(backup.posture(&edge()).is_some());
-    let restored = open_next_generation(reconcile(backup, build_journal(backup, backup.index())), 0x77);
+    assert!(restore(backup, None).state.posture(&edge()).is_some());
+    let restored = restore(backup, Some(QuarantineReason::NoLog));
     assert!(restored.state.agent(&edge()).is_some_and(|row| row.revoked.is_none()));
     assert_eq!(restored.state.posture(&edge()), None);
 }

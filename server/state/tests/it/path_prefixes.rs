@@ -1,4 +1,4 @@
-//! Tests of SPIFFE ID path prefixes: assignment, entries, quarantine, release and replay after a restore.
+//! Tests of SPIFFE ID path prefixes: assignment, entries, quarantine and release.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use std::collections::BTreeSet;
@@ -11,7 +11,6 @@ use types::limits::{AWS_CREDENTIALS_TTL, CLOCK_JUMP_MAX, SVID_TTL_MAX};
 use types::{Binding, EntryName, KeyId, Millis, Principal, Reason, Role, Scope, SpiffeId};
 
 use crate::common::{Cluster, INIT_TIME, entry_body, ns};
-use crate::journal::{build_journal, reconcile};
 use crate::mesh::Feed;
 
 const API: &str = "spiffe://example.org/billing/api";
@@ -73,18 +72,6 @@ fn removed_prefix_is_released_only_when_nothing_is_inherited() {
     assert_eq!(cluster.state.path_prefixes().owner(&api()), Some(ns("default")));
     assert!(cluster.state.namespace(&ns("pay")).expect("row exists").removed_path_prefixes.is_empty());
     cluster.state.check().expect("consistent");
-}
-
-#[test]
-fn restore_keeps_quarantine_under_later_prefix_but_grants_no_issuance() {
-    let mut cluster = two_namespaces();
-    let backup = cluster.state.clone();
-    assign(&mut cluster, "pay", &["/billing"]).expect("assigned");
-    revoke(&mut cluster, "pay", RevocationAction::Quarantine).expect("quarantined");
-    let restored = reconcile(&backup, build_journal(&cluster.state, cluster.index)).state;
-    assert!(restored.is_quarantined(&api()));
-    assert!(restored.namespace(&ns("pay")).expect("row exists").settings.path_prefixes.is_empty());
-    restored.check().expect("consistent");
 }
 
 #[test]

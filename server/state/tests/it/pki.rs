@@ -4,7 +4,7 @@
 
 use ca::pki::{CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject};
 use ca::{DnsName, Serial};
-use state::rows::{ApiRoot, CertificateIssuerKey, CertificateIssuerSettings};
+use state::rows::{ApiRoot, CertificateIssuerKey, CertificateIssuerSettings, QuarantineReason};
 use state::{
     ApiTlsCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, Command, EntryBody,
     EntryCommand, NamespaceCommand, NamespaceSettings, Reply, SignedCertificate, State,
@@ -18,7 +18,7 @@ use types::{
 };
 
 use crate::common::{Cluster, INIT_TIME, entry_body, ns, proposal};
-use crate::journal::{build_journal, open_next_generation, reconcile};
+use crate::restore::restore;
 
 type Outcome = Result<Reply, Reason>;
 
@@ -140,11 +140,6 @@ pub(crate) fn cluster() -> Cluster {
     run(&mut cluster, create_issuer(1, Some(chain(200)))).expect("created");
     run(&mut cluster, set_profile("example.org")).expect("set");
     cluster
-}
-
-/// Restores `backup` with the journal that `latest` would start.
-pub(crate) fn restore(backup: &State, latest: &Cluster, spki: u8) -> Cluster {
-    open_next_generation(reconcile(backup, build_journal(&latest.state, latest.index)), spki)
 }
 
 #[test]
@@ -295,9 +290,8 @@ fn revocation_is_permanent_and_limited_to_the_namespace() {
     assert_eq!(run(&mut cluster, revoke("ops", 1, own_name)), Err(Reason::NotFound));
     assert_eq!(as_node(&mut cluster, revoke("pay", 1, None)), Err(Reason::PermissionDenied));
     assert!(Command::from(revoke("pay", 1, None)).requires_fence());
-    for is_first in [true, false] {
+    for _ in 0..2 {
         assert_eq!(run(&mut cluster, revoke("pay", 1, None)), Ok(Reply::Certificate(serial(1))));
-        assert_eq!(cluster.state.has_journal_rows(cluster.index), is_first);
         assert_eq!(crl(&cluster.state), (1, vec![serial(1)]));
     }
 
@@ -387,7 +381,6 @@ fn leader_removes_certificates_and_retired_versions_after_retention() {
     assert_eq!(cluster.state.certificate_cleanup_due(), Some(CertificateCommand::Prune));
     assert_eq!(as_node(&mut cluster, CertificateCommand::Prune), Ok(Reply::Count(1)));
     assert_eq!((versions(&cluster.state), cluster.state.certificate_cleanup_due()), (vec![(2, "active")], None));
-    assert_eq!(restore(&cluster.state, &cluster, 0xe1).state.certificate_count(&ns("pay")), 0);
     assert_eq!(cluster.state.check(), Ok(()));
 }
 
@@ -420,7 +413,6 @@ fn nodes_erase_discarded_issuer_keys_at_once() {
 #[test]
 fn destroying_a_namespace_revokes_its_certificates_in_batches() {
     let mut cluster = cluster();
-    let backup = cluster.state.clone();
     for number in 0..=CERTIFICATE_BATCH_MAX {
         issue(&mut cluster, signed(number, "a.example.org", 90)).expect("issued");
     }
@@ -430,24 +422,19 @@ fn destroying_a_namespace_revokes_its_certificates_in_batches() {
     assert_eq!(crl(&cluster.state).1.len(), CERTIFICATE_BATCH_MAX);
     assert_eq!(cluster.state.certificate_cleanup_due(), Some(rest.clone()));
     assert_eq!(as_node(&mut cluster, rest), Ok(Reply::Count(1)));
-    let restored = restore(&backup, &cluster, 0xe1).state;
-    assert_eq!(crl(&restored), crl(&cluster.state));
-    for state in [&cluster.state, &restored] {
-        assert_eq!((state.profiles_of_issuer(&corp()).count(), state.certificate_cleanup_due()), (0, None));
-    }
+    let state = &cluster.state;
+    assert_eq!((state.profiles_of_issuer(&corp()).count(), state.certificate_cleanup_due()), (0, None));
 }
 
 #[test]
 fn issuer_in_use_is_deleted_only_by_force() {
     let mut cluster = cluster();
-    let backup = cluster.state.clone();
     assert_eq!(run(&mut cluster, delete_issuer(false)), Err(Reason::PreconditionFailed), "it has a profile");
     issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
     run(&mut cluster, CertificateProfileCommand::Delete { namespace: ns("pay"), name: web() }).expect("deleted");
     assert_eq!(run(&mut cluster, delete_issuer(false)), Err(Reason::PreconditionFailed), "it has a certificate");
     run(&mut cluster, set_profile("example.org")).expect("set");
     assert_eq!(run(&mut cluster, delete_issuer(true)), Ok(Reply::Done));
-    assert_eq!(restore(&backup, &cluster, 0xe1).state.certificate_issuers().count(), 0);
 
     run(&mut cluster, create_issuer(2, Some(chain(200)))).expect("the name is reused");
     run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
@@ -455,39 +442,15 @@ fn issuer_in_use_is_deleted_only_by_force() {
     let old = state.certificate(&ns("pay"), &serial(1)).expect("the row is kept");
     assert_eq!((state.certificate_chain(old), state.profiles_of_issuer(&corp()).count()), (None, 0));
     assert_eq!(state.revoked_certificates(&SpkiHash([2; 32]), Time(0)).count(), 0);
-    assert_eq!(restore(state, &cluster, 0xe1).state.certificate_issuers().count(), 1);
 }
 
 #[test]
-fn restore_replays_revocations_even_without_the_certificate() {
+fn quarantined_namespace_revokes_but_does_not_issue() {
     let mut cluster = cluster();
     issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
-    let backup = cluster.state.clone();
-    issue(&mut cluster, signed(2, "b.example.org", 90)).expect("issued");
-    for number in [1, 2] {
-        run(&mut cluster, revoke("pay", number, None)).expect("revoked");
-    }
-    let second = restore(&backup, &cluster, 0xe1);
-    let revocation = |state: &State| state.certificate(&ns("pay"), &serial(2)).and_then(|row| row.revocation);
-    assert_eq!((crl(&second.state), revocation(&second.state)), (crl(&cluster.state), revocation(&cluster.state)));
-    assert_eq!(crl(&restore(&backup, &second, 0xe2).state), (2, vec![serial(1), serial(2)]));
-    assert_eq!(crl(&restore(&cluster.state, &second, 0xe2).state).0, 2, "nothing is counted twice");
-    assert_eq!(second.state.check(), Ok(()));
-
-    let mut quarantined = open_next_generation(backup.reconcile_with_journals(&[]).expect("no journal"), 0xe1);
+    let mut quarantined = restore(&cluster.state, Some(QuarantineReason::NoLog));
     assert_eq!(issue(&mut quarantined, signed(3, "a.example.org", 90)), Err(Reason::RestoreQuarantine));
     run(&mut quarantined, revoke("pay", 1, None)).expect("revoked");
-}
-
-#[test]
-fn restore_removes_a_profile_that_was_narrowed() {
-    let mut cluster = cluster();
-    let wide = cluster.state.clone();
-    run(&mut cluster, set_profile("a.example.org")).expect("narrowed");
-    let narrow = cluster.state.clone();
-    run(&mut cluster, set_profile("example.org")).expect("widened");
-    let has_profile = |backup| restore(backup, &cluster, 0xe1).state.certificate_profile(&ns("pay"), &web()).is_some();
-    assert_eq!((has_profile(&wide), has_profile(&narrow)), (false, true));
 }
 
 #[test]

@@ -8,14 +8,24 @@ use crate::common::{
 use kms::RotationCause;
 use state::rows::QuarantineReason;
 use state::{
-    ClusterCommand, Command, JoinKind, KeyCommand, NamespaceCommand, Outcome, Proposal, Reply, RootKeyCommand,
+    ClusterCommand, Command, JoinKind, KeyCommand, NamespaceCommand, Outcome, Proposal, Reply, RootKeyCommand, State,
 };
 use types::limits::{KEY_VERSION_STEP, NODE_ID_STEP};
 use types::{
-    Generation, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time, TokenId,
+    Generation, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, SpkiHash, Time,
+    TokenId,
 };
 
 const RESTORE_TIME: Time = Time(INIT_TIME.0 + 7 * 24 * 3_600_000);
+
+/// Starts the next generation from a copy of `backup`. Without `quarantine`, the backup log was complete.
+pub(crate) fn restore(backup: &State, quarantine: Option<QuarantineReason>) -> Cluster {
+    let mut cluster = Cluster { state: backup.clone(), index: backup.index() };
+    let open = open_generation_command(backup.generation().get() + 1, quarantine);
+    cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opened");
+    cluster.state.check().expect("consistent");
+    cluster
+}
 
 /// Returns a cluster with a join token and a key that has two versions.
 fn populated_cluster() -> Cluster {
@@ -51,27 +61,23 @@ fn propose_restore(cluster: &mut Cluster, command: Command) -> Outcome {
 }
 
 #[test]
-fn restore_as_compromised_starts_a_recovery_that_earlier_backups_learn_of() {
+fn restore_as_compromised_starts_a_recovery() {
     let mut cluster = populated_cluster();
-    let backup = cluster.state.clone();
     let mut command = open_generation_command(2, None);
     let Command::Cluster(ClusterCommand::OpenGeneration(new)) = &mut command else { panic!("opens a generation") };
     new.compromised = true;
     propose_restore(&mut cluster, command).reply.expect("restores");
     assert!(cluster.state.unfinished_recovery().is_some());
-    let journal = || crate::journal::build_journal(&cluster.state, cluster.state.index());
-    assert!(crate::journal::reconcile(&backup, journal()).is_exposed);
-    assert!(!crate::journal::reconcile(&cluster.state, journal()).is_exposed);
 }
 
 #[test]
 fn restore_invalidates_old_nodes_and_tokens() {
     let mut cluster = populated_cluster();
     let (trust, bundle) = (cluster.state.trust_sequence(), cluster.state.bundle_sequence());
-    let outcome = propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoJournal)));
+    let outcome = propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoLog)));
     assert_eq!(outcome.reply, Ok(Reply::Node(NodeId(NODE_ID_STEP))));
     let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
-    assert!(leaf.contains("BackupService.OpenGeneration") && leaf.contains("without a revocation journal"), "{leaf}");
+    assert!(leaf.contains("BackupService.OpenGeneration") && leaf.contains("without a backup log"), "{leaf}");
 
     let state = &cluster.state;
     assert_eq!(state.generation().get(), 2);
@@ -84,6 +90,14 @@ fn restore_invalidates_old_nodes_and_tokens() {
     assert!(state.token(&TokenId([1; 16])).is_none(), "token may have been used after the backup");
     assert_eq!(state.time(), RESTORE_TIME);
     state.check().expect("consistent");
+}
+
+#[test]
+fn entries_keep_the_generation_that_wrote_them() {
+    let backup = populated_cluster().state;
+    let restored = restore(&backup, None).state;
+    let generations = [backup.index(), restored.index()].map(|index| restored.generation_of(Revision(index)).get());
+    assert_eq!(generations, [1, 2]);
 }
 
 #[test]
@@ -100,7 +114,7 @@ fn generation_opens_once_and_only_for_local_admin() {
     assert_eq!(cluster.state.content_hash(), before);
     assert!(
         propose_restore(&mut cluster, open_generation_command(5, None)).reply.is_ok(),
-        "generations may be skipped, since the journal may list later ones"
+        "generations may be skipped, since the backup log may list later ones"
     );
     assert_eq!(cluster.state.next_generation(Generation::FIRST).map(Generation::get), Ok(6));
     let same_node_key = open_generation_command(6, None);
@@ -114,7 +128,7 @@ fn generation_opens_once_and_only_for_local_admin() {
 #[test]
 fn quarantined_namespace_is_unusable_until_released() {
     let mut cluster = populated_cluster();
-    propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoJournal))).reply.expect("opened");
+    propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoLog))).reply.expect("opened");
     let refusal = cluster.state.check_not_quarantined(&default_ns()).expect_err("quarantined");
     assert_eq!(refusal.reason, Reason::RestoreQuarantine);
     assert!(refusal.message.contains("`chancery namespace release default`"), "{}", refusal.message);

@@ -280,18 +280,6 @@ fn waiting_period_starts_at_later_clock() {
     );
 }
 
-/// The whole key is disabled but the version is not. Scheduling the version's destruction must therefore write its own
-/// revocation journal record.
-#[test]
-fn scheduling_enabled_version_is_journaled() {
-    let mut cluster = cluster_with_key();
-    cluster.execute(set_enabled(None, false)).expect("disabled");
-    cluster.execute(destroy(Some(2))).expect("scheduled");
-    assert!(cluster.state.has_journal_rows(cluster.index));
-    cluster.execute(destroy(Some(1))).expect("scheduled");
-    assert!(!cluster.state.has_journal_rows(cluster.index), "version 1 was already journaled when it was disabled");
-}
-
 #[test]
 fn closed_namespace_refuses_key_restore_and_update() {
     let mut cluster = cluster_with_key();
@@ -329,7 +317,7 @@ fn quarantined_namespace_is_not_destroyed() {
         force: false,
     });
     cluster.execute(close).expect("closed");
-    open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoJournal));
+    open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoLog));
     cluster.advance_to(INIT_TIME.after(Millis::from_days(60)));
     assert_eq!(due_count(&cluster.state), 0);
     assert_eq!(refusal_reason(execute_namespace_destruction(&mut cluster, "default")), Some(Reason::RestoreQuarantine));
@@ -399,7 +387,7 @@ fn protection_applies_after_all_versions_are_destroyed() {
 }
 
 #[test]
-fn raising_min_version_is_fenced_and_journaled() {
+fn raising_min_version_is_fenced() {
     let mut cluster = cluster_with_key();
     cluster.execute(set_enabled(Some(1), true)).expect("enabled");
     let set_min_version = |version| {
@@ -408,13 +396,11 @@ fn raising_min_version_is_fenced_and_journaled() {
     };
     assert!(set_min_version(2).requires_fence());
     cluster.execute(set_min_version(2)).expect("raised");
-    assert!(cluster.state.has_journal_rows(cluster.index));
     assert_eq!(
         refusal_reason(key(&cluster).check_version_usable(1, &version(&cluster, 1))),
         Some(Reason::VersionTooOld)
     );
     cluster.execute(set_min_version(1)).expect("lowered");
-    assert!(!cluster.state.has_journal_rows(cluster.index), "lowering the minimum revokes nothing");
     assert_eq!(key(&cluster).check_version_usable(1, &version(&cluster, 1)), Ok(()));
 }
 
@@ -459,7 +445,7 @@ fn restore_from_backup_restarts_waiting_periods() {
 fn quarantine_pauses_key_destruction() {
     let mut cluster = cluster_with_key();
     cluster.execute(destroy(Some(1))).expect("scheduled");
-    open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoJournal));
+    open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoLog));
     cluster.advance_to(INIT_TIME.after(Millis::from_days(60)));
     assert_eq!(
         (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
@@ -499,7 +485,6 @@ fn namespace_closes_immediately_and_can_be_restored() {
     );
     assert!(close(None).requires_fence());
     cluster.execute(close(Some(DAY))).expect("closed");
-    assert!(cluster.state.has_journal_rows(cluster.index));
     assert_eq!(refusal_reason(cluster.state.check_usable(&ns("pay"))), Some(Reason::NamespaceClosed));
     assert_eq!(
         refusal_reason(cluster.execute(create("pay", "more", KeyId([9; 16]), KeySettings::default()))),

@@ -12,7 +12,6 @@ use types::{
 };
 
 use crate::common::{Cluster, INIT_TIME, edge, entry_body, ns, refusal_reason};
-use crate::pki::restore;
 
 const REFUSED: Option<Reason> = Some(Reason::PreconditionFailed);
 
@@ -145,47 +144,6 @@ fn destroyed_namespace_leaves_no_entries_on_a_reused_agent() {
     cluster.execute(entry("evil", "api", body("evil"))).expect("created");
     let names: Vec<&str> = cluster.state.entries_delivered_by(&edge()).map(|(_, name, _)| name.as_str()).collect();
     assert_eq!(names, ["api"]);
-}
-
-#[test]
-fn conflict_after_a_restore_keeps_serving_but_freezes_overlapping_entries() {
-    let trusted = |selectors| NamespaceSettings { trusted_on_shared_agents: true, ..settings(selectors) };
-    let mut lost = cluster("", "unix:uid:2");
-    lost.execute(update("pay", trusted(""))).expect("trusted");
-    lost.grant_deliverer("edge", &ns("evil"));
-    lost.execute(entry("evil", "old", EntryBody { selectors: vec!["unix:uid:2".to_owned()], ..body("evil") }))
-        .expect("created");
-    lost.execute(entry("pay", "api", body("pay"))).expect("created");
-    let backup = lost.state.clone();
-    // The restore replays the new selector, but not the trust that made it acceptable.
-    lost.execute(update("evil", trusted("unix:uid:2"))).expect("trusted");
-    lost.execute(update("pay", trusted("unix:gid:7"))).expect("requires a selector");
-    let mut cluster = restore(&backup, &lost, 0xe1);
-    assert_eq!(cluster.state.entries_delivered_by(&edge()).count(), 2);
-    let warnings = cluster.state.shared_agent_warnings();
-    assert!(warnings.len() == 1 && warnings[0].contains("namespace update evil --selector"), "{warnings:?}");
-
-    let change = |namespace: &str, name: &str, body| {
-        Command::from(EntryCommand::Update {
-            namespace: ns(namespace),
-            name: EntryName::parse(name).expect("valid"),
-            body,
-        })
-    };
-    let for_all = EntryBody { parent: Parent::AnyAgent, ..body("evil") };
-    for attack in [change("evil", "old", body("evil")), entry("evil", "new", for_all)] {
-        let refusal = cluster.execute(attack).expect_err("could take over a process");
-        assert!(refusal.reason == Reason::PreconditionFailed && !refusal.message.contains("pay"), "{refusal}");
-    }
-    let longer = EntryBody { svid_ttl: Millis::from_hours(2), ..body("pay") };
-    cluster.execute(change("pay", "api", longer)).expect("lifetimes can change");
-    for name in ["pay", "evil"] {
-        cluster.grant_deliverer("replacement", &ns(name));
-    }
-
-    cluster.execute(update("pay", settings("unix:uid:1000"))).expect("has a selector of the same kind");
-    assert_eq!(cluster.state.shared_agent_warnings(), [""; 0]);
-    cluster.execute(change("evil", "old", body("evil"))).expect("can no longer match the victim");
 }
 
 #[test]

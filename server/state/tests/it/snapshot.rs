@@ -84,7 +84,7 @@ fn golden_bytes() {
     let digest: String = crypto::hash::sha256(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"
-        3470 bytes
-        sha256 5fa0160b976c427884d6db703f688c24c5c0f439509d464be55d30db59cad293
+        3212 bytes
+        sha256 3e592f5234547560549af9ec83119261c511ada37561adb5f0fc87203c731ad7
         begins 4348595354415401000000ff0192c086a26964c41001010101010101010101010101010101ac74727573745f646f6d61696eab6578616d706c652e6f7267a473"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
 }

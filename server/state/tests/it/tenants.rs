@@ -246,27 +246,6 @@ fn automatic_rotation_takes_turns_and_stops_at_twice_the_quota() {
     assert_eq!(due(&cluster), ["pay"]);
 }
 
-#[test]
-fn change_that_withdraws_nothing_is_not_journaled() {
-    let mut cluster = with_tenants(Cluster::initialized());
-    let (namespace, name) = (ns("pay"), EntryName::parse("api").expect("valid name"));
-    let old = EntryBody { selectors: vec!["unix:uid:1".into(), "unix:gid:1".into()], ..body(&namespace, 1) };
-    let update = |body| EntryCommand::Update { namespace: ns("pay"), name: name.clone(), body }.into();
-    let create = EntryCommand::Create { namespace, name: name.clone(), body: old.clone() };
-    cluster.execute(create).expect("created");
-    let policy = hostile_command(&cluster.state, ns("pay"), (5, 0));
-    let mut journaled = |commands: Vec<Command>| {
-        let before = (cluster.state.generation(), cluster.index);
-        commands.into_iter().for_each(|command| drop(cluster.execute(command).expect("accepted")));
-        cluster.state.pending_journal_records(before).len()
-    };
-    assert_eq!(journaled(vec![policy.clone()]), 1);
-    let hinted = update(EntryBody { hint: "new".into(), ..old.clone() });
-    assert_eq!(journaled(vec![policy, hinted, update(body(&ns("pay"), 1))]), 0);
-    let shorter = EntryBody { svid_ttl: Millis::from_secs(600), ..old.clone() };
-    assert_eq!(journaled(vec![update(old), update(shorter)]), 2, "a selector was added, and the TTL lowered");
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
@@ -294,8 +273,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     /// Runs one cluster with both tenants and one cluster per tenant. A single-tenant cluster skips the log indexes of
-    /// the other tenant's commands, so revisions match too. Cluster-wide data is not compared: audit record indexes,
-    /// journal records and the state hash. Time does not advance.
+    /// the other tenant's commands, so revisions match too. Cluster-wide data is not compared: audit record indexes
+    /// and the state hash. Time does not advance.
     #[test]
     fn namespaces_do_not_affect_each_other(
         steps in proptest::collection::vec((0usize..2, 0usize..3, 0u8..23), 0..60),

@@ -292,7 +292,7 @@ fn usage_and_due_rotations_survive_snapshot() {
 fn restore_treats_usage_limit_as_exhausted() {
     let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
     let generation = Generation::FIRST.next().expect("next generation");
-    let new = new_generation(generation, SpkiHash([9; 32]), Some(QuarantineReason::NoJournal));
+    let new = new_generation(generation, SpkiHash([9; 32]), Some(QuarantineReason::NoLog));
     cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
     let (node, last) = (cluster.state.nodes().next().expect("should be present").0, 65_535);
     let request_lease = |cluster: &mut Cluster, version| {

@@ -37,6 +37,7 @@ fn config(dir: &Path) -> Config {
         posture: agent::PostureConfig::default(),
         metrics_listen: None,
         endpoints: Vec::new(),
+        site: None,
         join_token: None,
         attestation: None,
         cluster_key_hash: None,

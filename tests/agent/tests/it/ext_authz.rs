@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
-use access::mesh::{MeshChange, MeshDocument, MeshPolicies};
+use access::mesh::{MeshChange, MeshPolicies};
 use agent::upstream::UpstreamError;
 use agent::{Cache, ServeConfig};
 use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, own_uid};
@@ -61,8 +61,7 @@ async fn only_attested_proxy_gets_decisions() {
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("creates a directory"));
     let forward_socket = dir.path().join("forward-auth.sock");
     cluster.register("orders", &[own_uid()], 1, "");
-    let document = MeshDocument { text: POLICY.to_owned(), forbid_only: false };
-    let documents = [(PolicyName::parse("traffic").expect("valid name"), document)].into();
+    let documents = [(PolicyName::parse("traffic").expect("valid name"), POLICY.to_owned())].into();
     cluster.change_mesh([
         MeshChange::Policies(None, Some(MeshPolicies::default())),
         MeshChange::Policies(NamespaceName::parse("default").ok(), Some(MeshPolicies { revision: 1, documents })),
@@ -127,8 +126,7 @@ async fn restart_during_an_outage_keeps_the_policy_tokens_and_decisions() {
     };
     let hour = Millis::from_hours(1);
     cluster.register_mesh("orders", own_uid(), MeshMode::Enforce);
-    let document = MeshDocument { text: POLICY.to_owned(), forbid_only: false };
-    let documents = [(PolicyName::parse("traffic").expect("valid name"), document)].into();
+    let documents = [(PolicyName::parse("traffic").expect("valid name"), POLICY.to_owned())].into();
     cluster.change_mesh([
         MeshChange::Policies(None, Some(MeshPolicies::default())),
         MeshChange::Policies(NamespaceName::parse("default").ok(), Some(MeshPolicies { revision: 1, documents })),

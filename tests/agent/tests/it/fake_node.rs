@@ -316,7 +316,12 @@ impl Node {
             cluster_id: ClusterId([7; 16]),
             generation: 0,
             sequence: 1,
-            nodes: vec![TrustedNode { node: NodeId(1), spki: self.identity.spki(), api_address: self.address.clone() }],
+            nodes: vec![TrustedNode {
+                node: NodeId(1),
+                spki: self.identity.spki(),
+                api_address: self.address.clone(),
+                site: String::new(),
+            }],
             trust_domain: self.cluster.trust_domain(),
             x509_authorities: self.cluster.bundle().roots,
         };

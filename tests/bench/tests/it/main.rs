@@ -15,6 +15,12 @@ fn privacy_benchmarks_run() {
     check(&["--short", "--privacy"], "compliance report");
 }
 
+#[test]
+#[ignore = "needs CHANCERY_BIN"]
+fn backup_benchmarks_run() {
+    check(&["--short", "--backup"], "restore of");
+}
+
 /// Runs the benchmarks, and asserts that they succeed and print `last_result`.
 fn check(arguments: &[&str], last_result: &str) {
     let output = Command::new(env!("CARGO_BIN_EXE_bench")).args(arguments).output().expect("should start");

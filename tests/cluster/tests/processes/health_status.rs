@@ -91,7 +91,7 @@ async fn cluster_wide_commands_report_unreachable_nodes() {
     .await;
     let passphrase = write_private_file(cluster.scratch_dir().join("passphrase"), "correct horse battery staple");
     let add = ["seal", "add", "--type", "passphrase", "--seal-passphrase-file", path_str(&passphrase)];
-    for command in [&["audit", "verify"][..], &["backup", "list"], &add] {
+    for command in [&["audit", "verify"][..], &add] {
         let output = run(&cluster, &[command, &["--addr", &first]].concat(), EXIT_UNAVAILABLE);
         let error = output.lines().find(|line| line.starts_with("error: ")).unwrap_or_default();
         assert!(error.contains("node-2"), "{command:?}: {output}");

@@ -40,7 +40,7 @@ pub(super) const CLUSTER: Target = Target::new("agent-cluster", cluster, || {
 /// The changes in a `WatchMesh` update. Whatever decodes must survive another encoding.
 pub(super) const MESH: Target = Target::new("agent-mesh", mesh, || {
     text_seeds(&[
-        r#"[{"policies":["pay",{"revision":7,"documents":{"a":{"text":"","forbid_only":false}}}]}]"#,
+        r#"[{"policies":["pay",{"revision":7,"documents":{"a":""}}]}]"#,
         r#"[{"revocations":["pay",[["spiffe://td/ns/pay/{a}",null]]]},{"banned_agents":[[[1,2,3,4],9]]}]"#,
         r#"[{"group":["sre",{"members":[{"External":{"issuer":"a","group":"b"}}],"provisioned":["a/c"]}]}]"#,
         r#"[{"posture":["edge",{"posture":{"os":"debian"},"reported_at":1}]},{"issuer":["corp",null]}]"#,

@@ -1,4 +1,4 @@
-//! Fuzz targets for offline audit verification: records, checkpoints, proofs and revocation journals.
+//! Fuzz targets for offline audit verification: records, checkpoints, proofs and receipts.
 
 use ::audit::archive::{ArchiveObject, LEAF_BYTES_MAX, object_name, parse_object_name};
 use ::audit::manifest::Manifest;
@@ -6,13 +6,10 @@ use ::audit::note::{NoteSigner, NoteVerifier};
 use ::audit::proof::{consistency_proof, inclusion_proof, verify_consistency, verify_inclusion};
 use ::audit::receipt::Receipt;
 use ::audit::tiles;
-use ::audit::{
-    Checkpoint, Event, Frontier, Hash, Head, JournalEvent, JournalLine, JournalPosition, JournalReader, LogName,
-    Record, leaf_hash, salvage_journal, verify_journal, verify_log,
-};
-use ::types::{Action, ClusterId, Generation, KeyId, KeyName, NamespaceName, NodeId, Principal, SpkiHash, Time};
+use ::audit::{Checkpoint, Event, Frontier, Hash, Head, LogName, Record, leaf_hash, verify_log};
+use ::types::{Action, ClusterId, NodeId, Principal, Time};
 
-use super::{test_signer, text, text_seeds};
+use super::{text, text_seeds};
 use crate::Target;
 
 /// One audit record as a JSON line.
@@ -59,7 +56,7 @@ pub(super) const RECEIPT: Target = Target::new("audit-receipt", receipt, || text
 
 const RECEIPT_TEXT: &str = "chancery erasure receipt v1\ncluster 000102030405060708090a0b0c0d0e0f\n\
                             subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f\ncreated 1 4 1\n\
-                            erased 1 9 2\nissued 4\njournal recorded\nnode 1 erased 3\nbackup-records complete\n\
+                            erased 1 9 2\nissued 4\nprotected yes\nnode 1 erased 3\nbackup-records complete\n\
                             backup 1 1 5 1\n";
 
 /// An export's entry bundle or `start` file.
@@ -84,15 +81,6 @@ pub(super) const PROOF: Target = Target::new("audit-proof", proof, || {
         [vec![11, 6, 6], consistency_path.iter().flat_map(|hash| hash.0).collect()].concat(),
     ]
 });
-
-/// A revocation journal: the external file that lists destroyed keys and revocations.
-pub(super) const JOURNAL: Target = Target::new("audit-journal", journal, || {
-    let complete = journal_file();
-    let first_line_end = complete.iter().position(|byte| *byte == b'\n').unwrap();
-    vec![complete[..=first_line_end].to_vec(), complete[..complete.len() - 9].to_vec(), complete]
-})
-.tokens(&[b"\n", b" {\"n\":", b"\"fact\":{\"mark\":{}}", b"\"previous\":\"", b"=="])
-.bytes_max(8_192);
 
 /// An object of the audit archive, or its name.
 pub(super) const ARCHIVE: Target = Target::new("audit-archive", archive, || {
@@ -210,69 +198,5 @@ fn proof(input: &[u8]) {
     if is_accepted && old != size && old != 0 {
         new.root.0[0] ^= 1;
         assert!(!verify_consistency(&head(old), &new, &path));
-    }
-}
-
-fn journal_file() -> Vec<u8> {
-    let key = test_signer();
-    let facts = [
-        JournalEvent::Start(key.spki_der()),
-        JournalEvent::Destroyed {
-            namespace: NamespaceName::default_namespace(),
-            key: KeyName::parse("orders").unwrap(),
-            key_id: KeyId([1; 16]),
-            versions: vec![1, 2],
-            whole: true,
-        },
-        JournalEvent::SuffixWithdrawn {
-            namespace: NamespaceName::default_namespace(),
-            suffix: "pay.example".to_owned(),
-        },
-        JournalEvent::Mark,
-    ];
-    let (mut end, mut file) = (JournalPosition::START, Vec::new());
-    for (index, fact) in (1..).zip(facts) {
-        let line = JournalLine {
-            number: end.next_line,
-            previous: end.previous,
-            cluster: ClusterId([4; 16]),
-            generation: Generation::FIRST,
-            index,
-            at: Time(1_795_358_000_000),
-            event: fact,
-        };
-        let (body, signed) = line.to_body();
-        let text = JournalLine::format_line(&body, &key.sign(&signed));
-        end = end.advance(&line, &text);
-        file.extend_from_slice(format!("{text}\n").as_bytes());
-    }
-    file
-}
-
-fn journal(input: &[u8]) {
-    let key_hash = SpkiHash(::crypto::hash::sha256(&test_signer().spki_der()));
-    let pinned = verify_journal(input, Some(key_hash));
-    if let Ok(journal) = &pinned {
-        // The fuzzer cannot forge signatures, so every verified line came from `journal_file` in this or an earlier
-        // run.
-        assert!(journal.lines.iter().all(|line| line.cluster == ClusterId([4; 16])), "accepted a forged journal line");
-        assert_eq!(journal.end.bytes + journal.torn_bytes, input.len() as u64);
-    }
-    let Ok((complete, error)) = salvage_journal(input, None) else {
-        assert!(pinned.is_err());
-        return;
-    };
-    assert_eq!(verify_journal(input, None).is_ok(), error.is_none());
-    for (number, line) in (0..).zip(&complete.lines) {
-        assert_eq!(line.number, number);
-    }
-    // Reading incrementally must give the same result.
-    let mut reader = JournalReader::new(key_hash);
-    let split_at = input.iter().position(|byte| *byte == b'\n').map_or(0, |index| index + 1);
-    let (first_part, read_error) = reader.read(&input[..split_at]);
-    if pinned.is_ok() && read_error.is_none() {
-        let (second_part, _) = reader.read(&input[split_at..]);
-        assert_eq!([first_part.lines, second_part.lines].concat(), complete.lines);
-        assert_eq!(reader.end(), complete.end);
     }
 }

@@ -92,6 +92,7 @@ fn statement() -> TrustStatement {
             node: NodeId(1),
             spki: SpkiHash([2; 32]),
             api_address: Address::parse("127.0.0.1:7443").unwrap(),
+            site: "east".to_owned(),
         }],
         trust_domain: TrustDomain::parse("example.org").unwrap(),
         x509_authorities: vec![vec![3; 40]],

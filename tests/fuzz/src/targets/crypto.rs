@@ -15,6 +15,7 @@ use crate::Target;
 /// An age-encrypted backup. Anyone who has the recipient's public key can create one.
 pub(super) const AGE_FILE: Target = Target::new("crypto-age-file", age_file, age_seeds).tokens(&[
     b"age-encryption.org/v1\n",
+    b"-> mlkem768x25519 ",
     b"-> X25519 ",
     b"-> scrypt ",
     b"--- ",
@@ -23,9 +24,10 @@ pub(super) const AGE_FILE: Target = Target::new("crypto-age-file", age_file, age
 
 /// Age identities and recipients in text form.
 pub(super) const AGE_TEXT: Target = Target::new("crypto-age-text", age_text, || {
-    text_seeds(&[IDENTITY, "# a comment\nAGE-SECRET-KEY-1", &identity().recipient().to_string(), "age1"])
+    let [x25519, hybrid] = [0, 1].map(|at| identities()[at].recipient().to_string());
+    text_seeds(&[IDENTITIES, "# a comment\nAGE-SECRET-KEY-1", &x25519, &hybrid, "age1"])
 })
-.tokens(&[b"AGE-SECRET-KEY-1", b"age1", b"\n", b"# "]);
+.tokens(&[b"AGE-SECRET-KEY-1", b"AGE-SECRET-KEY-PQ-1", b"age1", b"age1pq1", b"\n", b"# "]);
 
 /// A root key in a sealed box.
 pub(super) const SEALED_BOX: Target = Target::new("crypto-sealed-box", open_box, || {
@@ -63,26 +65,28 @@ pub(super) const PKI_FILE: Target = Target::new("crypto-pki-file", read_pki_file
 })
 .tokens(&[b"-----BEGIN ", b"-----END ", b"-----", b"\xff\xfe", b"\xef\xbb\xbf", b"Proc-Type:"]);
 
-/// Age identity used only for tests.
-const IDENTITY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
+/// An X25519 and a hybrid age identity, used only for tests.
+const IDENTITIES: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX\n\
+                          AGE-SECRET-KEY-PQ-1U4K2XPPWUEP03J8XCQ57W0WGS6AM9WUFET6F62MQ5JFYT890KV3SYWFXMJ";
 
-fn identity() -> &'static Identity {
-    static IDENTITIES: OnceLock<Vec<Identity>> = OnceLock::new();
-    let all = IDENTITIES.get_or_init(|| Identity::parse_all(IDENTITY).unwrap());
-    &all[0]
+fn identities() -> &'static [Identity] {
+    static PARSED: OnceLock<Vec<Identity>> = OnceLock::new();
+    PARSED.get_or_init(|| Identity::parse_all(IDENTITIES).unwrap())
 }
 
 fn age_seeds() -> Vec<Vec<u8>> {
-    let encrypt = |content: &[u8]| {
-        let mut writer = recipients::encrypt(&[identity().recipient()], Vec::new()).unwrap();
+    let encrypt = |identity: &Identity, content: &[u8]| {
+        let mut writer = recipients::encrypt(&[identity.recipient()], Vec::new()).unwrap();
         writer.write_all(content).unwrap();
         writer.finish().unwrap()
     };
-    vec![encrypt(b""), encrypt(b"a backup's body"), b"age-encryption.org/v1\n-> scrypt bm9ib2R5 22\n--- AA\n".to_vec()]
+    let files =
+        identities().iter().flat_map(|identity| [encrypt(identity, b""), encrypt(identity, b"a backup's body")]);
+    files.chain([b"age-encryption.org/v1\n-> scrypt bm9ib2R5 22\n--- AA\n".to_vec()]).collect()
 }
 
 fn age_file(input: &[u8]) {
-    let Ok(mut reader) = recipients::decrypt(input, std::slice::from_ref(identity())) else { return };
+    let Ok(mut reader) = recipients::decrypt(input, identities()) else { return };
     let mut content = Vec::new();
     if reader.read_to_end(&mut content).is_ok() {
         assert!(content.len() < input.len());

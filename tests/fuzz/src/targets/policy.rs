@@ -39,7 +39,7 @@ pub(super) const DOCUMENT: Target = Target::new("policy-document", check_documen
 fn check_document(input: &[u8]) {
     let Some(text) = text(input) else { return };
     let pay = NamespaceName::parse("pay").unwrap();
-    let documents = [Document { name: "p".parse().unwrap(), text: text.to_owned(), forbid_only: false }];
+    let documents = [Document { name: "p".parse().unwrap(), text: text.to_owned() }];
     let validation = validate(Some(&pay), &documents);
     assert_ne!(validation, Err(Vec::new()));
     let policies = Arc::new(PolicySet::compile(Some(&pay), &documents));

@@ -48,7 +48,8 @@ pub(super) const BACKUP: Target = Target::new("server-backup", backup, || {
     let manifest = manifest();
     vec![entry::signed(&manifest, b"body", &test_signer()), manifest]
 })
-.tokens(&[b"CHYBKUP\x01", b"CHYBEND\x01", b"\"recipients\": [", b"\"cluster_spki\": \"", b"\"index\": "]);
+.tokens(&[b"CHYBKUP\x01", b"CHYBEND\x01", b"\"recipients\": [", b"\"cluster_spki\": \"", b"\"index\": "])
+.bytes_max(8 << 10);
 
 /// The plaintext body of a backup: head, state and audit records. The target adds valid encryption, a signature and a
 /// manifest.
@@ -69,6 +70,29 @@ pub(super) const BACKUP_BODY: Target = Target::new("server-backup-body", backup_
 })
 .spare_bytes(8 << 20);
 
+/// A segment of the backup log: its framing, header and signature.
+pub(super) const SEGMENT: Target = Target::new("server-segment", segment, || {
+    let seeds = [&b"body"[..], b""].map(|body| entry::write_segment(body, &test_signer()));
+    assert!(seeds.iter().all(|seed| entry::segment_signer(seed).is_some()), "a seed is invalid");
+    seeds.into()
+})
+.tokens(&[b"CHYBLOG\x01", b"\"entries\":null", b"\"sequence\":", b"\"generation\":", b"18446744073709551615"]);
+
+/// The plaintext body of a segment: a root key and entries.
+pub(super) const SEGMENT_BODY: Target = Target::new("server-segment-body", segment_body, || {
+    let mut body = [&[0, 0, 0, 1][..], &[5; 32]].concat();
+    let mut seeds = vec![body.clone()];
+    for (index, seed) in (1_u64..=3).zip((super::state::PROPOSAL.seeds)()) {
+        // Those seeds start with a length of their own.
+        let proposal = &seed[2..];
+        body.extend([&index.to_be_bytes()[..], &(proposal.len() as u32).to_be_bytes(), proposal].concat());
+        seeds.push(body.clone());
+    }
+    assert_eq!(entry::segment_indexes(&body), Some(vec![1, 2, 3]), "a seed is invalid");
+    seeds
+})
+.spare_bytes(2 << 20);
+
 /// The `seal.json`, `node.json` and `members.json` files.
 pub(super) const DATA_DIR_FILES: Target = Target::new("server-data-dir", data_dir_files, || {
     let node = br#"{"version":1,"cluster":"01010101010101010101010101010101","node":1,"trust_domain":"example.org"}"#;
@@ -86,6 +110,7 @@ pub(super) const DATA_DIR_FILES: Target = Target::new("server-data-dir", data_di
     b"\"type\":\"shamir\"",
     b"\"threshold\":255",
 ])
+.bytes_max(16 << 10)
 .spare_bytes(4 << 20);
 
 /// An unseal share as entered by its holder.
@@ -231,6 +256,24 @@ fn backup_body(input: &[u8]) {
     std::fs::write(&path, entry::sealed(&manifest(), head, rest, &test_signer(), identity())).unwrap();
     let verified = ::server::backup::verify(&path, std::slice::from_ref(identity()), &[], &mut |_| {});
     assert!(verified.is_err(), "verified a backup that has no valid cluster state");
+}
+
+fn segment(input: &[u8]) {
+    if entry::segment_signer(input) == Some(::ca::spki_hash(&test_signer().spki_der())) {
+        // The fuzzer cannot sign, so all that precedes the signature must be as in a seed.
+        let is_seed = |body: &[u8]| {
+            let seed = entry::write_segment(body, &test_signer());
+            let header_end = 12 + u32::from_be_bytes(seed[8..12].try_into().unwrap()) as usize;
+            input.starts_with(&seed[..header_end + 4 + body.len()])
+        };
+        assert!(is_seed(b"body") || is_seed(b""), "accepted a forged segment");
+    }
+}
+
+fn segment_body(input: &[u8]) {
+    let Some(indexes) = entry::segment_indexes(input) else { return };
+    assert!(indexes.is_sorted_by(|earlier, later| earlier < later), "accepted entries that are out of order");
+    assert_eq!(entry::segment_indexes(&input[..input.len() - 1]), None, "accepted a truncated body");
 }
 
 fn data_dir_files(input: &[u8]) {

@@ -22,7 +22,7 @@ pub(super) const CONFIG: Target = Target::new("server-config", config, || {
     b"= ",
     b"[seal]\n",
     b"[backup]\n",
-    b"[journal]\n",
+    b"site = \"",
     b"{ a = ",
     b"1e999",
     b"1979-05-27T07:32:00Z",

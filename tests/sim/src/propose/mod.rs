@@ -56,7 +56,11 @@ named! {
 /// Generates the proposal that initializes the cluster.
 pub(crate) fn init(world: &mut World) -> Proposal {
     let at = world.clock(1);
-    let rng = &mut world.rng;
+    init_at(&mut world.rng, at)
+}
+
+/// Generates the proposal that initializes the cluster at the given time, with node 1 and the operator `root`.
+pub(crate) fn init_at(rng: &mut Rng, at: Time) -> Proposal {
     Proposal {
         actor: Principal::LocalAdmin,
         at,

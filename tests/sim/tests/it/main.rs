@@ -3,3 +3,4 @@
 mod certificates;
 mod recorded_log;
 mod seeds;
+mod sites;

@@ -9,20 +9,19 @@ const STEPS: u64 = 32;
 const LONG_SEEDS: u64 = 50;
 const LONG_STEPS: usize = 400;
 
-fn env_or(name: &str, default: u64) -> u64 {
+pub(crate) fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 /// Runs the seeds in parallel on all CPUs.
-fn run_seeds(first: u64, seeds: u64, steps: usize) -> Vec<RunStats> {
+pub(crate) fn run_seeds<T: Send>(first: u64, seeds: u64, run: impl Fn(u64) -> Result<T, String> + Sync) -> Vec<T> {
+    let run = &run;
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     std::thread::scope(|scope| {
         let worker = |number| {
             scope.spawn(move || {
                 let own_seeds = (first..first.saturating_add(seeds)).filter(|seed| seed % workers == number);
-                own_seeds
-                    .map(|seed| sim::run(seed, steps).unwrap_or_else(|error| panic!("{error}")))
-                    .collect::<Vec<_>>()
+                own_seeds.map(|seed| run(seed).unwrap_or_else(|error| panic!("{error}"))).collect::<Vec<_>>()
             })
         };
         let handles: Vec<_> = (0..workers).map(worker).collect();
@@ -52,7 +51,7 @@ fn many_runs_reach_rare_events() {
 
 fn check_short_runs(seeds: u64) {
     let (first, seeds, steps) = (env_or("SEED", 1), env_or("SEEDS", seeds), env_or("STEPS", STEPS));
-    let stats = run_seeds(first, seeds, usize::try_from(steps).unwrap_or(usize::MAX));
+    let stats = run_seeds(first, seeds, |seed| sim::run(seed, usize::try_from(steps).unwrap_or(usize::MAX)));
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
     let [entries, accepted, stale] = [total(|t| t.entries), total(|t| t.accepted), total(|t| t.stale)];
     let [repeated, scheduled, crashes] =
@@ -75,7 +74,7 @@ fn check_short_runs(seeds: u64) {
 /// Covers events that take many steps: version activation, and scheduled destructions that are executed or canceled.
 fn check_long_runs(seeds: u64) {
     let (first, seeds) = (env_or("SEED", 1), env_or("LONG_SEEDS", seeds));
-    let stats = run_seeds(first, seeds, LONG_STEPS);
+    let stats = run_seeds(first, seeds, |seed| sim::run(seed, LONG_STEPS));
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
     let [activated, destroyed, restored] = [total(|t| t.activated), total(|t| t.destroyed), total(|t| t.restored)];
     let [count_rotations, exhausted] = [total(|t| t.count_rotations), total(|t| t.exhausted)];

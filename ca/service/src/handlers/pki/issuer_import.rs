@@ -7,7 +7,7 @@ use kernel::common::clock::{self, ClockReading};
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
 use kernel::keystore::certificate_issuers;
-use kernel::keystore::keyring::{Keyring, namespace_kek};
+use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::UnsealedNode;
 use kms::wrapping::MaterialWrapContext;
 use kms::{Algorithm, KeyFormat, KeyMaterial};
@@ -94,12 +94,11 @@ fn unwrap_key(
 /// Returns the version of the wrapping key, if it is usable.
 fn wrapping_material(keyring: &Keyring, state: &State, wrapped: &WrappedKey) -> Result<Arc<KeyMaterial>, Refusal> {
     let ((namespace, name), version) = (resource_name::key(&wrapped.wrapping_key)?, wrapped.wrapping_version);
-    let found = state.namespace(&namespace).zip(state.key(&namespace, &name));
-    let (owner, key) = found.ok_or_else(|| Refusal::not_found(ResourceKind::Key, &name))?;
+    let key = state.key(&namespace, &name).ok_or_else(|| Refusal::not_found(ResourceKind::Key, &name))?;
     let row =
         state.key_version(&key.id, version).ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &version))?;
     state.check_usable(&namespace)?;
     key.check_version_usable(version, row)?;
     let binding = MaterialWrapContext { namespace: &namespace, key_id: key.id, version, algorithm: key.algorithm };
-    keyring.material(namespace_kek(state, owner), binding, &row.wrapped)
+    keyring.material(state, binding, &row.wrapped)
 }

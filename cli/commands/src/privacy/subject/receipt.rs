@@ -54,7 +54,7 @@ fn to_json(receipt: &Receipt, id_checked: bool) -> Value {
         "created": position(&receipt.created),
         "erased": position(&receipt.erased),
         "issue_time": receipt.issued.to_rfc3339(),
-        "journaled": receipt.journaled,
+        "protected": receipt.protected,
         "nodes": nodes.collect::<Vec<_>>(),
         "backup_records_complete": receipt.backups_complete,
         "backups": backups.collect::<Vec<_>>(),
@@ -82,11 +82,11 @@ fn to_text(receipt: &Receipt, id_checked: bool) -> String {
     } else if receipt.backups.is_empty() {
         lines.push("  the cluster has recorded no backup in that range".to_owned());
     }
-    lines.push(match receipt.journaled {
-        true => "a restore with the revocation journal erases the key again".to_owned(),
-        false => {
-            "no revocation journal has the erasure: erase the subject again after restoring such a backup".to_owned()
-        }
-    });
+    lines.push("a backup log holds the key until the last backup before the erasure is deleted".to_owned());
+    let restore = match receipt.protected {
+        true => "the erasure is protected: erase the subject again only after a restore without the complete log",
+        false => "the erasure is not protected: erase the subject again after restoring an earlier backup",
+    };
+    lines.push(restore.to_owned());
     lines.join("\n")
 }

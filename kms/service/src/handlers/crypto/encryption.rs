@@ -459,8 +459,7 @@ pub(crate) fn ciphertext_key_name(
 /// Returns true if the ciphertext's key version is unknown or still pre-active on this node. The node may be lagging,
 /// and only a newer state can distinguish that from a forged ciphertext.
 pub(crate) fn is_version_missing(state: &StateView, ciphertext: &[u8]) -> bool {
-    Ciphertext::parse(ciphertext)
-        .is_ok_and(|parsed| may_be_lagging(state.key_version(&parsed.header.key_id, parsed.header.version)))
+    Ciphertext::parse(ciphertext).is_ok_and(|parsed| may_be_lagging(state, parsed.header.key_id, parsed.header.version))
 }
 
 /// Like [`is_version_missing`], for a request that may also name the key in `name`.

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{Key, KeyMaterial, KeyVersion, VersionState, invalid_ciphertext};
-use kernel::keystore::keyring::namespace_kek;
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::query::QueryContext;
 use kernel::pipeline::target::Target;
-use state::State;
-use types::{KeyId, KeyName, NamespaceName, Refusal};
+use state::{MaterialId, State};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
 
 use crate::handlers::keys::find_key;
 
@@ -104,9 +103,8 @@ fn unwrap_material(
     (ns, key): (&NamespaceName, &Key),
     (number, row): (u32, &KeyVersion),
 ) -> Result<Arc<KeyMaterial>, Refusal> {
-    let namespace = state.namespace(ns).ok_or_else(invalid_ciphertext)?;
     let binding = MaterialWrapContext { namespace: ns, key_id: key.id, version: number, algorithm: key.algorithm };
-    unsealed.keyring.material(namespace_kek(state, namespace), binding, &row.wrapped)
+    unsealed.keyring.material(state, binding, &row.wrapped)
 }
 
 /// Returns the key and version if `refusal` means that the version is not usable.
@@ -158,20 +156,37 @@ pub(crate) fn usable_version<'a>(
     let Some(row) = state.key_version(&key.id, number) else {
         // Check the key first, so that a disabled key does not reveal which versions exist.
         key.check_usable()?;
-        return Err(invalid_ciphertext());
+        return Err(unknown_version(number));
     };
     key.check_version_usable(number, row)?;
+    // The keyring checks this before it unwraps, but may have cached the version while it was pre-active.
+    state.check_protected(MaterialId::KeyVersion(key.id, number))?;
     Ok((key, row))
 }
 
-/// Returns true if the version is unknown or pre-active here, in which case a node with a newer state may already have
-/// used it.
-pub(crate) fn may_be_lagging(version: Option<&KeyVersion>) -> bool {
-    version.is_none_or(|row| row.state == VersionState::PreActive)
+/// Returns the error for input that names a version that the key does not have. Only a caller that may use the key gets
+/// this far.
+fn unknown_version(number: u32) -> Refusal {
+    let text = format!(
+        "the key has no version {number}: the input is damaged, or the cluster was restored to an earlier time"
+    );
+    Refusal::new(Reason::InvalidCiphertext, text)
 }
 
-/// Returns true if the key or alias is unknown here. It may just have been created through another node.
+/// Returns true if the version is unknown, pre-active or unprotected here, in which case a node with a newer state may
+/// already have used it.
+pub(crate) fn may_be_lagging(state: &State, key: KeyId, number: u32) -> bool {
+    state.key_version(&key, number).is_none_or(|row| row.state == VersionState::PreActive)
+        || is_unprotected(state, key, number)
+}
+
+/// Returns true if the version is above this node's protected index.
+pub(crate) fn is_unprotected(state: &State, key: KeyId, number: u32) -> bool {
+    state.check_protected(MaterialId::KeyVersion(key, number)).is_err()
+}
+
+/// Returns true if the key or alias is unknown or unprotected here. It may just have been created through another node.
 pub(crate) fn is_key_missing(state: &StateView, full_name: &str) -> bool {
-    Target::resolve_key(state, full_name)
-        .is_ok_and(|target| target.key().map_or(true, |(ns, key)| state.key(&ns, &key).is_none()))
+    let is_missing = |(ns, name)| state.key(&ns, &name).is_none_or(|key| is_unprotected(state, key.id, key.primary));
+    Target::resolve_key(state, full_name).is_ok_and(|target| target.key().map_or(true, is_missing))
 }

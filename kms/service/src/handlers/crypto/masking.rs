@@ -151,8 +151,7 @@ fn items(values: Vec<String>) -> ItemResults<Zeroizing<String>> {
 fn is_version_missing(state: &StateView, name: &str, version: u32) -> bool {
     let names = Target::resolve_key(state, name).and_then(|target| target.key()).ok();
     let key = names.and_then(|(ns, key)| state.key(&ns, &key).map(|key| key.id));
-    is_key_missing(state, name)
-        || (version > 0 && key.is_some_and(|id| may_be_lagging(state.key_version(&id, version))))
+    is_key_missing(state, name) || (version > 0 && key.is_some_and(|id| may_be_lagging(state, id, version)))
 }
 
 fn check_size(values: usize, bytes: usize) -> Result<(), Refusal> {

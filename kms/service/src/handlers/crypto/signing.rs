@@ -21,7 +21,9 @@ use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
 };
-use super::key_material::{MaterialCache, denied_version, may_be_lagging, require_version, usable_version};
+use super::key_material::{
+    MaterialCache, denied_version, is_unprotected, may_be_lagging, require_version, usable_version,
+};
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use super::recipient::Recipient;
 use crate::handlers::keys::find_key;
@@ -108,8 +110,11 @@ pub(crate) fn is_key_or_version_missing(
 ) -> bool {
     let Ok(target) = Target::resolve_key(state, full_name) else { return false };
     let key = target.key().ok().and_then(|(ns, key)| state.key(&ns, &key));
-    let is_missing = |id, version| version != 0 && may_be_lagging(state.key_version(id, version));
-    key.is_none_or(|key| versions.into_iter().any(|version| is_missing(&key.id, version)))
+    let is_missing = |key: &::kms::Key, version| match version {
+        0 => is_unprotected(state, key.id, key.primary),
+        _ => may_be_lagging(state, key.id, version),
+    };
+    key.is_none_or(|key| versions.into_iter().any(|version| is_missing(key, version)))
 }
 
 /// Runs `operation` on each item with the material of that item's key version.

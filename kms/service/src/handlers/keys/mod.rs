@@ -386,6 +386,8 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
         let number = if self.version == 0 { key.primary } else { self.version };
         let row = context.state.key_version(&key.id, number);
         let row = row.ok_or_else(|| Refusal::not_found(ResourceKind::KeyVersion, &number))?;
+        // What a client encrypts to the public key would be lost with the private one.
+        context.state.check_protected(state::MaterialId::KeyVersion(key.id, number))?;
         let name = kms::version_name(&ns, &key_name, number);
         let public = match checked_context(key, self.derivation_context)? {
             Some(derivation) => {

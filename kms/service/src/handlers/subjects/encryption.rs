@@ -17,7 +17,8 @@ use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
 use prost::Message as _;
 use proto::kms::v1 as wire;
-use state::{Command, Entry, State, SubjectCommand};
+use state::rows::Subject;
+use state::{Command, Entry, MaterialId, State, SubjectCommand};
 use types::limits::BATCH_ITEMS_MAX;
 use types::{Reason, Refusal, SubjectHash};
 
@@ -74,11 +75,13 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
         let missing: Vec<SubjectHash> = missing.collect();
         let mut not_created = Refusal::new(Reason::Conflict, "the subject changed during the request: try again");
         if !missing.is_empty() {
+            let is_all_missing = missing.len() == subjects.len();
             match create_keys(context, &state, &keys, missing).await {
                 // A concurrent call may have stored its own keys, so use those in the state.
-                Ok(()) => state = refresh(context).await?,
+                Ok(()) => state = refresh_protected(context, &subjects).await?,
                 // The client retries a failed call, but not a failed item.
                 Err(refusal) if refusal.reason == Reason::NoQuorum => return Err(refusal),
+                Err(refusal) if refusal.reason == Reason::ProtectionPending && is_all_missing => return Err(refusal),
                 Err(refusal) => not_created = refusal,
             }
         }
@@ -171,11 +174,30 @@ fn open_keys<'a>(context: &'a QueryContext<'_>, items: usize, bytes: usize) -> R
 /// linearizable read can confirm that a subject has no key.
 async fn state_for(context: &QueryContext<'_>, subjects: &BTreeSet<SubjectHash>) -> Result<StateView, Refusal> {
     let namespace = context.target.namespace()?;
-    if subjects.iter().all(|subject| context.state.subject(namespace, *subject).is_some_and(|row| row.key().is_some()))
-    {
+    let is_usable = |row: &Subject| row.key().is_some() && !is_unprotected(&context.state, row);
+    if subjects.iter().all(|subject| context.state.subject(namespace, *subject).is_some_and(is_usable)) {
         return Ok(context.state.clone());
     }
-    refresh(context).await
+    refresh_protected(context, subjects).await
+}
+
+/// Like [`refresh`], and waits until the keys of `subjects` are protected. If that times out, the call fails only if
+/// no subject is usable. Otherwise the other items do.
+async fn refresh_protected(context: &QueryContext<'_>, subjects: &BTreeSet<SubjectHash>) -> Result<StateView, Refusal> {
+    let (state, namespace) = (refresh(context).await?, context.target.namespace()?);
+    let rows = subjects.iter().filter_map(|subject| state.subject(namespace, *subject));
+    let unprotected = rows.filter(|row| is_unprotected(&state, row)).count();
+    if unprotected == 0 {
+        return Ok(state);
+    }
+    match context.unsealed.await_protected(state.protection().awaited.0).await {
+        Err(refusal) if unprotected == subjects.len() => Err(refusal),
+        _ => refresh(context).await,
+    }
+}
+
+fn is_unprotected(state: &State, row: &Subject) -> bool {
+    row.key().is_some_and(|key| state.check_protected(MaterialId::SubjectKey(key.id)).is_err())
 }
 
 /// Returns the latest state, if the call is still allowed in it.

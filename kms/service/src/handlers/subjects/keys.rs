@@ -49,12 +49,14 @@ impl<'a> SubjectKeys<'a> {
         subjects.into_iter().map(generate).collect()
     }
 
-    /// Returns the key that `state` has for a subject, or `None` if the subject does not exist. Fails if it was erased.
+    /// Returns the key that `state` has for a subject, or `None` if the subject does not exist. Fails if it was erased,
+    /// or is not protected yet (invariant 16).
     pub(super) fn material(&self, state: &State, subject: SubjectHash) -> Result<Option<KeyMaterial>, Refusal> {
         let namespace = &self.namespace;
         let Some((key, row)) = state.subject_key(namespace, subject)?.zip(state.namespace(namespace)) else {
             return Ok(None);
         };
+        state.check_protected(state::MaterialId::SubjectKey(key.id))?;
         let kek = self.keyring.namespace_key_of(namespace, namespace_kek(state, row), split_key_set(&key.wrapped).0)?;
         key.unwrap_material(kek.expose(), namespace, subject).map(Some).map_err(|fault| unwrap_failure(&fault))
     }

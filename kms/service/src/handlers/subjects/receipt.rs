@@ -25,7 +25,7 @@ const CLOCK_MARGIN: Millis = Millis::from_hours(1);
 /// Maximum number of pages of audit records that one receipt reads.
 const SEARCH_PAGES_MAX: usize = 10;
 
-/// Only the leader can confirm the fence, and its journal is the one that acknowledges revocations.
+/// Only the leader can confirm the fence.
 impl RelayedQuery<KmsFeature> for wire::GetErasureReceiptRequest {
     const HAS_SIDE_EFFECTS: bool = false;
 
@@ -81,7 +81,7 @@ impl Query<KmsFeature> for wire::GetErasureReceiptRequest {
             created,
             erased,
             issued: effective_time(state),
-            journaled: unsealed.journal.is_enabled() && !unsealed.is_unjournaled(revision.0),
+            protected: is_protected(&unsealed.state()),
             nodes: nodes.collect(),
             backups_complete,
             backups,
@@ -104,9 +104,19 @@ async fn pending_step(unsealed: &UnsealedNode, erasure: &ErasureReceipt<'_>) -> 
             erasure.due.to_rfc3339()
         ));
     }
-    // A removed node may still hold a lease, and the journal write may have failed.
+    if !unsealed.state().is_protected(erasure.revision) {
+        return Some("the erasure is not in the backup destination or another site yet".to_owned());
+    }
+    // A removed node may still hold a lease.
     let completed = Box::pin(unsealed.complete_revocation(erasure.revision.0, FenceTerm::Confirmed)).await;
     completed.err().map(|error| Refusal::from(error).message)
+}
+
+/// Returns whether a complete erasure is protected. The protected index starts above earlier entries at once, but
+/// they reach the destination only with the first backup.
+fn is_protected(state: &StateView) -> bool {
+    let protection = state.protection();
+    protection.index.is_some() && (protection.head.is_some() || !state.has_destination())
 }
 
 /// Returns the recorded backups of the state from `created` up to `erased`, and whether the list is complete.

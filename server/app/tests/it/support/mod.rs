@@ -2,13 +2,14 @@
 //! formed through the public API.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
+pub(crate) mod destination;
 pub(crate) mod json_client;
 pub(crate) mod keys;
 mod node;
 pub(crate) mod provider;
 pub(crate) mod stolen;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -105,7 +106,7 @@ impl Cluster {
 
     /// Forms a cluster whose data directories are under `dir`.
     pub(crate) async fn form_in_dir(dir: tempfile::TempDir, size: usize, seal: SealKind) -> Self {
-        Self::bootstrap(dir, ClusterOptions { size, seal, ..ClusterOptions::default() }, None).await
+        Self::bootstrap(dir, ClusterOptions { size, seal, ..ClusterOptions::default() }).await
     }
 
     /// Forms a cluster of `size` voters in which no node holds a lease longer than `lease`.
@@ -115,22 +116,15 @@ impl Cluster {
 
     /// Forms a cluster with the given options.
     pub(crate) async fn form_with_options(options: ClusterOptions) -> Self {
-        Self::bootstrap(tempfile::tempdir().expect("create temp dir"), options, None).await
+        Self::bootstrap(tempfile::tempdir().expect("create temp dir"), options).await
     }
 
-    /// Forms a cluster of `size` voters. Each writes a revocation journal, named after its node ID, in `journal_dir`.
-    pub(crate) async fn form_with_journals(size: usize, journal_dir: &Path) -> Self {
-        let dir = tempfile::tempdir().expect("create temp dir");
-        Self::bootstrap(dir, ClusterOptions { size, ..ClusterOptions::default() }, Some(journal_dir)).await
-    }
-
-    /// Forms a cluster of `size` voters with backups configured. Each node uses its own subdirectory of the backup
-    /// directory.
+    /// Forms a cluster of `size` voters with backups configured.
     pub(crate) async fn form_with_backups(size: usize, backup: BackupSettings) -> Self {
         Self::form_with_options(ClusterOptions { size, backup, ..ClusterOptions::default() }).await
     }
 
-    async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
+    async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions) -> Self {
         let ClusterOptions {
             size,
             seal,
@@ -149,10 +143,8 @@ impl Cluster {
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
         let node = |n: usize| {
-            let backup_dir = backup.dir.as_ref().map(|dir| dir.join(format!("{n}")));
-            let backup = BackupSettings { dir: backup_dir, ..backup.clone() };
             let mut node = Node::new(dir.path().join(format!("node-{n}")), seal);
-            node.backup = backup;
+            node.backup = backup.clone();
             node.web = web.clone();
             node.archive = archive.clone();
             node.sinks = sinks.clone();
@@ -161,7 +153,6 @@ impl Cluster {
             node.acme = acme.clone();
             node.limits = limits.clone();
             node.configure_audit = configure_audit;
-            node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node
         };
         let nodes = (1..=size).map(node).collect();
@@ -212,9 +203,10 @@ impl Cluster {
     }
 
     /// Reserves a slot for the first node of a restored cluster, and returns it with the node's configuration.
-    pub(crate) fn reserve_slot() -> (NodeSlot, Config) {
+    pub(crate) fn reserve_slot(backup: BackupSettings) -> (NodeSlot, Config) {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let node = Node::new(dir.path().join("node-1"), SealKind::File);
+        let mut node = Node::new(dir.path().join("node-1"), SealKind::File);
+        node.backup = backup;
         let config = node.config();
         (NodeSlot(node, dir), config)
     }
@@ -276,10 +268,16 @@ impl Cluster {
         self.add_configured_node(seal, |node| node.learner = true).await
     }
 
+    /// Like [`Self::add_learner`], but in the given site.
+    pub(crate) async fn add_learner_in(&mut self, site: &str) -> usize {
+        self.add_configured_node(SealKind::File, |node| (node.learner, node.site) = (true, Some(site.to_owned()))).await
+    }
+
     async fn add_configured_node(&mut self, seal: SealKind, configure: impl FnOnce(&mut Node)) -> usize {
         let client = self.client().await;
         let index = self.nodes.len();
         let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", index + 1)), seal);
+        node.backup = self.nodes[0].backup.clone();
         configure(&mut node);
         node.start(Some(create_join_token(&client).await));
         self.nodes.push(node);
@@ -345,6 +343,25 @@ impl Cluster {
     /// Returns a node's data directory.
     pub(crate) fn dir(&self, index: usize) -> PathBuf {
         self.nodes[index].dir.clone()
+    }
+
+    /// Returns a node's configuration.
+    pub(crate) fn config(&self, index: usize) -> Config {
+        self.nodes[index].config()
+    }
+
+    /// Starts a stopped node that is expected to stop by itself, and returns its error message.
+    pub(crate) async fn start_and_wait_for_failure(&mut self, index: usize) -> String {
+        self.start(index).await;
+        self.wait_for_failure(index).await
+    }
+
+    /// Waits until a running node stops by itself, and returns its error message.
+    pub(crate) async fn wait_for_failure(&mut self, index: usize) -> String {
+        let (_, task) = self.nodes[index].running.take().expect("node should have been started");
+        let result = tokio::time::timeout(WAIT_TIMEOUT, task).await.expect("node should stop");
+        self.nodes[index].kill();
+        result.expect("should finish").expect_err("fails").to_string()
     }
 
     /// Starts a node that is expected to fail, and returns its error message.
@@ -561,6 +578,11 @@ impl Cluster {
         task.await.expect("should finish").expect("node should exit cleanly");
     }
 
+    /// Changes a node's backup settings, from its next start.
+    pub(crate) fn set_backup(&mut self, index: usize, backup: BackupSettings) {
+        self.nodes[index].backup = backup;
+    }
+
     /// Makes a node act as a build that supports `versions`, from its next start.
     pub(crate) fn install_build(&mut self, index: usize, versions: state::SupportedVersions) {
         self.nodes[index].versions = versions;
@@ -568,13 +590,18 @@ impl Cluster {
 
     /// Restarts a stopped node, and waits until it accepts connections or has exited.
     pub(crate) async fn start(&mut self, index: usize) {
-        self.nodes[index].kill();
-        self.wait_for_free_ports(index).await;
+        self.release(index).await;
         self.nodes[index].start(None);
         wait_until("the node to listen or exit", || async {
             self.nodes[index].exit_result.get().is_some() || self.is_listening(index).await
         })
         .await;
+    }
+
+    /// Drops the leftover tasks of a stopped node, which hold its data directory and ports.
+    pub(crate) async fn release(&mut self, index: usize) {
+        self.nodes[index].kill();
+        self.wait_for_free_ports(index).await;
     }
 
     /// Waits until a node's ports are free. Its old runtime shuts down in the background and holds them until then.

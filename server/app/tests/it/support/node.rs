@@ -17,7 +17,7 @@ pub(super) struct Node {
     pub(super) ports: Vec<u16>,
     pub(super) seal: SealKind,
     pub(super) backup: BackupSettings,
-    pub(super) journal: Option<PathBuf>,
+    pub(super) site: Option<String>,
     pub(super) web: Option<WebSettings>,
     pub(super) archive: Option<ArchiveSettings>,
     pub(super) sinks: Vec<SinkSettings>,
@@ -48,13 +48,13 @@ impl Node {
     pub(super) fn new(dir: PathBuf, seal: SealKind) -> Self {
         let ports = (0..6).map(|_| unused_port()).collect();
         let backup = BackupSettings::default();
-        let (peer_ip, journal) = ([127, 0, 0, 1], None);
+        let peer_ip = [127, 0, 0, 1];
         Self {
             dir,
             ports,
             seal,
             backup,
-            journal,
+            site: None,
             web: None,
             archive: None,
             sinks: Vec::new(),
@@ -100,7 +100,7 @@ impl Node {
         settings.compliance = self.compliance.clone();
         settings.acme = self.acme.clone();
         settings.backup = self.backup.clone();
-        settings.journal.file = self.journal.clone();
+        settings.site = self.site.clone();
         if let Some(web) = &self.web {
             settings.web = WebSettings { listen: listen(self.ports[3]), ..web.clone() };
         }

@@ -155,7 +155,7 @@ impl Query<ClusterFeature> for wire::ListBackupsRequest {
         });
         let page = list_task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
         let interval =
-            settings.interval.map(|interval| Millis(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX)));
+            settings.destination().map(|_| Millis(u64::try_from(settings.interval.as_millis()).unwrap_or(u64::MAX)));
         let detail = Detail::new().count("items", page.items.len() as u64);
         let response = wire::ListBackupsResponse {
             node: context.unsealed.node.0,

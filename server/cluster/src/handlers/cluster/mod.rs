@@ -10,7 +10,6 @@ pub(crate) mod settings;
 
 use audit::Detail;
 use chancery_client::Address;
-use futures::future::join_all;
 use kernel::common::resource_name;
 use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials};
@@ -22,8 +21,7 @@ use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::{principals, time};
 use proto::cluster::v1 as wire;
-use proto::member::v1 as member;
-use state::rows::Node as Row;
+use raft::Members;
 use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use transport::join_token::{JoinToken, TokenKind};
 use types::{AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
@@ -31,7 +29,7 @@ use types::{AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 use super::cluster::join_tokens::choose_seal;
 use super::cluster::settings::{pending_clock_jump, unconfirmed_clock_jump};
 use crate::ClusterFeature;
-use crate::peers::hello;
+use crate::health::{self, NodeProbe};
 
 impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
     request_fields!(dry);
@@ -181,7 +179,16 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
             return Err(Refusal::new(Reason::Internal, "redeeming the join token did not add a node"));
         };
         let row = context.state.require_cluster()?;
-        let members = context.state.nodes().map(|(id, node)| node_status(context.state, id, node, None)).collect();
+        // The new node needs only the addresses and keys.
+        let describe = |(id, row): (NodeId, &state::rows::Node)| wire::NodeStatus {
+            node: id.0,
+            api_address: row.info.api_address.clone(),
+            peer_address: row.info.peer_address.clone(),
+            spki_sha256: row.info.spki.to_hex(),
+            voter: row.is_voter,
+            ..Default::default()
+        };
+        let members = context.state.nodes().map(describe).collect();
         // A new node has one seal, or an awskms seal and its recovery shares. `SealKind` sorts awskms last.
         let seal = context.state.node(*node).and_then(|admitted| admitted.info.seals.last());
         let seal_type = seal.map(ToString::to_string).unwrap_or_default();
@@ -241,31 +248,10 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
     }
 
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ClusterStatus, Detail), Refusal> {
-        let requests = context
-            .state
-            .nodes()
-            .map(|(id, node)| async move { (id, node, hello(context.node, context.unsealed, id).await) });
-        let responses = join_all(requests).await;
+        let probes = health::probe_nodes(context.node, context.unsealed, &context.state).await;
         let raft = context.unsealed.raft.status();
-        let hellos = responses.iter().filter_map(|(_, _, hello)| hello.as_ref());
-        let signing: Vec<u64> =
-            hellos.filter(|hello| hello.signers.contains(&hello.node)).map(|hello| hello.node).collect();
-        let status = |(id, node, hello): &(NodeId, &Row, Option<member::HelloResponse>)| {
-            let health = match context.state.hash_comparisons().get(id) {
-                Some(state::Comparison::Different { .. }) => {
-                    Err("this node's state differs from that of the responding node: see the logs of both")
-                }
-                _ => check_health(hello.as_ref(), &signing),
-            };
-            wire::NodeStatus {
-                voting: raft.members.is_voter(*id),
-                healthy: health.is_ok(),
-                unhealthy_reason: health.err().unwrap_or_default().to_owned(),
-                ..node_status(&context.state, *id, node, hello.as_ref())
-            }
-        };
-        let mut nodes: Vec<_> = responses.iter().map(status).collect();
-        let healthy = nodes.iter().filter(|node| node.healthy && node.voting).count();
+        let survival = health::survival(&context.state, &raft.members, &probes);
+        let mut nodes: Vec<_> = probes.iter().map(|probe| node_status(&context.state, &raft.members, probe)).collect();
         // Nodes that were removed but are still in the Raft membership.
         let leaving = raft.members.all.iter().filter(|(id, _)| context.state.node(**id).is_none());
         nodes.extend(leaving.map(|(id, member)| wire::NodeStatus {
@@ -277,7 +263,6 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             voting: raft.members.is_voter(*id),
             ..Default::default()
         }));
-        let majority = raft.members.voters.len() / 2 + 1;
         let row = context.state.cluster();
         let settings = context.state.settings();
         let state = context.state.clone();
@@ -301,7 +286,14 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             leader: context.unsealed.active_leader().map_or(0, |leader| leader.0),
             term: raft.term,
             responding_node: context.unsealed.node.0,
-            failures_tolerated: u32::try_from(healthy.saturating_sub(majority)).unwrap_or(0),
+            failures_tolerated: u32::try_from(survival.failures_tolerated).unwrap_or(0),
+            survival: Some(wire::Survival {
+                node: survival.failures_tolerated > 0,
+                site: survival.site.into(),
+                site_summary: survival.site_summary,
+                risks: survival.risks,
+            }),
+            protected_index: context.state.protection().index.map(|index| index.0),
             commit_index: raft.committed.unwrap_or(0),
             cluster_time: time::timestamp(context.state.time()),
             state_version: context.state.version(),
@@ -321,31 +313,16 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
     }
 }
 
-/// Checks that a node can serve requests now, or returns the reason why not. `signing` lists the reachable nodes that
-/// can sign with their own CA.
-fn check_health<'a>(hello: Option<&'a member::HelloResponse>, signing: &[u64]) -> Result<(), &'a str> {
-    let hello = hello.ok_or("this node does not respond on its peer port")?;
-    if !hello.ready {
-        return Err(&hello.not_ready_reason);
-    }
-    // This check is not in `Node::check_ready`, because it depends on other nodes. Also, a new CA may be waiting for
-    // agents, and they can reach only nodes that report ready.
-    if !hello.signers.iter().any(|signer| signing.contains(signer)) {
-        return Err(
-            "this node cannot issue certificates, because no reachable voter can sign: see `chancery ca status`",
-        );
-    }
-    Ok(())
-}
-
 /// Returns the admins whose only authority comes from break-glass recovery, up to a display limit.
 fn recovered_admins(state: &State) -> Vec<wire::Operator> {
     let names = state.recovered_admins(state.time()).take(limits::RECOVERY_RESERVE);
     names.filter_map(|name| state.operator(name).map(|row| principals::operator(state, name, row))).collect()
 }
 
-fn node_status(state: &State, id: NodeId, row: &Row, hello: Option<&member::HelloResponse>) -> wire::NodeStatus {
-    let info = &row.info;
+fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire::NodeStatus {
+    let (id, row, hello) = (probe.id, probe.row, probe.hello.as_ref());
+    let (info, placement) = (&row.info, row.placement.as_ref());
+    let failure = hello.and_then(|hello| hello.destination_failure.as_ref());
     let own_authorities = state.authorities().filter(|authority| authority.node == id);
     // Prefer the active authority, then the newest.
     let authority =
@@ -373,16 +350,16 @@ fn node_status(state: &State, id: NodeId, row: &Row, hello: Option<&member::Hell
         spki_sha256: info.spki.to_hex(),
         draining: hello.is_some_and(|hello| hello.draining),
         voter: row.is_voter,
-        voting: false,
-        healthy: false,
-        unhealthy_reason: String::new(),
+        voting: members.is_voter(id),
+        healthy: probe.unhealthy_reason.is_none(),
+        unhealthy_reason: probe.unhealthy_reason.clone().unwrap_or_default(),
         replaces: row.replaces.map_or(0, |old| old.0),
-        journal: hello.and_then(|hello| hello.journal.as_ref()).filter(|journal| journal.enabled).map(|journal| {
-            let since = Some(journal.failure_start_ms).filter(|since| *since > 0);
-            wire::JournalStatus {
-                index: journal.index,
-                failure_start_time: since.and_then(|since| time::timestamp(types::Time(since))),
-                failure_reason: journal.failure_reason.clone(),
+        site: placement.map(|placement| placement.site.clone()).unwrap_or_default(),
+        destination: placement.and_then(|placement| placement.destination_site.clone()).map(|site| {
+            wire::DestinationStatus {
+                site,
+                failure_start_time: failure.and_then(|failure| time::timestamp(types::Time(failure.start_ms))),
+                failure_reason: failure.map(|failure| failure.reason.clone()).unwrap_or_default(),
             }
         }),
     }

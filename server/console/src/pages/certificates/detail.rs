@@ -31,16 +31,13 @@ pub(crate) async fn show(context: Context) -> Response {
         ("Revoked", Cell::time(certificate.revoke_time)),
         ("Reason", Cell::text(reason)),
     ]);
-    let export = (!certificate.certificate.is_empty()).then(|| {
-        let command = format!("chancery pki certificate export {serial} --namespace {namespace}");
-        Section::new("Export", vec![Part::Command(command)])
-    });
+    let export = format!("chancery pki certificate export {serial} --namespace {namespace}");
     let may_revoke =
         certificate.state() == CertificateState::Valid && context.access.allows(Action::RevokeCertificate, namespace);
     Page::detail(CERTIFICATES, title(&certificate), &format!("In namespace {namespace}."))
         .actions(may_revoke.then(|| Link::new("Revoke", format!("{}/revoke", href(&requested_name(&context))))))
         .section(Section::new("Details", vec![facts]))
-        .sections(export)
+        .section(Section::new("Export", vec![Part::Command(export)]))
         .render(&context)
 }
 

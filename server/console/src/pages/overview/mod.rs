@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 
 use axum::response::Response;
 use futures::future::join_all;
-use proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeStatus};
+use proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeStatus, SiteRecovery, Survival};
 use proto::security::v1::{Finding, ListFindingsRequest};
 use types::Action;
 
@@ -62,6 +62,7 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
     let parts = match status {
         Ok(status) => {
             let mut parts = vec![health_notice(status)];
+            parts.extend(status.survival.as_ref().map(survival_notice));
             if status.unconfirmed_clock_jump.is_some() {
                 let text = "Scheduled destructions are paused. Run `chancery cluster status` for the next steps.";
                 parts.push(Part::notice(Tone::Warning, "Cluster time has jumped", text));
@@ -83,7 +84,7 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
 
 fn nodes(status: &Result<ClusterStatus, Failure>) -> Section {
     let part = match status {
-        Ok(status) => Part::table("Nodes", ["Node", "State", "Role", "Lag"], status.nodes.iter().map(node_row)),
+        Ok(status) => Part::table("Nodes", ["Node", "State", "Role", "Site", "Lag"], status.nodes.iter().map(node_row)),
         Err(_) => Part::Text("The nodes cannot be loaded.".to_owned()),
     };
     Section::new("Nodes", vec![part]).half().live()
@@ -105,7 +106,14 @@ fn health_notice(status: &ClusterStatus) -> Part {
     }
 }
 
-fn node_row(node: &NodeStatus) -> [Cell; 4] {
+fn survival_notice(survival: &Survival) -> Part {
+    let is_safe = survival.site() != SiteRecovery::None && survival.risks.is_empty();
+    let risks: Vec<_> = survival.risks.iter().map(|risk| format!("{}.", capitalize(risk))).collect();
+    let title = format!("The cluster {}", survival.site_summary);
+    Part::notice(if is_safe { Tone::Good } else { Tone::Warning }, &title, risks.join(" "))
+}
+
+fn node_row(node: &NodeStatus) -> [Cell; 5] {
     let state = if !node.reachable {
         Cell::badge(Tone::Bad, "unreachable")
     } else if node.sealed {
@@ -119,7 +127,7 @@ fn node_row(node: &NodeStatus) -> [Cell; 4] {
     };
     let role = enum_name(node.role().as_str_name(), "NODE_ROLE_").replace("unspecified", "unknown");
     let name = Cell::text(format!("node-{}", node.node)).note(&node.api_address);
-    [name, state, Cell::text(capitalize(&role)), Cell::number(node.lag)]
+    [name, state, Cell::text(capitalize(&role)), Cell::text(&node.site), Cell::number(node.lag)]
 }
 
 async fn open_findings(context: &Context) -> Option<Section> {

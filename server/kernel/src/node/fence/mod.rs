@@ -18,7 +18,6 @@ use types::{NodeId, Reason, Refusal, Revision};
 use crate::common::clock::ClockReading;
 use crate::common::grpc_status::refusal;
 use crate::common::trace;
-use crate::node::journal::MarkPolicy;
 use crate::node::unsealed::{ProposalError, UnsealedNode};
 
 /// How long one request waits for a fence before returning [`Reason::PropagationPending`]. Clients retry to keep
@@ -91,15 +90,14 @@ impl UnsealedNode {
         }
     }
 
-    /// Waits until the revocation at `index` is complete: no node can serve the earlier state, and the revocation
-    /// journal has recorded it.
+    /// Waits until the revocation at `index` is complete: no node can serve the earlier state, and the entry is
+    /// protected.
     ///
     /// # Errors
-    /// Returns the errors of [`UnsealedNode::fence`] and [`UnsealedNode::sync_journal`].
+    /// Returns the errors of [`UnsealedNode::fence`] and [`UnsealedNode::await_protected`].
     pub async fn complete_revocation(&self, index: u64, fence_term: FenceTerm) -> Result<(), ProposalError> {
         self.fence(index, fence_term).await?;
-        let _span = if self.journal.is_enabled() { trace::child("journal") } else { None };
-        self.sync_journal(MarkPolicy::WithFacts).await.map_err(ProposalError::Refused)
+        self.await_protected(index).await.map_err(ProposalError::Refused)
     }
 
     /// Ensures that there is a lease table for `min_term` or a later term.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use daemon::rate_limit::RateLimiter;
@@ -12,12 +12,9 @@ use types::{Limit, LimitValues, NamespaceName, Principal};
 
 /// A bucket holds this many seconds of its rate.
 pub(super) const BURST_SECONDS: u64 = 5;
-/// The journal's bucket holds more, so that a large cleanup is not slowed down.
-const JOURNAL_BURST_SECONDS: u64 = 3_600;
 /// How often [`Accounts::remove_idle`] is called.
 pub(crate) const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// A principal's reserve of audit and journal bytes. A namespace has twice as much, so that one principal cannot take
-/// all of it.
+/// A principal's reserve of audit bytes. A namespace has twice as much, so that one principal cannot take all of it.
 const RESERVE_BYTES_PER_SECOND: u64 = 1_024;
 const RESERVE_BURST_SECONDS: u64 = 32;
 const SHARDS: usize = 64;
@@ -50,15 +47,14 @@ pub(super) struct Account {
     pub(super) denied_calls: Bucket,
     pub(super) audience_bytes: Bucket,
     pub(super) rsa_operations: Bucket,
-    journal_bytes: Bucket,
     /// Pays for the calls that must work even though another limit is exceeded.
     pub(super) reserve: RateLimiter,
     streams_max: (Limit, u64),
     open_streams: Arc<AtomicU64>,
     /// The namespace's overrides at the time that the buckets were created.
     overrides: LimitValues,
-    /// How many more calls of [`Accounts::remove_idle`] keep the account, so that its buckets can refill.
-    sweeps_left: AtomicU64,
+    /// Whether the account was used since the last call of [`Accounts::remove_idle`].
+    is_used: AtomicBool,
 }
 
 /// The token bucket of one limit.
@@ -85,8 +81,8 @@ impl Accounts {
         let shard = self.shards.get(self.hasher.hash_one(&key) as usize % SHARDS)?;
         let found = shard.read().get(&key).filter(|account| account.overrides == *overrides).cloned();
         if let Some(account) = found {
-            if account.sweeps_left.load(Ordering::Relaxed) == 0 {
-                account.sweeps_left.fetch_max(1, Ordering::Relaxed);
+            if !account.is_used.load(Ordering::Relaxed) {
+                account.is_used.store(true, Ordering::Relaxed);
             }
             return Some(account);
         }
@@ -110,9 +106,7 @@ impl Accounts {
     pub(super) fn remove_idle(&self) {
         for shard in &self.shards {
             shard.write().retain(|_, account| {
-                let count_down = |left: u64| left.checked_sub(1);
-                account.sweeps_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok()
-                    || account.open_streams.load(Ordering::Relaxed) > 0
+                account.is_used.swap(false, Ordering::Relaxed) || account.open_streams.load(Ordering::Relaxed) > 0
             });
         }
     }
@@ -127,12 +121,8 @@ impl Accounts {
             let (limit, per_second) = select(of_principal, of_namespace);
             Bucket { limit, per_second, limiter: limiter(per_second) }
         };
-        let (limit, per_second) = select(Limit::NamespaceJournalBytes, Limit::NamespaceJournalBytes);
-        let journal_limiter = (per_second > 0 && !is_principal)
-            .then(|| RateLimiter::new(per_second, per_second.saturating_mul(JOURNAL_BURST_SECONDS)));
         let reserve_rate = if is_principal { RESERVE_BYTES_PER_SECOND } else { 2 * RESERVE_BYTES_PER_SECOND };
         Account {
-            journal_bytes: Bucket { limit, per_second, limiter: journal_limiter },
             reserve: RateLimiter::new(reserve_rate, reserve_rate * RESERVE_BURST_SECONDS),
             calls: bucket(Limit::PrincipalCalls, Limit::NamespaceCalls),
             audit_bytes: bucket(Limit::PrincipalAuditBytes, Limit::NamespaceAuditBytes),
@@ -142,17 +132,12 @@ impl Accounts {
             streams_max: select(Limit::PrincipalStreams, Limit::NamespaceStreams),
             open_streams,
             overrides: overrides.clone(),
-            sweeps_left: AtomicU64::new(1),
+            is_used: AtomicBool::new(true),
         }
     }
 }
 
 impl Account {
-    pub(super) fn take_journal_bytes(&self, bytes: u64) -> Result<(), Excess> {
-        self.sweeps_left.store(JOURNAL_BURST_SECONDS / IDLE_SWEEP_INTERVAL.as_secs(), Ordering::Relaxed);
-        self.journal_bytes.take(bytes)
-    }
-
     pub(super) fn open_stream(&self) -> Result<StreamPermit, Excess> {
         let already_open = self.open_streams.fetch_add(1, Ordering::Relaxed);
         let (permit, (limit, max)) = (StreamPermit(Arc::clone(&self.open_streams)), self.streams_max);

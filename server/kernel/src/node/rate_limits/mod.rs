@@ -302,15 +302,6 @@ impl Admission {
         matches!(self.accounts, [_, Some(_)])
     }
 
-    /// Takes the size of a change's lines in the revocation journal from the namespace, or else from the reserve.
-    pub(crate) fn take_journal_bytes(&self, bytes: u64) -> Result<(), Rejection> {
-        let [_, Some(namespace)] = &self.accounts else { return Ok(()) };
-        match namespace.take_journal_bytes(bytes) {
-            Err(_) if self.is_incident_response && self.take_reserve(bytes).is_ok() => Ok(()),
-            result => result.map_err(|excess| exceeded("the namespace", excess)),
-        }
-    }
-
     fn take_reserve(&self, bytes: u64) -> Result<(), Rejection> {
         self.accounts.iter().flatten().try_for_each(|account| account.reserve.try_acquire(bytes)).map_err(|delay| {
             let text = "a limit is exceeded, and the reserve for urgent calls is used up: wait, or ask a cluster admin";

@@ -163,21 +163,6 @@ async fn tenant_over_its_share_has_a_fixed_reserve() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn journal_debt_outlasts_idle_sweeps_and_leaves_the_reserve() {
-    let limits = limits(Limit::NamespaceJournalBytes, 1);
-    let write = |caller, action, bytes| {
-        let admission = admit(&limits, caller, action).expect("admitted");
-        admission.take_journal_bytes(bytes).err().map(|rejection| rejection.limit)
-    };
-    assert_eq!(write((APP, "pay"), Action::UpdateEntry, 3_500), None);
-    (0..3).for_each(|_| limits.remove_idle());
-    assert_eq!(write((APP, "pay"), Action::UpdateEntry, 800), Some("namespace_journal_bytes_per_second"));
-    assert_eq!(write((APP, "web"), Action::UpdateEntry, 800), None);
-    let revocations = (0..100).filter(|_| write(("operators/ann", "pay"), Action::RevokeRole, 800).is_none());
-    assert_eq!(revocations.count(), 40);
-}
-
-#[tokio::test(start_paused = true)]
 async fn tenants_leave_disk_space_for_admins() {
     const MIB: u64 = 1 << 20;
     let limits = RateLimits::new(LimitValues::new());

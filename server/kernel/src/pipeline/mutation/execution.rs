@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use audit::Detail;
-use http::HeaderValue;
 use state::IdempotencyKey;
 use tonic::Request;
-use transport::headers::{JOURNAL_HEADER, JOURNAL_NONE};
 use types::approvals::change_bytes;
 use types::{Reason, Refusal, RequestId, limits};
 
@@ -88,17 +86,13 @@ pub(in crate::pipeline) async fn execute_on_leader(
     loop {
         let last_error = if unsealed.is_leader() {
             match execute(node, unsealed, message.clone(), caller.clone()).await {
-                Ok((response, index)) => {
-                    return Ok(mutation_response(unsealed, response, index, unsealed.is_unjournaled(index)));
-                }
+                Ok((response, index)) => return Ok(mutation_response(unsealed, response, index)),
                 Err(ProposalError::Refused(refusal)) => return Err(refusal),
                 Err(ProposalError::NotLeader) => no_leader(),
             }
         } else {
             match forward(unsealed, message, &caller.credentials()).await {
-                Ok((response, index, unjournaled)) => {
-                    return Ok(mutation_response(unsealed, response, index, unjournaled));
-                }
+                Ok((response, index)) => return Ok(mutation_response(unsealed, response, index)),
                 Err(ForwardError::Refused(refusal)) => return Err(refusal),
                 Err(ForwardError::OutcomeUnknown(refusal)) => refusal,
             }
@@ -112,13 +106,9 @@ pub(in crate::pipeline) async fn execute_on_leader(
 
 /// Builds the response to a mutation and sets its headers.
 ///
-/// If something changed, an index token lets the caller read the change from any node. If `unjournaled` is true,
-/// another header warns that no revocation journal has recorded the revocation.
-fn mutation_response(unsealed: &UnsealedNode, message: Vec<u8>, index: u64, unjournaled: bool) -> Response<Vec<u8>> {
+/// If something changed, an index token lets the caller read the change from any node.
+fn mutation_response(unsealed: &UnsealedNode, message: Vec<u8>, index: u64) -> Response<Vec<u8>> {
     let mut response = Response::new(message);
-    if unjournaled {
-        response.headers.insert(JOURNAL_HEADER, HeaderValue::from_static(JOURNAL_NONE));
-    }
     if index > 0 {
         freshness::set_index_header(&mut response.headers, &unsealed.state(), index);
     }
@@ -149,12 +139,12 @@ pub(in crate::pipeline) async fn authenticate_fresh(
 }
 
 /// Forwards a mutation and the caller's credentials to the leader, then waits until the change is applied locally.
-/// Returns the response, the log index, and whether the change is a revocation that no revocation journal has recorded.
+/// Returns the response and the log index.
 async fn forward(
     unsealed: &UnsealedNode,
     message: &AnyMutation,
     credentials: &Credentials,
-) -> Result<(Vec<u8>, u64, bool), ForwardError> {
+) -> Result<(Vec<u8>, u64), ForwardError> {
     let mut leader = unsealed.leader_client().map_err(ForwardError::OutcomeUnknown)?;
     let mut request = Request::new(credentials.forward(message.action(), message.encode()));
     request.set_timeout(limits::CALL_TIMEOUT.to_std());
@@ -164,12 +154,11 @@ async fn forward(
         Some(refusal) => ForwardError::Refused(refusal),
         None => ForwardError::OutcomeUnknown(no_leader()),
     })?;
-    let unjournaled = response.metadata().contains_key(JOURNAL_HEADER);
     let response = response.into_inner();
     // Let the caller read its own write on this node. If this wait times out, the next read waits instead.
     let applied = unsealed.raft.await_applied(response.index, limits::CALL_TIMEOUT.to_std());
     let _ = unsealed.unless_hung(Disk::Raft, applied).await;
-    Ok((response.response, response.index, unjournaled))
+    Ok((response.response, response.index))
 }
 
 /// The reason why a forwarded mutation failed.
@@ -199,8 +188,8 @@ async fn record_unknown_outcome(
     scope.finish(unsealed, &caller, target.as_ref(), request_id, Err(refusal)).await
 }
 
-/// Executes a mutation on this node, which must be the leader. Returns the response and the entry's index, which is
-/// zero if nothing was proposed.
+/// Executes a mutation on this node, which must be the leader. Returns the response and the log index from which
+/// the change is visible, which is zero if nothing was proposed.
 ///
 /// # Errors
 /// A refusal has been audited or counted. After `NotLeader`, neither is the case, and the request must go to the new
@@ -235,8 +224,8 @@ pub(in crate::pipeline) async fn execute(
         Ok(Outcome::Applied { response, index }) => return Ok((response?, index)),
         // `apply` recorded none of the other outcomes, so their audit record is written below.
         Err(ProposalError::Refused(refusal)) => (Err(refusal), 0),
-        Ok(Outcome::Replayed { response, index }) => {
-            (response.map(|response| (response, Detail::new().count("repeats_entry", index))), index)
+        Ok(Outcome::Replayed { response, entry, index }) => {
+            (response.map(|response| (response, Detail::new().count("repeats_entry", entry))), index)
         }
         Ok(Outcome::DryRun(response)) => (Ok((response, Detail::new().count("validate_only", 1))), 0),
     };

@@ -167,7 +167,7 @@ pub trait Mutation<F>:
     /// Returns whether a caller that needs no role can use this request to invalidate the pending decisions of others.
     /// Such revocations take turns at the [`RevocationGate`](crate::node::revocation_gate::RevocationGate).
     ///
-    /// This affects only their order. The command decides whether a change is fenced and journaled.
+    /// This affects only their order. The command decides whether a change is fenced.
     fn revokes_without_role(&self, _state: &State, _caller: &Caller) -> bool {
         false
     }

@@ -12,8 +12,9 @@
 
 use std::sync::Arc;
 
-use state::{Entry as LogEntry, IdempotencyKey, Proposal, Reply, State};
-use types::{Principal, Reason, Refusal, limits};
+use state::rows::IdempotencyRecord;
+use state::{Durability, Entry as LogEntry, IdempotencyKey, Proposal, ProtectionCommand, Reply, State};
+use types::{Principal, Reason, Refusal, Revision, limits};
 
 use super::erased::AnyMutation;
 use super::turns::Turns;
@@ -21,7 +22,7 @@ use super::{MutationContext, Prepared};
 use crate::common::{clock, trace};
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
-use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
+use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader, node_proposal};
 use crate::pipeline::admission::RECORD_OVERHEAD_BYTES;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::authorize_request;
@@ -40,10 +41,10 @@ pub(super) struct Admitted<'a> {
 
 /// How a request got its encoded response.
 pub(super) enum Outcome {
-    /// `apply` executed or refused the entry at `index`, and wrote the audit record.
+    /// `apply` executed or refused the entry, and wrote the audit record. The change is visible from `index` on.
     Applied { response: Result<Vec<u8>, Refusal>, index: u64 },
-    /// The request is a retry of the entry at `index`. Nothing was proposed.
-    Replayed { response: Result<Vec<u8>, Refusal>, index: u64 },
+    /// The request is a retry of the one at the log index `entry`. Nothing was proposed.
+    Replayed { response: Result<Vec<u8>, Refusal>, entry: u64, index: u64 },
     /// The request is a successful dry run. Nothing was proposed.
     DryRun(Vec<u8>),
 }
@@ -53,8 +54,18 @@ pub(super) enum Outcome {
 ///
 /// # Errors
 /// Fails if nothing was proposed, if every attempt conflicted, if the entry's fate is unknown, or if a committed
-/// revocation is not complete yet. `apply` has recorded none of these refusals, so the caller must audit them.
+/// change is not fenced or protected yet. `apply` has recorded none of these refusals, so the caller must audit them.
 pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
+    let outcome = run_stages(request).await;
+    if let Err(ProposalError::Refused(refusal)) | Ok(Outcome::Applied { response: Err(refusal), .. }) = &outcome
+        && refusal.reason == Reason::NotFound
+    {
+        request.unsealed.await_earlier_changes().await?;
+    }
+    outcome
+}
+
+async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
     let Admitted { unsealed, message, caller, target, .. } = request;
 
     // 1. Answer a retry from its idempotency record.
@@ -96,7 +107,7 @@ pub(super) async fn propose_with_retries(request: Admitted<'_>) -> Result<Outcom
 
         // 6. Commit. Unless the preconditions failed, the result is final.
         let applied;
-        (applied, turns) = built.charge()?.propose(turns).await?;
+        (applied, turns) = built.charge().propose(turns).await?;
         if !applied.is_conflict() {
             return applied.finish(inputs, turns).await;
         }
@@ -163,7 +174,8 @@ impl<'a> Admitted<'a> {
     }
 
     /// Returns the stored outcome if the request is a retry, and its caller is still authorized. If the original change
-    /// revoked access, first waits until that is complete, so that not even a new leader acknowledges it early.
+    /// revoked access or added key material, first waits as its response did, so that not even a new leader
+    /// acknowledges it early.
     ///
     /// Must run before IDs are generated or etags are compared. Otherwise the first attempt's own changes would make
     /// the retry fail.
@@ -171,13 +183,16 @@ impl<'a> Admitted<'a> {
         if self.message.validate_only() {
             return Ok(None);
         }
-        let Some((outcome, revocation)) = self.authorize().ok().and_then(Authorized::stored_outcome) else {
-            return Ok(None);
-        };
-        if let Some(index) = revocation {
-            self.unsealed.complete_revocation(index, FenceTerm::Confirmed).await?;
+        let Some(record) = self.authorize().ok().and_then(Authorized::idempotency_record) else { return Ok(None) };
+        if record.fenced {
+            self.unsealed.complete_revocation(record.index, FenceTerm::Confirmed).await?;
+        } else if record.awaits_protection {
+            self.unsealed.await_protected(record.index).await?;
         }
-        Ok(Some(outcome))
+        let state = self.unsealed.state();
+        let response = record.outcome.and_then(|reply| self.response(&state, Prepared::default(), &reply));
+        let index = if record.awaits_protection && !record.fenced { state.index() } else { record.index };
+        Ok(Some(Outcome::Replayed { response, entry: record.index, index }))
     }
 
     /// Compiles the target's policies if they have changed, so that [`Self::authorize`] does not block the thread.
@@ -204,13 +219,10 @@ struct Authorized<'a> {
 }
 
 impl<'a> Authorized<'a> {
-    /// Returns the outcome in the request's idempotency record, and the index of its entry if that revoked access.
-    fn stored_outcome(self) -> Option<(Outcome, Option<u64>)> {
-        let Self { request, state, .. } = self;
-        let record = state.idempotency_record(&request.caller.principal, request.key.id)?;
-        let reply = (record.body_hash == request.key.body_hash).then(|| record.outcome.clone())?;
-        let response = reply.and_then(|reply| request.response(&state, Prepared::default(), &reply));
-        Some((Outcome::Replayed { response, index: record.index }, record.fenced.then_some(record.index)))
+    /// Returns the record of an earlier copy of the request.
+    fn idempotency_record(self) -> Option<IdempotencyRecord> {
+        let record = self.state.idempotency_record(&self.request.caller.principal, self.request.key.id)?;
+        (record.body_hash == self.request.key.body_hash).then(|| record.clone())
     }
 
     /// Keeps [`Mutation::prepare`](super::Mutation::prepare) from having side effects for a request that lacks
@@ -274,29 +286,26 @@ impl<'a> Built<'a> {
     fn dry_run(self) -> Result<Vec<u8>, Refusal> {
         let mut scratch = State::clone(&self.request.unsealed.state());
         let reply = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.proposal }).reply?;
+        if scratch.has_unprotected_material() {
+            let advance = ProtectionCommand::Advance { stored: None, protected: Revision(scratch.index()) };
+            let proposal = node_proposal(self.request.unsealed.node, advance.into());
+            scratch.apply(&LogEntry { index: scratch.index() + 1, proposal });
+        }
         self.request.response(&scratch, Prepared::default(), &reply)
     }
 
-    /// Charges a tenant for the journal lines of a change that revokes access, and for the part of its audit record
-    /// that exceeds the estimate. A small request can remove large rows, so the change is tried on a copy of the state.
-    fn charge(self) -> Result<Charged<'a>, Refusal> {
-        let Admitted { node, unsealed, message, caller, .. } = self.request;
+    /// Charges a tenant for the part of a revocation's audit record that exceeds the estimate. A small request can
+    /// remove large rows, so the change is tried on a copy of the state.
+    fn charge(self) -> Charged<'a> {
+        let Admitted { unsealed, message, caller, .. } = self.request;
         if !caller.admission.has_namespace() || !self.proposal.command.requires_fence() {
-            return Ok(Charged(self));
+            return Charged(self);
         }
         let mut scratch = State::clone(&unsealed.state());
         let outcome = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.proposal.clone() });
-        if unsealed.journal.is_enabled()
-            && scratch.has_journal_rows(scratch.index())
-            && let Err(rejection) =
-                caller.admission.take_journal_bytes(crate::revocation_journal::last_entry_bytes(&scratch))
-        {
-            node.metrics.record_rate_limited(rejection.limit);
-            return Err(rejection.refusal);
-        }
         let record_bytes = outcome.record.map_or(0, |record| record.bytes.len() as u64);
         caller.admission.charge_audit_bytes(record_bytes.saturating_sub(estimated_record_bytes(message)));
-        Ok(Charged(self))
+        Charged(self)
     }
 }
 
@@ -308,7 +317,8 @@ impl<'a> Charged<'a> {
     /// because its entry is still in flight.
     async fn propose(self, turns: Turns) -> Result<(Applied<'a>, Turns), ProposalError> {
         let Built { request, proposal } = self.0;
-        let is_revocation = proposal.command.requires_fence();
+        let (is_revocation, durability) = (proposal.command.requires_fence(), proposal.durability());
+        let adds_key_material = proposal.command.adds_key_material();
         let (unsealed, _span) = (request.node.unsealed().map_err(|_| no_leader())?, trace::child("commit"));
         let in_flight = turns.join_in_flight(&unsealed).await;
         let task = tokio::spawn(async move {
@@ -316,7 +326,7 @@ impl<'a> Charged<'a> {
             unsealed.propose(&proposal).await.map(|entry| (entry, turns))
         });
         let (entry, turns) = task.await.map_err(|_| no_leader())??;
-        Ok((Applied { request, entry, is_revocation }, turns))
+        Ok((Applied { request, entry, is_revocation, adds_key_material, durability }, turns))
     }
 }
 
@@ -325,6 +335,8 @@ struct Applied<'a> {
     request: Admitted<'a>,
     entry: AppliedEntry,
     is_revocation: bool,
+    adds_key_material: bool,
+    durability: Durability,
 }
 
 impl Applied<'_> {
@@ -332,18 +344,34 @@ impl Applied<'_> {
         self.entry.reply.as_ref().is_err_and(|refusal| refusal.reason == Reason::Conflict)
     }
 
-    /// Builds the response. If the change revoked access, withholds it until no node can serve the earlier state
-    /// (invariant 7) and the revocation journal has the change (invariant 9). `turns` is released before that wait.
+    /// Builds the response, and withholds it until the change is protected (invariant 16). A revocation also waits
+    /// until no node can serve the earlier state (invariant 7). `turns` is released before those waits.
     async fn finish(self, inputs: Inputs, turns: Turns) -> Result<Outcome, ProposalError> {
-        let Self { request, entry: AppliedEntry { reply, index, term }, is_revocation } = self;
-        let has_revoked = is_revocation && reply.is_ok();
+        let Self {
+            request,
+            entry: AppliedEntry { reply, mut index, term },
+            is_revocation,
+            adds_key_material,
+            durability,
+        } = self;
+        let unsealed = request.unsealed;
         // Read the state before the next change gets its turn.
-        let state = request.unsealed.state();
+        let mut state = unsealed.state();
         drop(turns);
-        let response = reply.and_then(|reply| request.response(&state, inputs.0, &reply));
-        if has_revoked {
-            request.unsealed.complete_revocation(index, FenceTerm::AtLeast(term)).await?;
+        match durability {
+            _ if reply.is_err() => {}
+            _ if is_revocation => unsealed.complete_revocation(index, FenceTerm::AtLeast(term)).await?,
+            // The key material becomes usable in a later entry, which the response and the caller's next read must see.
+            _ if adds_key_material && state.protection().index.is_some() => {
+                unsealed.await_protected(index).await?;
+                state = unsealed.state();
+                index = state.index();
+            }
+            Durability::Required => unsealed.await_protected(index).await?,
+            Durability::Preferred if !unsealed.protection.is_stalled() => drop(unsealed.await_protected(index).await),
+            _ => {}
         }
+        let response = reply.and_then(|reply| request.response(&state, inputs.0, &reply));
         Ok(Outcome::Applied { response, index })
     }
 }

@@ -3,7 +3,6 @@
 //!
 //! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
 
-use audit::AccessEvent;
 use ca::{AuthorityState, Serial};
 use types::approvals::ApprovalKind;
 use types::limits::{
@@ -121,14 +120,6 @@ fn revoke(ctx: &mut ApplyContext<'_>, ids: Vec<TokenId>) -> u64 {
     let mut count = 0;
     for id in ids {
         let Some(row) = ctx.state.access_token(&id).filter(|row| row.is_active(ctx.now)).cloned() else { continue };
-        match row.grant.kind() {
-            AccessTokenKind::Scim => ctx.add_to_journal(AccessEvent::ScimTokenRevoked { id: id.to_hex() }),
-            AccessTokenKind::SecretId | AccessTokenKind::FixedToken => {
-                ctx.add_to_journal(AccessEvent::LoginSecretRevoked { id: id.to_hex() });
-            }
-            // A restore ends all of these.
-            AccessTokenKind::Login | AccessTokenKind::Created | AccessTokenKind::RoleLogin => {}
-        }
         // A proposal's preconditions include its renewable token itself.
         if row.renewal.is_none() {
             ctx.bump_global_revision();

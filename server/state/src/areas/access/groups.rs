@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{
     GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
@@ -127,8 +126,6 @@ pub(super) fn rename_members(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Membe
     let groups: BTreeSet<GroupName> = listed.flat_map(|(_, groups)| groups.iter().cloned()).collect();
     for name in &groups {
         let Some(row) = ctx.state.group(name).cloned() else { continue };
-        journal_removals(ctx, name, row.members.iter().filter(|member| renamed(member).is_some()));
-        ctx.add_to_journal(AccessEvent::GroupExtended { group: name.clone() });
         let members = row.members.iter().map(|member| renamed(member).unwrap_or_else(|| member.clone())).collect();
         ctx.state.put_group(name.clone(), Group { members, updated: ctx.now, revision: ctx.revision, ..row });
         ctx.bump_global_revision();
@@ -153,28 +150,9 @@ pub(crate) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, name: &Identi
     ctx.audit_count("roles_removed", bindings.len() as u64);
 }
 
-/// Journals that users joined a provisioned group, for each group that lists it.
-pub(super) fn journal_provisioned_additions(
-    ctx: &mut ApplyContext<'_>,
-    provider: &IdentityProviderName,
-    display_name: &str,
-) {
-    let member = Member::External { provider: provider.clone(), group: display_name.to_owned() };
-    for group in ctx.state.indexes().memberships.get(&member).cloned().unwrap_or_default() {
-        ctx.add_to_journal(AccessEvent::GroupExtended { group });
-    }
-}
-
-fn journal_removals<'a>(ctx: &mut ApplyContext<'_>, group: &GroupName, members: impl Iterator<Item = &'a Member>) {
-    for member_sha256 in members.map(AccessEvent::member_hash) {
-        ctx.add_to_journal(AccessEvent::MemberRemoved { group: group.clone(), member_sha256 });
-    }
-}
-
 fn remove_from(ctx: &mut ApplyContext<'_>, groups: &BTreeSet<GroupName>, is_removed: impl Fn(&Member) -> bool) {
     for name in groups {
         let Some(mut row) = ctx.state.group(name).cloned() else { continue };
-        journal_removals(ctx, name, row.members.iter().filter(|member| is_removed(member)));
         row.members.retain(|member| !is_removed(member));
         ctx.state.put_group(name.clone(), Group { updated: ctx.now, revision: ctx.revision, ..row });
         ctx.bump_global_revision();
@@ -239,9 +217,7 @@ fn write(
     audit_members(ctx, &ADDED_FIELDS, members.difference(&old_members));
     audit_members(ctx, &REMOVED_FIELDS, old_members.difference(&members));
     ctx.audit_count_change("member_count", old_members.len() as u64, members.len() as u64);
-    journal_removals(ctx, name, old_members.difference(&members));
     if !members.is_subset(&old_members) {
-        ctx.add_to_journal(AccessEvent::GroupExtended { group: name.clone() });
         let group = Principal::Group(name.clone());
         if ctx.state.bindings_of(&group).any(|binding| binding.role == Role::Admin) {
             ctx.audit_text("role", Role::Admin.as_str());
@@ -263,7 +239,6 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &GroupName) -> HandlerResult {
     ctx.audit_count_change("member_count", row.members.len() as u64, 0);
     roles::remove_principal(ctx, &Principal::Group(name.clone()));
     ctx.state.remove_group(name);
-    ctx.add_to_journal(AccessEvent::GroupDeleted { group: name.clone() });
     ctx.bump_global_revision();
     Ok(Reply::Done)
 }

@@ -1,7 +1,6 @@
 //! Handles identity providers and their keys (`docs/spec/authentication.md`).
 
 use access::provider::{ProviderConfig, keys_missing_from, select_provider, unverified_issuer};
-use audit::AccessEvent;
 use ca::attest::TokenIssuer;
 use types::approvals::ApprovalKind;
 use types::limits::IDENTITY_PROVIDERS_MAX;
@@ -154,9 +153,6 @@ fn set(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName, provider: &Provi
     ctx.audit_changes(&old.as_ref().map(settings).unwrap_or_default(), &settings(&provider));
     if let Some(old) = &old {
         revoke_disallowed(ctx, name, old, &provider);
-        if *old != provider {
-            ctx.add_to_journal(AccessEvent::ProviderChanged { provider: name.clone() });
-        }
         signals::release_provider(ctx, name);
         if provider.lowercases_names() && !old.lowercases_names() {
             lowercase_users(ctx, name);
@@ -220,7 +216,6 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &IdentityProviderName) -> HandlerRes
     scim::remove_identity_provider(ctx, name);
     signals::remove_identity_provider(ctx, name);
     ctx.state.remove_identity_provider(name);
-    ctx.add_to_journal(AccessEvent::ProviderDeleted { provider: name.clone() });
     ctx.bump_global_revision();
     Ok(Reply::Done)
 }

@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 
-use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
 use types::{
@@ -131,19 +130,12 @@ fn set(ctx: &mut ApplyContext<'_>, name: &LoginRoleName, settings: &LoginRoleSet
         Some(_) => {}
     }
     ctx.audit_changes(&old.as_ref().map(values).unwrap_or_default(), &values(settings));
-    if let Some((old, principal)) = old.zip(ctx.state.login_role_principal(name)) {
-        let keeps_logins = allows_logins_of(settings, &old);
-        if !keeps_logins {
-            let is_login = |grant: &TokenGrant| is_of_role(grant, &principal) && !grant.kind().is_long_lived();
-            let count = access_tokens::revoke_where(ctx, |_, grant| is_login(grant));
-            ctx.audit_count("revoked_tokens", count);
-        }
-        let (ranges, old_ranges) = (&settings.allowed_ip_ranges, &old.allowed_ip_ranges);
-        let keeps_addresses =
-            ranges.is_empty() || (!old_ranges.is_empty() && old_ranges.iter().all(|range| ranges.contains(range)));
-        if !(keeps_logins && keeps_addresses) {
-            ctx.add_to_journal(AccessEvent::LoginRoleWithdrawn { name: name.clone() });
-        }
+    if let Some((old, principal)) = old.zip(ctx.state.login_role_principal(name))
+        && !allows_logins_of(settings, &old)
+    {
+        let is_login = |grant: &TokenGrant| is_of_role(grant, &principal) && !grant.kind().is_long_lived();
+        let count = access_tokens::revoke_where(ctx, |_, grant| is_login(grant));
+        ctx.audit_count("revoked_tokens", count);
     }
     let row = LoginRole { settings: settings.clone(), updated: ctx.now, revision: ctx.revision };
     ctx.state.put_login_role(name.clone(), row);
@@ -158,7 +150,6 @@ fn remove(ctx: &mut ApplyContext<'_>, name: &LoginRoleName) -> u64 {
     let rows: Vec<(TokenId, bool)> = rows.map(|(id, row)| (*id, row.is_active(ctx.now))).collect();
     rows.iter().for_each(|(id, _)| ctx.state.remove_access_token(id));
     ctx.state.remove_login_role(name);
-    ctx.add_to_journal(AccessEvent::LoginRoleWithdrawn { name: name.clone() });
     ctx.bump_global_revision();
     rows.iter().filter(|(_, is_active)| *is_active).count() as u64
 }

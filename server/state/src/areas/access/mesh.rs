@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
-use access::mesh::{MeshChange, MeshDocument, MeshGroup, MeshPolicies};
+use access::mesh::{MeshChange, MeshGroup, MeshPolicies};
 use ca::Parent;
 use imbl::OrdMap;
 use types::{
@@ -87,9 +87,8 @@ impl MeshSnapshot {
     fn policies(&self, parent: Option<&NamespaceName>) -> (Encoded, bool) {
         let build = || {
             let set = self.state.policy_set(parent);
-            let documents = set.into_iter().flat_map(|row| &row.documents).map(|(name, row)| {
-                (name.clone(), MeshDocument { text: row.text.clone(), forbid_only: row.is_outdated })
-            });
+            let documents =
+                set.into_iter().flat_map(|row| &row.documents).map(|(name, row)| (name.clone(), row.text.clone()));
             let policies =
                 MeshPolicies { revision: self.state.policy_revision(parent), documents: documents.collect() };
             (encode(&[MeshChange::Policies(parent.cloned(), Some(policies))]), set.is_some_and(may_read_posture))

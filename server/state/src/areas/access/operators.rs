@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
 use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time};
@@ -15,7 +14,7 @@ use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, ApprovalContext, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
-use crate::model::{Operator, OperatorCommand, Reply, RevokedItem};
+use crate::model::{Operator, OperatorCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
@@ -121,15 +120,8 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
     let was_valid = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > ctx.now);
     let suspended_until = old.as_ref().filter(|old| old.spki == spki).and_then(|old| old.suspended_until);
     let old_values = old.as_ref().map(values).unwrap_or_default();
-    match old {
-        Some(old) if old.spki != spki => {
-            ctx.state.put_revoked_spki(old.spki, principal.clone());
-            ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), old.spki));
-        }
-        Some(old) if expires < old.expires => {
-            ctx.add_to_journal(RevokedItem::OperatorExpiryShortened(name.clone(), spki, expires))
-        }
-        _ => {}
+    if let Some(old) = old.filter(|old| old.spki != spki) {
+        ctx.state.put_revoked_spki(old.spki, principal.clone());
     }
     if !was_valid {
         // Re-enrolling must not revive the operator's old unseal grants, join tokens or approval requests.
@@ -156,7 +148,6 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handler
     let principal = Principal::Operator(name.clone());
     roles::check_not_last_admin(ctx, name)?;
     ctx.state.put_revoked_spki(row.spki, principal.clone());
-    ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), row.spki));
     ctx.audit_changes(&values(&row), &Values::new());
     let now = ctx.now;
     ctx.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: ctx.revision, ..row });
@@ -184,7 +175,6 @@ pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handle
     join_tokens::revoke_created_by(ctx, &principal);
     peer_unseal::cancel_grants_by(ctx, &principal);
     let until = ctx.leader_time.after(OPERATOR_SUSPENSION);
-    ctx.add_to_journal(AccessEvent::OperatorSuspended { name: name.clone(), until_ms: until.0 });
     write(ctx, name, Operator { suspended_until: Some(until), ..row });
     Ok(Reply::Done)
 }

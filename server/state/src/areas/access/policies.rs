@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{
     AUDIT_TEXT_BYTES_MAX, NAMESPACE_POLICIES_BYTES_MAX, NAMESPACE_POLICIES_MAX, POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX,
@@ -58,15 +57,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     let mut documents = ctx.state.policy_set(namespace).map(|row| row.documents.clone()).unwrap_or_default();
     let mut replaced: BTreeMap<&PolicyName, PolicyDocument> =
         delete.iter().filter_map(|name| Some((name, documents.remove(name)?))).collect();
-    let (mut written, mut changed) = (Vec::new(), Vec::new());
+    let mut written = Vec::new();
     for (name, text) in set {
-        let is_unchanged = documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated);
-        if !is_unchanged {
-            changed.push(name);
-        }
         let row = PolicyDocument {
             text: text.clone(),
-            is_outdated: false,
+            retired: None,
             updated: ctx.now,
             updated_by: ctx.actor.clone(),
             revision: ctx.revision,
@@ -80,9 +75,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     ctx.audit_long_text(&OLD_FIELDS, &hashes(replaced.iter().map(|(name, old)| (*name, &old.text))));
     ctx.audit_long_text(&NEW_FIELDS, &hashes(written.iter().copied()));
     ctx.audit_long_text(&TEXT_FIELDS, &audit_text(&written));
-    for policy in changed.into_iter().chain(delete) {
-        ctx.add_to_journal(AccessEvent::PolicyChanged { namespace: namespace.cloned(), policy: policy.clone() });
-    }
     ctx.state.put_policy_set(scope(namespace), PolicySet { documents, revision: ctx.revision });
     match namespace {
         None => ctx.bump_global_revision(),

@@ -21,7 +21,7 @@ use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::areas::{budgets, checks};
-use crate::model::{Reply, RevokedItem, RoleCommand, RoleGrant};
+use crate::model::{Reply, RoleCommand, RoleGrant};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
@@ -235,7 +235,6 @@ pub(crate) fn remove_key(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, 
 /// Removes a binding and bumps the revision of its scope.
 pub(crate) fn remove(ctx: &mut ApplyContext<'_>, binding: &Binding) {
     if ctx.state.remove_binding(binding) {
-        ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
         if binding.role == Role::Admin {
             peer_unseal::cancel_grants_by(ctx, &binding.principal);
             join_tokens::revoke_created_by(ctx, &binding.principal);
@@ -333,10 +332,6 @@ fn grant(
     }
     // Last, so that a request that would fail anyway does not reveal whether the grantee exists.
     check_grantee(ctx.state, &binding.principal)?;
-    if old_expiry.is_some_and(|old| expires.unwrap_or(Time::NEVER) < old.unwrap_or(Time::NEVER)) {
-        // A restore then drops the binding instead of bringing back its longer term.
-        ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
-    }
     if let Principal::Group(name) = &binding.principal
         && groups::has_actor(ctx, name)
         && !ctx.state.has_admin_role(ctx.actor)

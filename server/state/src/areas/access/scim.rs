@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use audit::AccessEvent;
 use types::limits::{
     SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
 };
@@ -20,8 +19,6 @@ use crate::areas::values::Values;
 use crate::model::{Reply, ScimAttribute, ScimCommand, ScimGroup, ScimGroupChange, ScimUser, ScimUserChange};
 use crate::store::State;
 
-/// Maximum number of users in one line of the revocation journal.
-const USERS_PER_JOURNAL_LINE: usize = 100;
 /// Unit tests reach the limit, which must not take long.
 const MEMBERSHIPS_MAX: usize = if cfg!(test) { 2 } else { SCIM_MEMBERSHIPS_MAX };
 
@@ -70,7 +67,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             let old = find_user(ctx.state, provider, id)?;
             ctx.state.remove_scim_user(&(provider.clone(), id.clone()));
             ctx.audit_changes(&user_values(&old), &Values::new());
-            ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { provider: provider.clone(), id: id.clone() });
             deactivate(ctx, provider, &old);
             Ok(Reply::Done)
         }
@@ -97,7 +93,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             set_membership(ctx, provider, id, &members, false);
             ctx.state.remove_scim_group(&(provider.clone(), id.clone()));
             ctx.audit_changes(&group_values(&old), &Values::new());
-            ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { provider: provider.clone(), id: id.clone() });
             groups::remove_member(ctx, &mapping(provider, &old));
             Ok(Reply::Done)
         }
@@ -223,16 +218,6 @@ fn put_user(
     ctx.state.put_scim_user((provider.clone(), id.to_owned()), new.clone());
     ctx.audit_changes(&old.map(user_values).unwrap_or_default(), &user_values(&new));
     ctx.audit_text("user", &new.user_name);
-    if is_renamed {
-        ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { provider: provider.clone(), id: id.to_owned() });
-        // The new name joins the user's groups.
-        for group in &new.groups {
-            let Some(name) = ctx.state.scim_group(provider, group).map(|row| row.display_name.clone()) else {
-                continue;
-            };
-            groups::journal_provisioned_additions(ctx, provider, &name);
-        }
-    }
     // If case matters, the old spelling has left the user's groups, and the new one has joined them.
     if !is_renamed && old.is_some_and(|old| old.user_name != new.user_name) && ctx.state.has_exact_names(provider) {
         ctx.bump_global_revision();
@@ -331,18 +316,8 @@ fn put_group(
     if unknown > 0 {
         ctx.audit_count("unknown_members", unknown);
     }
-    for users in removed.chunks(USERS_PER_JOURNAL_LINE) {
-        let (provider, id, users) = (provider.clone(), id.to_owned(), users.to_vec());
-        ctx.add_to_journal(AccessEvent::ScimMembersRemoved { provider, id, users });
-    }
     if is_renamed {
-        ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { provider: provider.clone(), id: id.to_owned() });
         ctx.bump_global_revision();
-    }
-    if is_renamed || !added.is_empty() {
-        groups::journal_provisioned_additions(ctx, provider, &new.display_name);
-    }
-    if is_renamed {
         let (from, to) = (mapping(provider, old), mapping(provider, &new));
         groups::rename_members(ctx, |member| (*member == from).then(|| to.clone()));
     }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use audit::AccessEvent;
 use types::limits::{SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use types::{
     Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, ResourceKind, Revision,
@@ -76,6 +75,13 @@ pub(crate) fn remove_identity_provider(ctx: &mut ApplyContext<'_>, provider: &Id
     }
 }
 
+/// Rejects all users of an identity provider until it is set again.
+pub(crate) fn quarantine_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
+    let key = Principal::IdentityProvider(provider.clone());
+    let row = row_of(ctx.state, &key);
+    put_row(ctx, key, Signals { is_deactivated: true, ..row });
+}
+
 /// Accepts the users of an identity provider again if a restore quarantined it.
 pub(super) fn release_provider(ctx: &mut ApplyContext<'_>, provider: &IdentityProviderName) {
     if ctx.state.is_provider_quarantined(provider) {
@@ -100,8 +106,6 @@ pub(super) fn deactivate<'a>(
         row.device_compliant = row.device_compliant.filter(|is_compliant| !is_compliant);
         if !std::mem::replace(&mut row.is_deactivated, true) {
             keys.insert(key.clone());
-            let time_ms = ctx.leader_time.0;
-            ctx.add_to_journal(AccessEvent::UserDeactivated { principal: key.to_string(), time_ms });
         }
         put_row(ctx, key, row);
     }
@@ -262,7 +266,6 @@ fn apply_event(
         }
         revoke_all_sessions(ctx, provider, time);
         revoke_logins(ctx, &event.subjects, time);
-        event.subjects.iter().for_each(|key| journal(ctx, key, change, time));
         return Ok("applied_to_all_users");
     }
     let id = crypto::hash::sha256(event.id.as_bytes()).first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -294,7 +297,6 @@ fn apply_event(
             ctx.audit_changes(&values(&old), &values(&row));
         }
         put_row(ctx, key.clone(), row);
-        journal(ctx, key, change, time);
         changed.insert(key.clone());
     }
     if changed.is_empty() {
@@ -347,22 +349,9 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
         ..old.clone()
     };
     ctx.audit_changes(&values(&old), &values(&row));
-    journal(ctx, &key, SignalChange::Risk(risk), row.risk_changed_at);
     put_row(ctx, key, row);
     ctx.bump_global_revision();
     Ok(Reply::Done)
-}
-
-/// Journals a change if it restricts access.
-fn journal(ctx: &mut ApplyContext<'_>, key: &Principal, change: SignalChange, time: Time) {
-    let (principal, time_ms) = (key.to_string(), time.0);
-    let event = match change {
-        SignalChange::DeviceCompliant(true) | SignalChange::Risk(RiskLevel::Low) => return,
-        SignalChange::DeviceCompliant(false) => AccessEvent::DeviceNoncompliant { principal, time_ms },
-        SignalChange::Risk(risk) => AccessEvent::RiskRaised { principal, risk, time_ms },
-        SignalChange::RevokeSessions => AccessEvent::SessionsRevoked { principal, time_ms },
-    };
-    ctx.add_to_journal(event);
 }
 
 /// Revokes the logins and tokens that match one of `keys` and come from an authentication at or before `time`.

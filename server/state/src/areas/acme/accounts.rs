@@ -1,8 +1,7 @@
 //! Creates, changes and deactivates ACME accounts.
 
-use audit::AccessEvent;
 use ca::acme::{AccountKey, Binding, Problem, ProblemType};
-use types::limits::{ACME_ACCOUNT_KEY_CHANGES_MAX, ACME_ACCOUNTS_MAX, ACME_ACCOUNTS_PER_NAMESPACE_MAX};
+use types::limits::{ACME_ACCOUNTS_MAX, ACME_ACCOUNTS_PER_NAMESPACE_MAX};
 use types::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Time,
 };
@@ -112,18 +111,6 @@ impl State {
     }
 }
 
-/// Replays a key change after a restore, and returns whether that changed anything. The journal does not have the new
-/// key, so an account that still has an earlier one is deactivated.
-pub(crate) fn replay_key_change(
-    ctx: &mut ApplyContext<'_>,
-    namespace: &NamespaceName,
-    id: AcmeAccountId,
-    key_changes: u32,
-) -> bool {
-    ctx.state.acme_account(namespace, id).is_some_and(|row| row.key_changes < key_changes)
-        && ctx.state.close_acme_account(namespace, id, AcmeAccountStatus::Revoked, ctx.now)
-}
-
 pub(super) fn create(
     ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
@@ -151,7 +138,6 @@ pub(super) fn create(
     let row = AcmeAccount {
         profile: profile.clone(),
         key: key.clone(),
-        key_changes: 0,
         status: AcmeAccountStatus::Valid,
         contacts: contacts.to_vec(),
         binding,
@@ -188,23 +174,9 @@ pub(super) fn change_key(
     if let Some(holder) = ctx.state.acme_account_with_key(namespace, &row.profile, key) {
         return Err(Problem::key_in_use(holder));
     }
-    // Each change adds a record to the revocation journal, which is never pruned.
-    if row.key_changes >= ACME_ACCOUNT_KEY_CHANGES_MAX {
-        let message = format!(
-            "an account can change its key at most {ACME_ACCOUNT_KEY_CHANGES_MAX} times: deactivate it and register a \
-             new one"
-        );
-        return refuse(Reason::LimitExceeded, message);
-    }
     ctx.audit_text_change("thumbprint", &row.key.thumbprint().to_string(), &key.thumbprint().to_string());
-    let key_changes = row.key_changes.saturating_add(1);
-    let row = AcmeAccount { key: key.clone(), key_changes, last_used: ctx.leader_time, ..row };
+    let row = AcmeAccount { key: key.clone(), last_used: ctx.leader_time, ..row };
     ctx.state.put_acme_account((namespace.clone(), id), row);
-    ctx.add_to_journal(AccessEvent::AcmeAccountKeyChanged {
-        namespace: namespace.clone(),
-        id: id.to_hex(),
-        key_changes,
-    });
     Ok(Reply::Done)
 }
 
@@ -219,7 +191,6 @@ pub(super) fn deactivate(
         ctx.state.acme_account(namespace, id).ok_or_else(|| Refusal::not_found(ResourceKind::AcmeAccount, &id))?.status;
     if ctx.state.close_acme_account(namespace, id, status, ctx.leader_time) {
         ctx.audit_text_change("status", old.as_str(), status.as_str());
-        ctx.add_to_journal(AccessEvent::AcmeAccountDeactivated { namespace: namespace.clone(), id: id.to_hex() });
     }
     Ok(Reply::Done)
 }

@@ -1,6 +1,5 @@
 //! Creates, lists and deletes the keys for external account binding.
 
-use audit::AccessEvent;
 use types::limits::{
     ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX,
     ACME_KEYS_PER_NAMESPACE_MAX,
@@ -82,7 +81,6 @@ pub(super) fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, id: 
     );
     ctx.audit_changes(&old, &Values::new());
     ctx.state.remove_acme_key(&(namespace.clone(), id));
-    ctx.add_to_journal(AccessEvent::AcmeKeyDeleted { namespace: namespace.clone(), id: id.to_hex() });
     Ok(Reply::Done)
 }
 

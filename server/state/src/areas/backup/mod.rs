@@ -1,6 +1,5 @@
-//! Restore from backup, and the revocation journal that keeps a restore from undoing revocations.
+//! Restore from backup.
 
 pub(crate) mod access;
-pub(crate) mod journal;
-pub(crate) mod reconcile;
+mod generations;
 pub(crate) mod restore;

@@ -1,6 +1,5 @@
 //! Handles a restore from backup (`docs/spec/state.md` §8). The restore starts a new generation and quarantines every
-//! namespace, unless a revocation journal covers everything after the backup. An admin then releases the namespaces one
-//! by one.
+//! namespace, unless the backup log is complete. An admin then releases the namespaces one by one.
 
 use types::limits::{NODE_ID_STEP, WAITING_PERIOD_DEFAULT};
 use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RequestId, Revision, Time};
@@ -12,6 +11,7 @@ use crate::areas::checks;
 use crate::areas::compromise;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::identity::authorities::{self, DeactivationReason};
+use crate::areas::protection;
 use crate::areas::seal::{peer_unseal, root_keys};
 use crate::model::{
     ActivityCoverage, CloseCause, Cluster, NamespaceLifecycle, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
@@ -44,6 +44,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     let cause = if backup_hash.is_some() { CloseCause::Restored } else { CloseCause::Forced };
     audit_logs::close_all(ctx, audit_copies, cause);
     remove_all_nodes(ctx);
+    protection::reset(ctx);
     ctx.state.put_activity_coverage(ActivityCoverage { since: ctx.now });
     let reason_to_deactivate = if *compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
     authorities::deactivate(ctx, |_| true, reason_to_deactivate)?;
@@ -53,14 +54,17 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     peer_unseal::reset(ctx);
     approvals::delete_all(ctx);
     access::reset(ctx, quarantine.is_none());
-    // No effect if reconciliation with a journal already recorded the end of the generation, at an earlier index.
     ctx.state.record_generation_end(cluster.generation, Revision(ctx.revision.0.saturating_sub(1)));
-    if quarantine.is_some() {
-        ctx.state.mark_journal_incomplete(ctx.revision);
-    }
     ctx.state.put_cluster(Cluster { generation: *generation, ..cluster });
     ctx.state.progress_mut().last_node = node;
-    let row = Node { info: info.clone(), is_voter: true, replaces: None, admitted: ctx.now, revision: ctx.revision };
+    let row = Node {
+        info: info.clone(),
+        is_voter: true,
+        replaces: None,
+        placement: None,
+        admitted: ctx.now,
+        revision: ctx.revision,
+    };
     ctx.state.put_node(node, row);
     let keys = skip_versions(ctx, generations);
     let postponed = restart_waiting_periods(ctx);
@@ -77,10 +81,10 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     ctx.audit_count("keys", keys);
     ctx.audit_count("destructions_postponed", postponed);
     ctx.audit_count("namespaces_quarantined", namespaces);
-    ctx.audit_count("revocations_replayed", *replayed_count);
+    ctx.audit_count("entries_replayed", *replayed_count);
     let unquarantined = match backup_hash {
-        Some(_) => "none: a revocation journal covers everything after the backup",
-        None => "none: a revocation journal or the operator confirmed that the node was up to date",
+        Some(_) => "none: the backup log is complete",
+        None => "none: the node has every protected entry, or the operator confirmed that it was up to date",
     };
     let reason = ctx.state.pending_review().quarantine_reason;
     ctx.audit_text("quarantine", reason.map_or(unquarantined, |reason| reason.as_str()));
@@ -181,16 +185,14 @@ fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
     (keys.len() as u64).saturating_add(versions.len() as u64).saturating_add(namespaces.len() as u64)
 }
 
-/// Quarantines all namespaces if there is a `reason`. Otherwise dates the existing quarantines from now, which include
-/// those that replaying a journal caused. Returns their number.
+/// Quarantines all namespaces if there is a `reason`, and returns the number of quarantined namespaces.
 fn quarantine_namespaces(ctx: &mut ApplyContext<'_>, reason: Option<QuarantineReason>) -> u64 {
-    let reason_for = |name: &NamespaceName| reason.or_else(|| ctx.state.quarantine(name).map(|row| row.reason));
-    let reasons: Vec<(NamespaceName, QuarantineReason)> =
-        ctx.state.namespaces().filter_map(|(name, _)| Some((name.clone(), reason_for(name)?))).collect();
-    for (name, reason) in &reasons {
-        let row = Quarantine { reason: *reason, since: ctx.now, revision: ctx.revision };
-        ctx.state.put_quarantine(name.clone(), row);
-        ctx.bump_namespace_revision(name);
+    if let Some(reason) = reason {
+        let names: Vec<NamespaceName> = ctx.state.namespaces().map(|(name, _)| name.clone()).collect();
+        for name in &names {
+            ctx.state.put_quarantine(name.clone(), Quarantine { reason, since: ctx.now, revision: ctx.revision });
+            ctx.bump_namespace_revision(name);
+        }
     }
-    reasons.len() as u64
+    ctx.state.quarantines().count() as u64
 }

@@ -50,7 +50,10 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
         generation: Generation::FIRST,
         created: now,
     });
-    ctx.state.put_node(*node, Node { info: info.clone(), is_voter: true, replaces: None, admitted: now, revision });
+    ctx.state.put_node(
+        *node,
+        Node { info: info.clone(), is_voter: true, replaces: None, placement: None, admitted: now, revision },
+    );
     let principal = Principal::Operator(operator.clone());
     ctx.state.put_operator(
         operator.clone(),

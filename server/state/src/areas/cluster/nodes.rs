@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use audit::{Head, LogName};
 use types::approvals::ApprovalKind;
-use types::limits::{CLOCK_JUMP_MAX, NODES_MAX, VOTERS_MAX};
+use types::limits::{CLOCK_JUMP_MAX, NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
 use types::{Action, NodeId, Principal, Reason, Refusal, ResourceKind, TokenId};
 
 use super::clock;
@@ -14,9 +14,10 @@ use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::identity::authorities::{self, DeactivationReason};
 use crate::areas::keys::erasure;
 use crate::areas::seal::peer_unseal;
-use crate::areas::{audit_logs, checks, compromise};
+use crate::areas::values::Values;
+use crate::areas::{audit_logs, checks, compromise, protection};
 use crate::model::{
-    ActivityCoverage, ClockJump, CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport,
+    ActivityCoverage, ClockJump, CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, Placement,
     RemovedNode, Reply, Report, SealKind,
 };
 
@@ -108,7 +109,8 @@ pub(crate) fn redeem(
 
     ctx.state.remove_token(id);
     ctx.state.progress_mut().last_node = node;
-    let row = Node { info: info.clone(), is_voter, replaces, admitted: ctx.now, revision: ctx.revision };
+    let row =
+        Node { info: info.clone(), is_voter, replaces, placement: None, admitted: ctx.now, revision: ctx.revision };
     ctx.state.put_node(node, row);
     ctx.bump_global_revision();
     ctx.bump_trust_revision();
@@ -132,7 +134,7 @@ fn seal_not_allowed(allowed: &BTreeSet<SealKind>) -> String {
     )
 }
 
-/// Records a node's new addresses or seal types.
+/// Records a node's new addresses, seal types or placement.
 pub(crate) fn update(ctx: &mut ApplyContext<'_>, node: NodeId, change: &NodeChange) -> HandlerResult {
     let Some(row) = ctx.state.node(node).cloned() else {
         return Err(Refusal::not_found(ResourceKind::Node, &node));
@@ -153,11 +155,30 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, node: NodeId, change: &NodeChan
             ctx.audit_text_change("seal_types", &SealKind::list(&old.seals), &SealKind::list(seals));
             NodeInfo { seals: seals.clone(), ..old.clone() }
         }
+        NodeChange::Placement(placement) => return place(ctx, node, row, placement),
     };
     if info.api_address != old.api_address {
         ctx.bump_trust_revision();
     }
     ctx.state.put_node(node, Node { info, revision: ctx.revision, ..row });
+    Ok(Reply::Done)
+}
+
+fn place(ctx: &mut ApplyContext<'_>, node: NodeId, row: Node, placement: &Placement) -> HandlerResult {
+    let Placement { site, destination_site, seal_site } = placement;
+    if [site].into_iter().chain(destination_site).chain(seal_site).any(|name| name.len() > SITE_NAME_BYTES_MAX) {
+        return refuse(Reason::InvalidArgument, "the name of a site is too long");
+    }
+    let values = |placement: &Placement| {
+        Values::new()
+            .text("site", &placement.site)
+            .list("destination_site", &placement.destination_site)
+            .list("seal_site", &placement.seal_site)
+    };
+    ctx.audit_changes(&row.placement.as_ref().map(values).unwrap_or_default(), &values(placement));
+    ctx.state.put_node(node, Node { placement: Some(placement.clone()), revision: ctx.revision, ..row });
+    protection::reconcile_index(ctx);
+    ctx.bump_trust_revision();
     Ok(Reply::Done)
 }
 
@@ -288,6 +309,7 @@ pub(crate) fn remove(
     let cause = if audit_complete { CloseCause::Removed } else { CloseCause::Forced };
     let closed = audit_logs::close(ctx, node, held, cause);
     ctx.state.remove_node(node);
+    protection::reconcile_index(ctx);
     peer_unseal::remove_node(ctx, node);
     // The node may hold a lease until it expires, even across a leader change.
     ctx.state.put_removed_node(node, RemovedNode { at: ctx.now, revision: ctx.revision });

@@ -80,6 +80,7 @@ impl State {
     #[must_use]
     pub fn has_recovery_rotations_due(&self) -> bool {
         self.compromise_recovery().is_some_and(|row| row.step != CompromiseStep::Marked)
+            || self.keys_with_pending_primary().any(|key| key.primary <= key.exposed_through)
             || self.rotations_due(self.time()).any(|due| due.cause == RotationCause::Compromise)
     }
 
@@ -106,29 +107,36 @@ impl State {
     }
 }
 
-/// Refuses a command that would store a new secret under a replaced key. A node can have built it before it applied
-/// the replacement. Add every command that carries a secret under a namespace key or the cluster key.
-pub(crate) fn check_not_exposed(state: &State, command: &Command) -> Result<(), Refusal> {
-    let is_exposed = match command {
+/// Returns the wrapped key material that a command stores. Add every command that carries any.
+pub(crate) fn wrapped_material(command: &Command) -> Vec<&[u8]> {
+    match command {
         Command::Key(
             KeyCommand::Create { material, .. }
             | KeyCommand::AddVersion { material, .. }
             | KeyCommand::AddPreActiveVersion { material, .. },
-        ) => state.is_exposed(&material.wrapped),
+        ) => vec![&material.wrapped],
         Command::Key(KeyCommand::Import { versions, .. } | KeyCommand::ImportVersions { versions, .. }) => {
-            versions.iter().any(|version| state.is_exposed(&version.material.wrapped))
+            versions.iter().map(|version| version.material.wrapped.as_slice()).collect()
         }
         Command::Subject(SubjectCommand::Create { keys, .. } | SubjectCommand::CreateOnFirstUse { keys, .. }) => {
-            keys.iter().any(|(_, key)| state.is_exposed(&key.wrapped))
+            keys.iter().map(|(_, key)| key.wrapped.as_slice()).collect()
         }
         Command::CertificateIssuer(
             CertificateIssuerCommand::Create { key, .. } | CertificateIssuerCommand::Renew { key, .. },
         )
-        | Command::Compromise(CompromiseCommand::RenewIssuer { key, .. }) => state.is_exposed(&key.key_wrapped),
+        | Command::Compromise(CompromiseCommand::RenewIssuer { key, .. }) => vec![&key.key_wrapped],
+        _ => Vec::new(),
+    }
+}
+
+/// Refuses a command that would store a new secret under a replaced key. A node can have built it before it applied
+/// the replacement.
+pub(crate) fn check_not_exposed(state: &State, command: &Command) -> Result<(), Refusal> {
+    let is_exposed = match command {
         Command::ApiTls(ApiTlsCommand::Initialize(root) | ApiTlsCommand::Prepare(root)) => {
             state.is_exposed(&root.key_wrapped)
         }
-        _ => false,
+        _ => wrapped_material(command).into_iter().any(|wrapped| state.is_exposed(wrapped)),
     };
     if is_exposed {
         return refuse(Reason::Conflict, "the cluster's keys were replaced during the request: try again");

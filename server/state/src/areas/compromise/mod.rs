@@ -15,7 +15,7 @@ use crate::areas::pki::issuers;
 use crate::areas::seal::{peer_unseal, root_keys};
 use crate::model::{
     ApiTls, CertificateIssuer, Cluster, CompromiseCommand, CompromiseRecovery, CompromiseStep, KeyReplacement,
-    Namespace, PreviousClusterKey, Reply, RevokedItem,
+    Namespace, PreviousClusterKey, Reply,
 };
 use crate::queries::page::range_after;
 use crate::store::State;
@@ -131,7 +131,6 @@ pub(crate) fn begin(ctx: &mut ApplyContext<'_>, node: Option<NodeId>) {
     end_tokens(ctx);
     delete_acme_keys(ctx);
     ctx.bump_global_revision();
-    ctx.add_to_journal(RevokedItem::RecoveryStarted);
     ctx.audit_text("recovery", "started");
 }
 

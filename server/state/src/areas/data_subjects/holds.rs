@@ -10,7 +10,7 @@ use super::namespace_id;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::model::{Hold, HoldCommand, Reply, RevokedItem};
+use crate::model::{Hold, HoldCommand, Reply};
 use crate::queries::page::{Page, lower_bound, page};
 use crate::store::State;
 
@@ -66,15 +66,6 @@ impl State {
         self.holds_after(namespace, None).next().is_some()
     }
 
-    /// Removes the holds of a namespace whose destruction is replayed from a revocation journal. They were released
-    /// before the destruction.
-    pub(crate) fn remove_holds(&mut self, namespace: &NamespaceName) {
-        let names: Vec<HoldName> = self.holds_after(namespace, None).map(|(name, _)| name.clone()).collect();
-        for name in names {
-            self.remove_hold(&(namespace.clone(), name));
-        }
-    }
-
     fn holds_after<'a>(
         &'a self,
         namespace: &NamespaceName,
@@ -113,7 +104,7 @@ fn create(
     subject: Option<SubjectHash>,
     reason: &str,
 ) -> HandlerResult {
-    let namespace_id = namespace_id(ctx.state, namespace)?;
+    namespace_id(ctx.state, namespace)?;
     ctx.state.check_not_destroyed(namespace)?;
     if reason.trim().is_empty() || reason.len() > HOLD_REASON_BYTES_MAX || reason.contains(char::is_control) {
         let message = format!("a hold needs a reason: one line of at most {HOLD_REASON_BYTES_MAX} bytes");
@@ -142,12 +133,6 @@ fn create(
     let hold = Hold { subject, reason: reason.to_owned(), actor, created, revision };
     audit_hold(ctx, &hold);
     ctx.state.put_hold((namespace.clone(), name.clone()), hold);
-    ctx.add_to_journal(RevokedItem::HoldPlaced {
-        namespace: namespace.clone(),
-        namespace_id,
-        hold: name.clone(),
-        subject,
-    });
     Ok(Reply::Done)
 }
 

@@ -3,7 +3,6 @@
 
 mod cleanup;
 pub(crate) mod holds;
-mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -17,7 +16,9 @@ use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
 use super::description::{Actor, Approval, Description, Impact, Target};
 use super::keys::erasure::begin_receipt;
-use crate::model::{Destruction, Reply, RevokedItem, Subject, SubjectCommand, SubjectState};
+use crate::areas::protection;
+use crate::model::MaterialId;
+use crate::model::{Destruction, Reply, Subject, SubjectCommand, SubjectState};
 use crate::queries::page::{Page, page};
 use crate::store::State;
 
@@ -64,6 +65,12 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &SubjectCommand) -> Han
 }
 
 impl State {
+    /// Returns the keys of the subjects in the namespace with the ID `namespace`.
+    pub fn subject_keys(&self, namespace: KeyId) -> impl Iterator<Item = (SubjectHash, &SubjectKey)> {
+        let rows = self.subject_table().range((namespace, SubjectHash([0; 16]))..=(namespace, SubjectHash([0xff; 16])));
+        rows.filter_map(|((_, subject), row)| Some((*subject, row.key()?)))
+    }
+
     /// Returns a subject's key or tombstone.
     #[must_use]
     pub fn subject(&self, namespace: &NamespaceName, subject: SubjectHash) -> Option<&Subject> {
@@ -144,10 +151,11 @@ fn create(
         let state = SubjectState::Active(key.clone());
         // Keep the first creation, or recreating and erasing again would yield a receipt without the earlier backups.
         let row = match ctx.state.subject_table().get(&(id, subject)) {
-            Some(tombstone) => Subject { recreated: Some((generation, revision)), state, ..*tombstone },
-            None => Subject { created, generation, revision, recreated: None, state },
+            Some(tombstone) => Subject { state, ..*tombstone },
+            None => Subject { created, generation, revision, state },
         };
         ctx.state.put_subject((id, subject), row);
+        protection::add_material(ctx, MaterialId::SubjectKey(key.id));
     }
     ctx.audit_count("subjects", count);
     ctx.audit_long_text(&RECREATED_FIELDS, &join(recreated.iter()));
@@ -194,15 +202,6 @@ fn erase(
     ctx.audit_count("urgent", u64::from(urgent));
     ctx.audit_long_text(&ERASED_FIELDS, &join(tombstones.keys()));
     for (subject, row) in tombstones {
-        let (generation, revision) = row.latest_creation();
-        ctx.add_to_journal(RevokedItem::SubjectErased(audit::ErasedSubject {
-            namespace: namespace.clone(),
-            namespace_id: id,
-            subject,
-            created: row.created,
-            generation,
-            revision,
-        }));
         ctx.state.put_subject((id, subject), row);
     }
     Ok(Reply::Count(count))
@@ -281,8 +280,7 @@ mod tests {
         let (mut state, namespace, key) = (State::new(), NamespaceName::default_namespace(), KeyId([1; 16]));
         let (at, revision) = (Time(0), Revision(1));
         let erased = SubjectState::Erased { at, revision };
-        let tombstone =
-            Subject { created: at, generation: Generation::FIRST, revision, recreated: None, state: erased };
+        let tombstone = Subject { created: at, generation: Generation::FIRST, revision, state: erased };
         state.put_subject((key, SubjectHash([1; 16])), tombstone);
         let receipt = Destruction { key, versions: Vec::new(), at, urgent: false, nodes: Vec::new(), root_epoch: 1 };
         state.put_destruction(revision, receipt);

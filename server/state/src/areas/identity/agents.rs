@@ -10,7 +10,7 @@ use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply, RevokedItem};
+use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
@@ -126,7 +126,6 @@ pub(crate) fn enroll(
         old.map_or((None, None), |old| if old.spki == spki { (Some(old), None) } else { (None, Some(old)) });
     if let Some(old) = replaced {
         ctx.state.put_revoked_spki(old.spki, principal.clone());
-        ctx.add_to_journal(RevokedItem::AgentKeyReplaced(name.clone(), old.spki));
     }
     let row = Agent {
         spki,
@@ -158,9 +157,6 @@ fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerRes
     let principal = Principal::Agent(name.clone());
     if ban {
         ctx.state.put_revoked_spki(row.spki, principal.clone());
-        ctx.add_to_journal(RevokedItem::AgentBanned(name.clone(), row.spki));
-    } else {
-        ctx.add_to_journal(RevokedItem::AgentEvicted(name.clone(), row.spki));
     }
     // Remove the agent's unused join tokens, which would let the old machine rejoin.
     let admits = |kind: &JoinKind| matches!(kind, JoinKind::Agent(admitted) if admitted == name);

@@ -6,7 +6,7 @@ use types::{Action, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::model::{AuthorityCommand, AuthorityStep, Reply, RevokedItem};
+use crate::model::{AuthorityCommand, AuthorityStep, Reply};
 use crate::store::State;
 
 /// The reason for taking authorities out of service early.
@@ -214,9 +214,6 @@ pub(crate) fn deactivate(
         // Agents learn of a taint through a new bundle sequence, even though the roots are unchanged.
         if authority.is_in_bundle() != was_in_bundle || step == Step::Taint {
             ctx.bump_bundle_revision();
-        }
-        if reason == DeactivationReason::Compromised {
-            ctx.add_to_journal(RevokedItem::AuthorityTainted(authority.key));
         }
         ctx.state.put_authority(authority);
     }

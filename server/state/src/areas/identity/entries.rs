@@ -14,7 +14,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::values::Values;
-use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply, RevokedItem};
+use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply};
 use crate::queries::page::{Page, lower_bound, page};
 use crate::store::State;
 use crate::store::indexes::memory::entry_bytes;
@@ -268,10 +268,6 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     }
     check_names_owned(ctx.state, namespace, entry.spec())?;
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
-    let withdraws_nothing = entry.spec().includes(old.spec());
-    if old.spec() != entry.spec() && !withdraws_nothing {
-        ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
-    }
     write(ctx, namespace, name, entry);
     Ok(Reply::Done)
 }
@@ -281,11 +277,6 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         return Err(Refusal::not_found(ResourceKind::Entry, name));
     };
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
-    // A backup has the entry with the same expiry, or the journal has the change that brought the expiry forward.
-    let has_expired = old.spec().expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= ctx.now);
-    if !has_expired {
-        ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
-    }
     ctx.state.remove_entry(namespace, name);
     ctx.audit_text("spiffe_id", old.spec().spiffe_id.as_str());
     ctx.audit_changes(&values(old.spec()), &Values::new());

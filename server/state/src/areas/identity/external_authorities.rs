@@ -1,6 +1,5 @@
 //! Handles the external authorities (`docs/spec/identities.md` §15).
 
-use audit::AccessEvent;
 use ca::{Bundle, JwtKey};
 use types::approvals::ApprovalKind;
 use types::{Action, Principal, Reason, Refusal, Time};
@@ -37,31 +36,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ExternalAuthoritiesCom
         }
         ExternalAuthoritiesCommand::Delete => old.map(|_| None).ok_or_else(not_set)?,
     };
-    for event in write(ctx, new) {
-        ctx.add_to_journal(event);
-    }
-    Ok(Reply::Done)
-}
-
-/// Repeats a journaled withdrawal after a restore. Returns `None` if it does not apply to the state.
-pub(crate) fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
-    let row = ctx.state.external_authorities()?.clone();
-    let new = match event {
-        AccessEvent::ExternalAuthorityRemoved { name } => {
-            let mut bundle = ctx.state.external_bundle()?;
-            let document = bundle.remove_authority(name).then(|| bundle.to_json().unwrap_or_default())?;
-            Some(ExternalAuthorities { document, ..row })
-        }
-        AccessEvent::ExternalApiDisabled => {
-            Some(row.allows_api.then_some(ExternalAuthorities { allows_api: false, ..row })?)
-        }
-        AccessEvent::ExternalSyncEnded => {
-            Some(row.sync.is_some().then_some(ExternalAuthorities { sync: None, ..row })?)
-        }
-        _ => None,
-    };
     write(ctx, new);
-    Some(true)
+    Ok(Reply::Done)
 }
 
 impl State {
@@ -142,15 +118,13 @@ fn sync(
     Ok(ExternalAuthorities { document, sync, ..row })
 }
 
-/// Stores or removes the row, audits the change, and returns what it withdrew.
-fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) -> Vec<AccessEvent> {
+/// Stores or removes the row, and audits the change.
+fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) {
     let names = |state: &State| state.external_bundle().as_ref().map(Bundle::authority_names).unwrap_or_default();
     let (old, old_names) = (ctx.state.external_authorities().cloned(), names(ctx.state));
     ctx.audit_changes(&old.as_ref().map(values).unwrap_or_default(), &new.as_ref().map(values).unwrap_or_default());
     let allows_api = |row: &Option<ExternalAuthorities>| row.as_ref().is_some_and(|row| row.allows_api);
-    let (was_allowed, is_allowed, is_deleted) = (allows_api(&old), allows_api(&new), new.is_none());
-    let principal = |row: &Option<ExternalAuthorities>| Some(row.as_ref()?.sync.as_ref()?.principal.clone());
-    let has_sync_ended = principal(&old).is_some() && principal(&old) != principal(&new);
+    let (was_allowed, is_allowed) = (allows_api(&old), allows_api(&new));
     let is_changed = old.as_ref().map(|row| &row.document) != new.as_ref().map(|row| &row.document);
     match new {
         Some(row) if is_changed => ctx.state.put_external_authorities(ExternalAuthorities { changed: ctx.now, ..row }),
@@ -169,12 +143,6 @@ fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) -> Vec<Ac
     if was_allowed && !(is_allowed && removed.is_empty()) {
         ctx.bump_global_revision();
     }
-    if is_deleted {
-        return vec![AccessEvent::ExternalAuthoritiesDeleted];
-    }
-    let events = removed.into_iter().map(|name| AccessEvent::ExternalAuthorityRemoved { name });
-    let events = events.chain((was_allowed && !is_allowed).then_some(AccessEvent::ExternalApiDisabled));
-    events.chain(has_sync_ended.then_some(AccessEvent::ExternalSyncEnded)).collect()
 }
 
 /// Returns whether a `Set` would add an authority, open the API, or let another principal synchronize.

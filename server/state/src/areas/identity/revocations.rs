@@ -10,7 +10,7 @@ use super::deliveries::DeliverySnapshot;
 use crate::areas::access::credentials::CredentialError;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::model::{Reply, Response, RevocationAction, RevocationCommand, RevokedItem, SvidRevocation};
+use crate::model::{Reply, Response, RevocationAction, RevocationCommand, SvidRevocation};
 use crate::queries::page::{Page, page};
 use crate::store::State;
 
@@ -51,7 +51,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
     };
     let row = SvidRevocation { max_sequence, since, expires, actor, by_admin, reason: reason.clone(), revision };
     ctx.state.put_revocation((namespace.clone(), target.clone()), row);
-    ctx.add_to_journal(RevokedItem::SvidsRevoked(namespace.clone(), target.clone(), max_sequence));
     ctx.audit_text("svids", &target.to_string());
     ctx.audit_text("reason", reason);
     Ok(Reply::Done)

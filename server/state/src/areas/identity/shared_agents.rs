@@ -1,8 +1,8 @@
 //! Keeps apart the namespaces that share an agent (`docs/spec/identities.md` §6).
 //!
 //! A namespace cannot prove that a process is its own, so an admin decides that with the namespaces' selectors. No
-//! command may create a [`Conflict`], but a restore can, because it replays only some changes. Workloads then keep their
-//! identities. Until an admin resolves the conflict, it blocks the entry changes that could exploit it.
+//! command may create a [`Conflict`]. If the state has one anyway, workloads keep their identities. Until an admin
+//! resolves the conflict, it blocks the entry changes that could exploit it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -143,7 +143,7 @@ fn affected_hosts(before: &State, after: &State, command: &Command) -> Hosts {
     }
 }
 
-/// A conflict that the cluster already has may spread to more hosts, so that a restored fleet can replace its agents.
+/// A conflict that the cluster already has may spread to more hosts, so that a fleet can replace its agents.
 fn check_no_new_conflict(before: &State, after: &State, hosts: &Hosts) -> Result<(), Refusal> {
     let mut added = conflicts(after, hosts, None);
     if !added.is_empty() {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use kms::{Key, KeyVersion, ScheduledDestruction, VersionState};
+use kms::{Key, KeyVersion, ScheduledDestruction};
 use types::limits::VERSIONS_DESTROYED_MAX;
 use types::{AliasName, KeyId, KeyName, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
 
@@ -14,7 +14,7 @@ use super::lifecycle::{at, find_key, find_version, min_periods, set_enabled};
 use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::model::{Effect, Reply, RevokedItem};
+use crate::model::{Effect, Reply};
 use crate::store::State;
 
 /// The key or key version to destroy.
@@ -56,17 +56,9 @@ impl<'a> DestructionTarget<'a> {
     fn schedule(mut self, ctx: &mut ApplyContext<'_>, scheduled: ScheduledDestruction) {
         let at = at(ctx);
         if let Some((number, mut row)) = self.version {
-            // Journal the version as disabled if it is still enabled. That can happen when only the key was disabled,
-            // and the journal then has no record for the version.
-            if row.state == VersionState::Enabled {
-                ctx.add_to_journal(RevokedItem::KeyDisabled { key: self.key.id, version: Some(number) });
-            }
             row.schedule_destruction(scheduled, at);
             ctx.state.put_version((self.key.id, number), row);
         } else {
-            if self.key.enabled {
-                ctx.add_to_journal(RevokedItem::KeyDisabled { key: self.key.id, version: None });
-            }
             self.key.schedule_destruction(scheduled, at);
         }
         put(ctx, self.namespace, self.name, self.key);
@@ -97,8 +89,6 @@ impl<'a> DestructionTarget<'a> {
         }
         ctx.push_effect(Effect::KeyDestroyed { key: id, versions: versions.clone() });
         begin_receipt(ctx, id, versions, urgent);
-        let (namespace, name) = (self.namespace.clone(), self.name.clone());
-        ctx.add_to_journal(RevokedItem::KeyDestroyed { namespace, name, key: id, whole_key });
     }
 }
 

@@ -11,8 +11,9 @@ use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, ResourceKind};
 use super::activity::check_not_in_use;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
-use crate::areas::{budgets, checks};
-use crate::model::{Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
+use crate::areas::{budgets, checks, protection};
+use crate::model::MaterialId;
+use crate::model::Reply;
 use crate::store::indexes::memory::key_bytes;
 
 /// Parameters of a new key.
@@ -93,18 +94,14 @@ fn add_imported(
 ) -> HandlerResult {
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
-    let (id, before, mut rows) = (key.id, key.last_version, Vec::new());
+    let (id, mut rows) = (key.id, Vec::new());
     let mut newest = ctx.state.all_versions(&id).next_back().map_or(0, |(number, _)| number);
     for version in versions {
         checks::material(key.algorithm, &version.material)?;
         rows.push((version.number, key.import_version(version.clone(), newest, at(ctx))?));
         newest = version.number;
     }
-    let last = key.last_version;
-    if last / VERSION_JOURNAL_INTERVAL > before / VERSION_JOURNAL_INTERVAL {
-        ctx.add_to_journal(RevokedItem::VersionReached { key: id, last });
-    }
-    rows.into_iter().for_each(|(number, row)| ctx.state.put_version((id, number), row));
+    rows.into_iter().for_each(|(number, row)| write_version(ctx, id, number, row));
     write(ctx, namespace, name, key, None);
     ctx.audit_count("version", u64::from(newest));
     ctx.audit_count("versions", versions.len() as u64);
@@ -158,7 +155,7 @@ pub(crate) fn update(
     let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
-    let (old_values, old_labels, old_bytes) = (values(&key), key.labels.clone(), key_bytes(&key));
+    let (old_values, old_bytes) = (values(&key), key_bytes(&key));
     let old_budget = key.budget;
     if let Some(Some(vault_name)) = &change.vault_name
         && key.vault_name() != Some(vault_name)
@@ -175,19 +172,13 @@ pub(crate) fn update(
     if key.usage_level(usage.as_ref()) != level {
         ctx.audit_text("level", key.usage_level(usage.as_ref()).as_str());
     }
-    if key.min_version > old_min_version {
-        ctx.add_to_journal(RevokedItem::MinVersionRaised { key: key.id, version: key.min_version });
-    }
-    if key.labels != old_labels {
-        ctx.add_to_journal(audit::AccessEvent::KeyRelabeled { namespace: namespace.clone(), key: name.clone() });
-    }
     ctx.audit_changes(&old_values, &values(&key));
     budgets::audit_if_weakened(ctx, old_budget, key.budget);
     write(ctx, namespace, name, key, None);
     Ok(Reply::Done)
 }
 
-/// Creates a version and makes it primary in a single entry (invariant 4).
+/// Creates a version. It becomes the primary in this entry, or in the one that protects it (invariant 4).
 pub(crate) fn add_version(
     ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
@@ -204,6 +195,9 @@ pub(crate) fn add_version(
             Reason::NotDue,
             "cluster time jumped forward: scheduled rotations are paused until the jump is accepted",
         );
+    }
+    if cause.is_automatic() && ctx.state.has_pending_primary(key.id) {
+        return refuse(Reason::NotDue, "the previous rotation is not protected yet");
     }
     ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
@@ -279,6 +273,8 @@ pub(crate) fn activate(
     ctx.state.check_usable(namespace)?;
     let (mut row, before) = (find_version(ctx, &key, number)?, key.primary);
     key.activate(number, &mut row, at(ctx))?;
+    // If this entry were lost, the version would be pre-active again, and could not decrypt what it had encrypted.
+    protection::add_material(ctx, MaterialId::KeyVersion(key.id, number));
     write(ctx, namespace, name, key, Some((number, row)));
     ctx.audit_count_change("primary", before.into(), number.into());
     Ok(Reply::Version(number))
@@ -292,9 +288,6 @@ fn write_new_version(
     number: u32,
     version: KeyVersion,
 ) {
-    if number.is_multiple_of(VERSION_JOURNAL_INTERVAL) {
-        ctx.add_to_journal(RevokedItem::VersionReached { key: key.id, last: number });
-    }
     write(ctx, namespace, name, key, Some((number, version)));
     ctx.audit_count("version", u64::from(number));
 }
@@ -313,7 +306,6 @@ pub(crate) fn set_enabled(
     let Some(number) = version else {
         if key.set_enabled(enabled, ctx.revision)? {
             ctx.audit_flag_change("enabled", !enabled, enabled);
-            journal_if_disabled(ctx, &key, version, enabled);
             write(ctx, namespace, name, key, None);
         }
         return Ok(Reply::Done);
@@ -324,16 +316,9 @@ pub(crate) fn set_enabled(
         ctx.audit_text_change("state", old_state.as_str(), row.state.as_str());
         // Bump the key's revision too, so that pending decisions about the key fail their preconditions.
         key.revision = ctx.revision;
-        journal_if_disabled(ctx, &key, version, enabled);
         write(ctx, namespace, name, key, Some((number, row)));
     }
     Ok(Reply::Done)
-}
-
-fn journal_if_disabled(ctx: &mut ApplyContext<'_>, key: &Key, version: Option<u32>, enabled: bool) {
-    if !enabled {
-        ctx.add_to_journal(RevokedItem::KeyDisabled { key: key.id, version });
-    }
 }
 
 pub(crate) fn at(ctx: &ApplyContext<'_>) -> ChangeStamp {
@@ -361,14 +346,21 @@ fn write(
     ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
     name: &KeyName,
-    key: Key,
+    mut key: Key,
     version: Option<(u32, KeyVersion)>,
 ) {
-    let id = key.id;
     if let Some((number, row)) = version {
-        ctx.state.put_version((id, number), row);
+        write_version(ctx, key.id, number, row);
     }
+    protection::defer_primary(ctx, &mut key);
     ctx.state.put_key(namespace.clone(), name.clone(), key);
+}
+
+fn write_version(ctx: &mut ApplyContext<'_>, id: KeyId, number: u32, row: KeyVersion) {
+    if ctx.state.key_version(&id, number).is_none() {
+        protection::add_material(ctx, MaterialId::KeyVersion(id, number));
+    }
+    ctx.state.put_version((id, number), row);
 }
 
 /// Records the wrapping key of an import. If that key is ever compromised, so is the imported material.

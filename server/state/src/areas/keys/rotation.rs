@@ -77,7 +77,7 @@ impl State {
             scheduled.take_while(move |(due, _)| *due <= now).map(|(_, name)| (name, RotationCause::Schedule));
         let by_count = self.indexes().usage_rotations.get(namespace).into_iter().flatten();
         interleave(by_count.map(|name| (name, RotationCause::Count)), by_time).filter_map(move |(name, cause)| {
-            let key = self.key(namespace, name)?;
+            let key = self.key(namespace, name).filter(|key| !self.has_pending_primary(key.id))?;
             // The index of usage-based rotations also has the exposed keys.
             if key.is_compromise_rotation_due() {
                 let due = RotationDue { namespace, name, key, cause: RotationCause::Compromise };

@@ -13,7 +13,7 @@ use crate::areas::data_subjects::holds;
 use crate::areas::keys::erasure;
 use crate::areas::keys::lifecycle::at;
 use crate::areas::pki;
-use crate::model::{Effect, LastUse, Namespace, NamespaceLifecycle, Reply, RevokedItem};
+use crate::model::{Effect, LastUse, Namespace, NamespaceLifecycle, Reply};
 use crate::store::State;
 
 pub(crate) fn destroy(
@@ -53,7 +53,6 @@ pub(crate) fn destroy(
     if period > Millis::ZERO {
         let scheduled = ScheduledDestruction { due: ctx.leader_time.after(period), urgent };
         ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
-        ctx.add_to_journal(RevokedItem::NamespaceClosed { name: name.clone(), destroyed: false });
         put(ctx, name, Namespace { lifecycle: NamespaceLifecycle::DestroyScheduled(scheduled), ..row });
         return Ok(Reply::Done);
     }
@@ -103,7 +102,6 @@ fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urg
     ctx.audit_count("keys", keys.all);
     ctx.push_effect(Effect::NamespaceDestroyed(name.clone()));
     erasure::begin_receipt(ctx, id, Vec::new(), urgent);
-    ctx.add_to_journal(RevokedItem::NamespaceClosed { name: name.clone(), destroyed: true });
     pki::cleanup::close_namespace(ctx, name);
 }
 

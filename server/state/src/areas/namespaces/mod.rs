@@ -6,13 +6,13 @@ mod path_prefixes;
 use kms::MinPeriods;
 use types::approvals::ApprovalKind;
 use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
-use types::{Action, KeyId, NamespaceName, Profile, Reason, Refusal, ResourceKind};
+use types::{Action, KeyId, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
 use super::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::values::Values;
-use crate::model::{Namespace, NamespaceCommand, NamespaceSettings, Quarantine, Reply, RevokedItem};
+use crate::model::{Namespace, NamespaceCommand, NamespaceSettings, Quarantine, Reply};
 use crate::store::State;
 
 /// Maximum number of DNS suffixes per namespace.
@@ -93,22 +93,10 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings:
     };
     ctx.state.check_not_destroyed(name)?;
     check_settings(settings)?;
-    let removed_suffixes = row.settings.dns_suffixes.iter().filter(|suffix| !settings.dns_suffixes.contains(suffix));
-    let removed_suffixes: Vec<String> = removed_suffixes.cloned().collect();
-    let added_selectors = settings.selectors.iter().filter(|selector| !row.settings.selectors.contains(selector));
-    let added_selectors: Vec<String> = added_selectors.cloned().collect();
-    let denied: Vec<Profile> = settings.denied_profiles.difference(&row.settings.denied_profiles).copied().collect();
     let old_values = values(&row.settings);
     let row = Namespace { settings: settings.clone(), revision: ctx.revision, ..row.clone() };
     let removed_path_prefixes = path_prefixes::change(ctx, name, &settings.path_prefixes)?;
     ctx.state.put_namespace(name.clone(), Namespace { removed_path_prefixes, ..row });
-    removed_suffixes
-        .into_iter()
-        .for_each(|suffix| ctx.add_to_journal(RevokedItem::SuffixRemoved(name.clone(), suffix)));
-    added_selectors
-        .into_iter()
-        .for_each(|selector| ctx.add_to_journal(RevokedItem::SelectorRequired(name.clone(), selector)));
-    denied.into_iter().for_each(|profile| ctx.add_to_journal(RevokedItem::ProfileDenied(name.clone(), profile)));
     ctx.audit_changes(&old_values, &values(settings));
     Ok(Reply::Done)
 }

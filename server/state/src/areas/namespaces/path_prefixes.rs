@@ -6,48 +6,17 @@
 use std::collections::BTreeMap;
 
 use ca::RevocationTarget;
-use kms::key::ChangeStamp;
 use types::limits::{AWS_CREDENTIALS_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::{check_prefix, is_under, overlap};
 use types::{Member, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, refuse};
-use crate::model::{Namespace, RevokedItem};
 use crate::store::State;
 
 /// The paths that stored rows name, each with the advice for removing one such row.
 type References = BTreeMap<String, &'static str>;
 
 impl State {
-    /// Replays an assignment or removal. Either leaves the prefix with `name` as a removed one, so that revocations
-    /// apply to the SVIDs of the lost generation, and the journal grants no issuance.
-    pub(crate) fn replay_path_prefix(
-        &mut self,
-        name: &NamespaceName,
-        prefix: &str,
-        at: ChangeStamp,
-    ) -> Option<RevokedItem> {
-        let before = self.namespace_table().clone();
-        // The lost generation released these before it made the assignment.
-        let owners = self.path_prefixes().clone();
-        for (other, owner) in owners.iter() {
-            if owner != name && overlap(other, prefix) {
-                self.release_path_prefix(owner, other);
-            }
-        }
-        let row = self.namespace(name).filter(|row| row.removed_path_prefixes.get(prefix) != Some(&Time::NEVER));
-        if let Some(mut row) = row.cloned() {
-            row.settings.path_prefixes.retain(|existing| existing != prefix);
-            // The journal does not show when the last SVID was issued.
-            row.removed_path_prefixes.insert(prefix.to_owned(), Time::NEVER);
-            self.put_namespace(name.clone(), Namespace { revision: at.revision, ..row });
-        }
-        if self.namespace_table().sum() == before.sum() {
-            return None;
-        }
-        Some(RevokedItem::PathPrefixChanged(name.clone(), prefix.to_owned()))
-    }
-
     fn release_path_prefix(&mut self, name: &NamespaceName, prefix: &str) {
         let Some(mut row) = self.namespace(name).cloned() else { return };
         row.settings.path_prefixes.retain(|existing| existing != prefix);
@@ -56,7 +25,7 @@ impl State {
     }
 }
 
-/// Checks and journals a namespace's new `prefixes`, and returns its new `removed_path_prefixes`. The caller
+/// Checks a namespace's new `prefixes`, and returns its new `removed_path_prefixes`. The caller
 /// must store both. Also releases the unused prefixes of all namespaces.
 pub(super) fn change(
     ctx: &mut ApplyContext<'_>,
@@ -99,9 +68,6 @@ pub(super) fn change(
     }
     removed_at.retain(|prefix, _| !prefixes.contains(prefix));
     removed_at.extend(removed.iter().map(|prefix| ((*prefix).clone(), ctx.now.max(ctx.leader_time))));
-    for prefix in added.into_iter().chain(removed) {
-        ctx.add_to_journal(RevokedItem::PathPrefixChanged(name.clone(), prefix.clone()));
-    }
     Ok(removed_at)
 }
 
@@ -150,9 +116,6 @@ fn release_obstacle(
     let Some(ended) = row.removed_path_prefixes.get(prefix).copied().into_iter().chain(destroyed).min() else {
         return Some(format!("choose another prefix, or run {remove}"));
     };
-    if ended == Time::NEVER {
-        return Some(format!("it changed after the restored backup, so assign it there again and then run {remove}"));
-    }
     // AWS credentials can outlast their SVID.
     let expired = ended.after(SVID_TTL_MAX).after(AWS_CREDENTIALS_TTL);
     if now < expired {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use audit::PkiEvent;
 use ca::Serial;
 use ca::pki::RevocationReason;
 use types::limits::{
@@ -16,7 +15,7 @@ use super::shares::ClusterUse;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::values::Values;
-use crate::model::{Certificate, CertificateCommand, CertificateRevocation, Reply, RevokedItem, SignedCertificate};
+use crate::model::{Certificate, CertificateCommand, CertificateRevocation, Reply, SignedCertificate};
 use crate::store::State;
 
 pub(crate) fn describe(command: &CertificateCommand) -> Description<'_> {
@@ -87,7 +86,7 @@ pub(crate) fn add(
     Ok(Reply::Certificate(certificate.serial))
 }
 
-/// Revokes a certificate and journals that. For a stored one, it works at the inventory's limits, and in a namespace
+/// Revokes a certificate. For a stored one, it works at the inventory's limits, and in a namespace
 /// that is closed or quarantined. `presented` is used only if the inventory lacks the serial number.
 pub(crate) fn revoke(
     ctx: &mut ApplyContext<'_>,
@@ -122,8 +121,7 @@ pub(crate) fn revoke(
     if row.revocation.is_some() {
         ctx.audit_text("revoked_since", &revocation.at.to_rfc3339());
     } else {
-        let events = ctx.state.revoke_certificates(vec![(serial, row)], revocation, ctx.revision);
-        events.into_iter().for_each(|event| ctx.add_to_journal(RevokedItem::Pki(event)));
+        ctx.state.revoke_certificates(vec![(serial, row)], revocation, ctx.revision);
     }
     Ok(Reply::Certificate(serial))
 }
@@ -161,15 +159,15 @@ impl State {
         refuse(Reason::LimitExceeded, message)
     }
 
-    /// Stores unrevoked certificates as revoked, counts them in their issuer versions, and returns the events for the
-    /// journal. An issuer's row is large, so it is written once for the whole batch.
+    /// Stores unrevoked certificates as revoked, and counts them in their issuer versions. An issuer's row is large, so
+    /// it is written once for the whole batch.
     pub(super) fn revoke_certificates(
         &mut self,
         rows: Vec<(Serial, Certificate)>,
         revocation: CertificateRevocation,
         revision: Revision,
-    ) -> Vec<PkiEvent> {
-        let (mut issuers, mut events) = (BTreeMap::new(), Vec::new());
+    ) {
+        let mut issuers = BTreeMap::new();
         for (serial, row) in rows {
             if let Some(stored) = self.certificate_issuer(&row.issuer) {
                 let issuer = issuers.entry(row.issuer.clone()).or_insert_with(|| stored.clone());
@@ -178,20 +176,9 @@ impl State {
                     version.last_revoked = version.last_revoked.max(Some(revocation.at));
                 }
             }
-            events.push(PkiEvent::CertificateRevoked {
-                namespace: row.namespace.clone(),
-                serial: serial.to_hex(),
-                issuer: row.issuer.clone(),
-                version: row.issuer_version,
-                spki: row.issuer_key.to_hex(),
-                not_after_ms: row.not_after.0,
-                time_ms: revocation.at.0,
-                reason: revocation.reason.as_str().to_owned(),
-            });
             self.put_certificate(serial, Certificate { revocation: Some(revocation), revision, ..row });
         }
         issuers.into_iter().for_each(|(name, issuer)| self.put_certificate_issuer(name, issuer));
-        events
     }
 }
 
@@ -216,7 +203,7 @@ fn new_row(
         profile: None,
         requester: None,
         names: certificate.names.clone(),
-        not_before: Some(certificate.not_before),
+        not_before: certificate.not_before,
         not_after: certificate.not_after,
         der: certificate.der.clone(),
         created: ctx.now,

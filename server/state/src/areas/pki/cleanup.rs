@@ -12,7 +12,7 @@ use types::{CertificateIssuerName, Millis, NamespaceName, Reason};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{
-    CertificateCommand, CertificateIssuerState, CertificateIssuerVersion, CertificateRevocation, Reply, RevokedItem,
+    CertificateCommand, CertificateIssuerState, CertificateIssuerVersion, CertificateRevocation, Reply,
 };
 use crate::store::State;
 
@@ -106,15 +106,13 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     Ok(Reply::Count(serials.len() as u64))
 }
 
-/// Revokes and journals one batch of a namespace's valid certificates, and returns their number.
+/// Revokes one batch of a namespace's valid certificates, and returns their number.
 fn revoke_batch(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> u64 {
     let batch = ctx.state.valid_certificates(namespace, ctx.now).take(CERTIFICATE_BATCH_MAX);
     let batch: Vec<_> = batch.map(|(serial, row)| (serial, row.clone())).collect();
     let count = batch.len() as u64;
     let revocation = CertificateRevocation { at: ctx.now, reason: RevocationReason::CessationOfOperation };
-    for event in ctx.state.revoke_certificates(batch, revocation, ctx.revision) {
-        ctx.add_to_journal(RevokedItem::Pki(event));
-    }
+    ctx.state.revoke_certificates(batch, revocation, ctx.revision);
     ctx.audit_count("certificates_revoked", count);
     count
 }

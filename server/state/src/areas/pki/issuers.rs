@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use audit::PkiEvent;
 use ca::pki::{Chain, Subject};
 use types::approvals::ApprovalKind;
 use types::limits::{
@@ -11,14 +10,15 @@ use types::limits::{
 };
 use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash};
 
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::keys::erasure::begin_receipt;
 use crate::areas::values::Values;
+use crate::areas::{checks, protection};
+use crate::model::MaterialId;
 use crate::model::{
     CertificateIssuer, CertificateIssuerCommand, CertificateIssuerKey, CertificateIssuerSettings,
-    CertificateIssuerState, CertificateIssuerVersion, Reply, RevokedItem,
+    CertificateIssuerState, CertificateIssuerVersion, Reply,
 };
 use crate::store::State;
 
@@ -76,19 +76,17 @@ impl State {
     }
 
     /// Removes an issuer and the profiles that use it, so that they do not pass to a new issuer of the same name.
-    /// Returns whether the issuer existed.
-    pub(super) fn remove_issuer_with_profiles(&mut self, name: &CertificateIssuerName) -> bool {
+    fn remove_issuer_with_profiles(&mut self, name: &CertificateIssuerName) {
         let profiles =
             self.profiles_of_issuer(name).map(|(namespace, profile, _)| (namespace.clone(), profile.clone()));
         for key in profiles.collect::<Vec<_>>() {
             self.remove_certificate_profile(&key);
         }
-        let Some(row) = self.certificate_issuer(name).cloned() else { return false };
+        let Some(row) = self.certificate_issuer(name).cloned() else { return };
         for version in row.versions.values() {
             self.remove_imported_crl(&version.key.id);
         }
         self.remove_certificate_issuer(name);
-        true
     }
 }
 
@@ -140,6 +138,7 @@ pub(crate) fn add_version(
         last_revoked: None,
     };
     row.versions.insert(number, version);
+    protection::add_material(ctx, MaterialId::IssuerKey(key.id));
     if let Some(chain) = chain {
         activate(&mut row, number, chain);
     }
@@ -202,7 +201,6 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool)
     ctx.audit_count("unexpired_certificates", certificates as u64);
     ctx.state.remove_issuer_with_profiles(name);
     erase_removed_keys(ctx);
-    ctx.add_to_journal(RevokedItem::Pki(PkiEvent::IssuerDeleted { issuer: name.clone() }));
     Ok(Reply::Done)
 }
 

@@ -8,6 +8,5 @@ pub(crate) mod issuers;
 mod names;
 pub(crate) mod profiles;
 mod queries;
-mod replay;
 pub(crate) mod shares;
 mod warnings;

@@ -1,6 +1,5 @@
 //! Sets and deletes certificate profiles.
 
-use audit::PkiEvent;
 use ca::pki::{CertificateName, Profile};
 use types::limits::CERTIFICATE_PROFILES_MAX;
 use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind};
@@ -9,12 +8,12 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::areas::values::Values;
-use crate::model::{CertificateProfile, CertificateProfileCommand, Reply, RevokedItem};
+use crate::model::{CertificateProfile, CertificateProfileCommand, Reply};
 use crate::store::State;
 
 pub(crate) fn describe(command: &CertificateProfileCommand) -> Description<'_> {
     // Issuance is checked in `apply`, so it needs no fence. These commands count as revoking access so that the
-    // response waits for the journal.
+    // response waits until they are protected.
     let (action, namespace, name, impact) = match command {
         CertificateProfileCommand::Set { namespace, name, .. } => {
             (Action::SetCertificateProfile, namespace, name, Impact::REVOKES_AND_GROWS)
@@ -35,7 +34,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateProfileComm
         CertificateProfileCommand::Delete { namespace, name } => {
             let old_values = values(ctx.state.find_certificate_profile(namespace, name)?);
             ctx.state.remove_certificate_profile(&(namespace.clone(), name.clone()));
-            ctx.add_to_journal(withdrawal(namespace, name));
             ctx.audit_changes(&old_values, &Values::new());
             Ok(Reply::Done)
         }
@@ -87,51 +85,10 @@ fn set(
     }
     let created = old.map_or(ctx.now, |old| old.created);
     let row = CertificateProfile { issuer: issuer.clone(), spec: spec.clone(), created, revision: ctx.revision };
-    let (old_values, is_narrowed) = (old.map(values).unwrap_or_default(), old.is_some_and(|old| narrows(old, &row)));
-    if is_narrowed {
-        ctx.add_to_journal(withdrawal(namespace, name));
-    }
+    let old_values = old.map(values).unwrap_or_default();
     ctx.audit_changes(&old_values, &values(&row));
     ctx.state.put_certificate_profile((namespace.clone(), name.clone()), row);
     Ok(Reply::Done)
-}
-
-/// Whether the old profile may allow a certificate that the new one does not.
-fn narrows(old: &CertificateProfile, new: &CertificateProfile) -> bool {
-    let Profile {
-        dns_suffixes,
-        allow_wildcards,
-        ip_ranges,
-        usages,
-        key_types,
-        default_ttl: _,
-        max_ttl,
-        acme,
-        subject,
-        dns_patterns,
-        min_key_bits,
-        skip_inventory,
-        vault_name: _,
-        vault_settings: _,
-    } = &old.spec;
-    let keeps_patterns =
-        !dns_patterns.is_empty() && dns_patterns.iter().all(|text| new.spec.dns_patterns.contains(text));
-    old.issuer != new.issuer
-        || dns_suffixes.iter().any(|suffix| !new.spec.dns_suffixes.iter().any(|wider| suffix.is_under(wider)))
-        || (*allow_wildcards && !new.spec.allow_wildcards)
-        || ip_ranges.iter().any(|range| !new.spec.ip_ranges.contains(range))
-        || usages.iter().any(|usage| !new.spec.usages.contains(usage))
-        || key_types.iter().any(|key_type| !new.spec.key_types.contains(key_type))
-        || *max_ttl > new.spec.max_ttl
-        || (*acme && !new.spec.acme)
-        || *subject != new.spec.subject
-        || !(keeps_patterns || new.spec.dns_patterns.is_empty())
-        || *min_key_bits < new.spec.min_key_bits
-        || (*skip_inventory && !new.spec.skip_inventory)
-}
-
-fn withdrawal(namespace: &NamespaceName, name: &CertificateProfileName) -> RevokedItem {
-    RevokedItem::Pki(PkiEvent::ProfileWithdrawn { namespace: namespace.clone(), profile: name.clone() })
 }
 
 /// Returns a profile's settings for its audit records.

@@ -149,7 +149,7 @@ mod tests {
                 profile: None,
                 requester: Some(requester.clone()),
                 names: Vec::new(),
-                not_before: None,
+                not_before: Time(0),
                 not_after: Time(1),
                 der: Vec::new(),
                 created: Time(0),

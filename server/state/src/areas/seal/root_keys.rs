@@ -12,8 +12,8 @@ use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::model::{Cluster, CompromiseStep, Namespace, ROOT_EPOCH_FIRST, Reply, RootKeyCommand, RootKeys, StagedRoot};
 use crate::store::State;
 
-/// Maximum size of the public data of new shares: 32 hex-encoded verifiers plus metadata.
-const QUORUM_BYTES_MAX: usize = 4_096;
+/// Maximum size of the public data of new shares: a public key and 32 verifiers in hexadecimal, plus metadata.
+const QUORUM_BYTES_MAX: usize = 8_192;
 
 pub(crate) fn describe(command: &RootKeyCommand) -> Description<'_> {
     let rotation = || Target::cluster().with_revision(|state| state.root_keys().map(|row| row.revision));

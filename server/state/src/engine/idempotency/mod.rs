@@ -84,9 +84,12 @@ pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Rep
     }
     prune_expired(state);
     let fenced = outcome.is_ok() && proposal.command.requires_fence();
+    let awaits_protection = outcome.is_ok()
+        && proposal.durability() == crate::Durability::Required
+        && !state.is_protected(types::Revision(index));
     state.put_idempotency_record(
         (id, proposal.actor.clone()),
-        IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced },
+        IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced, awaits_protection },
     );
     while state.idempotency_table().len() > REQUEST_IDS_MAX {
         let Some(lowest) = state.indexes().request_shares.eviction_candidate() else { break };

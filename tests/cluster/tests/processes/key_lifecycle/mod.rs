@@ -94,16 +94,24 @@ proptest! {
 async fn key_changes_apply_once_at_every_crash_point() {
     let mut harness = Harness::start().await;
     harness.apply(harness.model.create(KeyKind::Aes), None).await;
-    for crash_point in CrashPoint::ALL {
-        hit_crash_point(&mut harness, crash_point, async |harness| harness.model.rotate(0)).await;
-        hit_crash_point(&mut harness, crash_point, async |harness| harness.model.import(0)).await;
+    for (number, crash_point) in CrashPoint::ALL.into_iter().enumerate() {
+        // The long run makes all three changes at each crash point. In the short run, they take turns.
+        let [rotates, imports, destroys] = [0, 1, 2].map(|turn| short_or_long(number % 3 == turn, true));
+        if rotates {
+            hit_crash_point(&mut harness, crash_point, async |harness| harness.model.rotate(0)).await;
+        }
+        if imports {
+            hit_crash_point(&mut harness, crash_point, async |harness| harness.model.import(0)).await;
+        }
         let destruction = async |harness: &mut Harness| {
             harness.apply(harness.model.rotate(0), None).await;
             let version = harness.model.old_versions().pop().expect("rotation should leave an old version");
             harness.apply(harness.model.retire(version, false), None).await;
             harness.model.retire(version, false)
         };
-        hit_crash_point(&mut harness, crash_point, destruction).await;
+        if destroys {
+            hit_crash_point(&mut harness, crash_point, destruction).await;
+        }
     }
     harness.finish().await;
 }

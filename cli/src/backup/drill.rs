@@ -1,0 +1,78 @@
+//! `chancery backup drill`: restores the newest state in memory, to show that a real restore would lose nothing.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use cli_common::output::{counted, with_fields};
+use cli_common::{Context, Exit, Failure};
+use serde_json::json;
+use server::backup::{DrillOptions, DrillReport, drill};
+use server::config::{BackupConfig, Config};
+
+use super::files::DecryptionArgs;
+use super::signer::SignerArgs;
+use crate::shared::backups::{backup_failure, run_blocking};
+use crate::shared::node_args::user_config_file;
+use crate::shared::replay_view::ReplayView;
+
+/// Arguments of `backup drill`.
+#[derive(Args, Debug)]
+pub(crate) struct DrillArgs {
+    /// Directory or s3://bucket/prefix with the backups [default: the destination in the configuration]
+    #[arg(long, value_name = "SOURCE")]
+    backup: Option<PathBuf>,
+    /// A node's configuration file (TOML) [default: the one that `chancery init` wrote]
+    #[arg(long, value_name = "FILE", conflicts_with = "backup")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    decryption: DecryptionArgs,
+    #[command(flatten)]
+    signer: SignerArgs,
+}
+
+/// Runs the drill. Prints its report even if the log is incomplete.
+pub(super) async fn run(args: DrillArgs, context: &Context) -> Result<(), Failure> {
+    cli_common::process::private_memory::protect()?;
+    let options = DrillOptions {
+        config: if args.backup.is_some() { None } else { Some(load_settings(args.config)?) },
+        source: args.backup,
+        pinned: args.signer.pinned_keys(context)?,
+        identities: args.decryption.require_identities().await?,
+    };
+    let DrillReport { verified, replay, versions, subjects, issuer_keys } =
+        run_blocking(move || drill(&options).map_err(backup_failure)).await?;
+    let (cluster_id, view) = (&verified.inspected.manifest.cluster_id, ReplayView::new(&replay));
+    let mut lines = vec![format!(
+        "restored cluster {cluster_id} in memory: unwrapped {} of {}, {} and {}",
+        counted(versions, "version"),
+        counted(replay.keys, "key"),
+        counted(subjects, "subject key"),
+        counted(issuer_keys, "issuer key")
+    )];
+    lines.extend(view.lines());
+    lines.extend(view.complete.then(|| "the backup log is complete".to_owned()));
+    let counts = json!({
+        "cluster_id": cluster_id,
+        "versions_unwrapped": versions,
+        "subject_keys_unwrapped": subjects,
+        "issuer_keys_unwrapped": issuer_keys,
+    });
+    context.print_as(&with_fields(counts, json!(view)), &lines.join("\n"))?;
+    if view.complete && replay.rejected.is_empty() {
+        return Ok(());
+    }
+    if view.complete {
+        let text = "a restore would lose nothing, but only by using an older backup in place of a rejected one";
+        return Err(Failure::new(Exit::Unverified, text).hint("find out what changed the backup, and move it away"));
+    }
+    let text = "the backup log is missing or incomplete, so a restore could lose keys and revocations";
+    Err(Failure::new(Exit::Unverified, text)
+        .hint("put a new backup from `chancery backup create` in the destination, and find out what changed the log"))
+}
+
+fn load_settings(file: Option<PathBuf>) -> Result<BackupConfig, Failure> {
+    let file = file.map_or_else(user_config_file, Ok)?;
+    Config::load(Some(&file), |_| {}).map(|config| config.backup).map_err(|error| {
+        Failure::new(Exit::Usage, error.to_string()).hint("--backup with a directory or an s3:// URL, or --config")
+    })
+}

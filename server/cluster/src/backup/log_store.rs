@@ -1,0 +1,175 @@
+//! The objects of one cluster's backup log, in a directory or in S3. All operations block.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kernel::common::bucket::Bucket;
+use types::ClusterId;
+
+use super::BackupError;
+use super::destination::Destination;
+use super::read::open_nonblocking;
+use super::segment::{SEGMENT_BYTES_MAX, Segment};
+
+/// The end of every segment's name.
+const SUFFIX: &str = ".chylog";
+/// The start of the name of a file that is being written.
+const PARTIAL_PREFIX: &str = ".partial-";
+/// The age at which such a file counts as left by a crash.
+const PARTIAL_AGE_MAX: Duration = Duration::from_hours(1);
+
+/// The directory or S3 prefix with a cluster's segments.
+pub(crate) struct LogStore {
+    cluster: ClusterId,
+    /// The directory, or the URL of the prefix.
+    path: PathBuf,
+    bucket: Option<Bucket>,
+}
+
+impl LogStore {
+    /// Opens the log of `cluster` in a destination. This reads and creates nothing.
+    pub(crate) fn open(destination: &Destination, cluster: ClusterId) -> Self {
+        let relative = format!("log/{}", cluster.to_hex());
+        let path = destination.path().join(&relative);
+        let Destination::Bucket { bucket, .. } = destination else { return Self { cluster, path, bucket: None } };
+        Self { cluster, path, bucket: Some(bucket.below(&relative)) }
+    }
+
+    /// Returns the path or URL of a segment.
+    pub(crate) fn locate(&self, sequence: u64) -> PathBuf {
+        self.path.join(object_name(sequence))
+    }
+
+    /// Returns the sequence numbers from `first` on, in order. Objects with other names are ignored.
+    pub(crate) fn list(&self, first: u64) -> Result<Vec<u64>, BackupError> {
+        let names = match &self.bucket {
+            Some(bucket) => bucket.list(SUFFIX, first.checked_sub(1).map(object_name).as_deref()),
+            None => file_names(&self.path),
+        };
+        let parse =
+            |name: &String| name.strip_suffix(SUFFIX)?.parse().ok().filter(|number| object_name(*number) == *name);
+        let names = names.map_err(BackupError::io(&self.path))?;
+        let mut sequences: Vec<u64> = names.iter().filter_map(parse).filter(|sequence| *sequence >= first).collect();
+        sequences.sort_unstable();
+        Ok(sequences)
+    }
+
+    /// Reads the objects that exist among `sequences`. One that is too large to be a segment is cut short.
+    pub(crate) fn read(&self, sequences: &[u64]) -> Result<Vec<(u64, Vec<u8>)>, BackupError> {
+        let results: Vec<io::Result<Vec<u8>>> = match &self.bucket {
+            Some(bucket) => {
+                let names: Vec<String> = sequences.iter().copied().map(object_name).collect();
+                let objects = bucket.read_each(&names, SEGMENT_BYTES_MAX).map_err(BackupError::io(&self.path))?;
+                objects.into_iter().map(|object| object.map(|object| object.bytes.into())).collect()
+            }
+            None => sequences.iter().map(|sequence| read_file(&self.locate(*sequence))).collect(),
+        };
+        let mut objects = Vec::new();
+        for (&sequence, result) in sequences.iter().zip(results) {
+            match result {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => objects.push((sequence, result.map_err(BackupError::io(&self.locate(sequence)))?)),
+            }
+        }
+        Ok(objects)
+    }
+
+    /// Reads the newest object. `expected` is a sequence number that probably exists, which shortens the listing.
+    pub(crate) fn read_newest(&self, expected: u64) -> Result<Option<(u64, Vec<u8>)>, BackupError> {
+        let newest = match self.list(expected)?.pop() {
+            None if expected > 0 => self.list(0)?.pop(),
+            newest => newest,
+        };
+        Ok(self.read(newest.as_slice())?.pop())
+    }
+
+    /// Reads the newest object, which comes last in the result, and the two that follow the segment `head`.
+    pub(crate) fn read_end(&self, head: u64) -> Result<Vec<(u64, Vec<u8>)>, BackupError> {
+        let Some(newest) = self.read_newest(head)? else { return Ok(Vec::new()) };
+        let following: Vec<u64> = (head.saturating_add(1)..newest.0).take(2).collect();
+        Ok(self.read(&following)?.into_iter().chain([newest]).collect())
+    }
+
+    /// Stores a segment durably. Returns false, and changes nothing, if its name is taken.
+    pub(crate) fn create(&self, sequence: u64, bytes: Vec<u8>) -> Result<bool, BackupError> {
+        let path = self.locate(sequence);
+        let created = match &self.bucket {
+            Some(bucket) => bucket.create(&object_name(sequence), bytes),
+            None => create_file(&self.path, &path, &bytes),
+        };
+        match created {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            created => created.map(|()| true).map_err(BackupError::io(&path)),
+        }
+    }
+
+    /// Deletes the segments before `end`, oldest first. Generation markers stay, because a superseded leader could
+    /// otherwise write its next segment under the marker's name.
+    pub(crate) fn delete_before(&self, end: u64) -> Result<(), BackupError> {
+        let is_marker = |(sequence, bytes): &(u64, Vec<u8>)| {
+            Segment::parse(bytes, self.cluster, *sequence).is_ok_and(|segment| segment.header.entries.is_none())
+        };
+        for sequence in self.list(0)?.into_iter().take_while(|sequence| *sequence < end) {
+            if self.read(&[sequence])?.iter().any(is_marker) {
+                continue;
+            }
+            let path = self.locate(sequence);
+            let deleted = match &self.bucket {
+                Some(bucket) => bucket.delete(&object_name(sequence)),
+                None => fs::remove_file(&path),
+            };
+            deleted.map_err(BackupError::io(&path))?;
+        }
+        if self.bucket.is_none() {
+            remove_abandoned_files(&self.path).map_err(BackupError::io(&self.path))?;
+        }
+        Ok(())
+    }
+}
+
+fn object_name(sequence: u64) -> String {
+    format!("{sequence:020}{SUFFIX}")
+}
+
+/// Lists a directory. One that has not been created yet is empty.
+fn file_names(dir: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+    }
+}
+
+fn remove_abandoned_files(dir: &Path) -> io::Result<()> {
+    for path in file_names(dir)?.iter().filter(|name| name.starts_with(PARTIAL_PREFIX)).map(|name| dir.join(name)) {
+        let modified = fs::metadata(&path).and_then(|metadata| metadata.modified());
+        if modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > PARTIAL_AGE_MAX)) {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads a segment. Anything other than a regular file, such as a symbolic link, reads as empty, which is invalid.
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if fs::symlink_metadata(path)?.is_file() {
+        open_nonblocking(path)?.take(SEGMENT_BYTES_MAX).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+/// Creates a file that appears only when it is complete, and never replaces another.
+fn create_file(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if !dir.is_dir() {
+        fs::create_dir_all(dir).map_err(io::Error::other)?;
+        // These are `log` and the destination.
+        dir.ancestors().skip(1).take(2).try_for_each(|parent| File::open(parent)?.sync_all())?;
+    }
+    let mut file = tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(dir)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
+    File::open(dir)?.sync_all()
+}

@@ -1,0 +1,429 @@
+//! Applies the backup log to a state, and ends that generation's log (docs/spec/continuous-backup.md §6). Restore,
+//! quorum recovery and the drill all use this. Everything here blocks.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crypto::recipients::Identity;
+use kernel::common::clock;
+use kernel::keystore::keyring::Keyring;
+use kernel::keystore::root_key::Root;
+use state::rows::QuarantineReason;
+use state::{AuditLeaf, Entry, State};
+use types::{Action, ClusterId, Generation, Millis, Reason, Refusal, SpkiHash, Time};
+
+use super::BackupError;
+use super::log_store::LogStore;
+use super::segment::{self, EntryRange, Header, Segment, SegmentError};
+use super::verify::cluster_signer;
+
+/// Number of objects that are held in memory at once.
+const BATCH_OBJECTS: usize = 32;
+/// Maximum length of each list in a [`ReplayReport`].
+const REPORT_ITEMS_MAX: usize = 1_000;
+/// How often a running cluster may take the next name first, before a restore gives up.
+const MARKER_ATTEMPTS_MAX: usize = 100;
+/// A cluster that has written a segment within this time may still be running.
+const IDLE_MIN: Millis = Millis::from_secs(60);
+
+/// What was applied from the backup log, and what the resulting state lacks.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReplayReport {
+    /// The path or URL of the backup. `None` if the state comes from a surviving node.
+    pub backup: Option<PathBuf>,
+    /// Number of entries that were applied.
+    pub entries: u64,
+    /// Cluster time of the resulting state.
+    pub as_of: Time,
+    /// Number of keys in the resulting state.
+    pub keys: u64,
+    /// Why the state may lack acknowledged changes, or `None` if it is complete.
+    pub quarantine: Option<QuarantineReason>,
+    /// The first objects that are missing or cannot be trusted. A rejected backup does not make the state incomplete.
+    pub rejected: Vec<RejectedObject>,
+    /// The first of the changes in the log that the state lacks, oldest first.
+    pub missing: Vec<MissingChange>,
+    /// Number of such changes, including those that `missing` has no room for.
+    pub missing_count: u64,
+    /// Whether a node was compromised later, so that the new generation starts with a compromise recovery.
+    pub is_exposed: bool,
+    /// Whether the cluster had several sites. A surviving node may then have entries that the destination lacks.
+    pub has_several_sites: bool,
+    /// Why a recovery went ahead without the destination, if it did.
+    pub destination_error: Option<String>,
+}
+
+/// An object in the destination that was not used.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RejectedObject {
+    /// Its path or URL.
+    pub path: PathBuf,
+    /// What is wrong with it, such as "its signature is invalid".
+    pub reason: String,
+}
+
+/// An entry that had to be protected, such as a key or a revocation, and was not applied. The cluster may have
+/// refused it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MissingChange {
+    /// When it was proposed.
+    pub time: Time,
+    /// Whether it adds key material.
+    pub adds_key_material: bool,
+    /// The action in its audit record.
+    pub action: Action,
+    /// The resource in its audit record.
+    pub resource: String,
+}
+
+/// The keys and the limit of a replay.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplayOptions<'a> {
+    /// The backup keys.
+    pub(crate) identities: &'a [Identity],
+    /// Hashes of the cluster's keys, newest last.
+    pub(crate) pinned: &'a [SpkiHash],
+    /// Entries that were proposed later are not applied.
+    pub(crate) until: Option<Time>,
+}
+
+/// A state that follows the backup log.
+pub(crate) struct Replay<'a> {
+    pub(crate) state: State,
+    /// The records that the applied entries added to the cluster audit log.
+    pub(crate) leaves: Vec<AuditLeaf>,
+    cluster: ClusterId,
+    options: ReplayOptions<'a>,
+    roots: Vec<Arc<Root>>,
+    report: ReplayReport,
+    /// The sequence number of the last object that was read, or that the state has.
+    sequence: u64,
+    /// The hash that the next object must name.
+    previous_sha256: [u8; 32],
+    /// The index of the last entry that was read.
+    end_index: u64,
+    /// Whether a destination has shown that it holds this state's log.
+    has_log: bool,
+    /// Why no more entries are applied. The remaining segments are only searched for missing changes.
+    stopped: Option<QuarantineReason>,
+    latest_generation: Generation,
+    /// The first object after the cluster's last that follows a gap. The cluster would not write after it.
+    stray: Option<u64>,
+    listed_changes: BTreeSet<(&'static str, String)>,
+}
+
+impl<'a> Replay<'a> {
+    /// Starts from the state of a backup, or from that of a surviving node if `report` names no backup. No entry is
+    /// applied to the latter, because it may include entries that were never committed.
+    pub(crate) fn new(
+        state: State,
+        roots: Vec<Arc<Root>>,
+        report: ReplayReport,
+        options: ReplayOptions<'a>,
+    ) -> Result<Self, BackupError> {
+        let protection = state.protection();
+        Ok(Self {
+            cluster: state.require_cluster()?.id,
+            leaves: Vec::new(),
+            options,
+            roots,
+            report,
+            sequence: protection.next_sequence().map_or(0, |next| next.saturating_sub(1)),
+            previous_sha256: protection.head.map_or([0; 32], |head| head.segment.sha256),
+            end_index: state.index(),
+            has_log: false,
+            stopped: protection.next_sequence().is_none().then_some(QuarantineReason::NoLog),
+            latest_generation: state.generation(),
+            stray: None,
+            listed_changes: BTreeSet::new(),
+            state,
+        })
+    }
+
+    /// Returns the cluster's ID.
+    pub(crate) const fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Reads the objects after those that were already read, and applies what it can.
+    ///
+    /// # Errors
+    /// Fails if an object cannot be read or decrypted. Returns [`BackupError::NodeBehind`] if the state comes from a
+    /// node that lacks a segment. An invalid object is reported instead.
+    pub(crate) fn follow(&mut self, log: &LogStore) -> Result<(), BackupError> {
+        let mut sequences = log.list(self.sequence)?;
+        let Some(&newest) = sequences.last() else { return Ok(()) };
+        let head = self.state.protection().head;
+        // If the state's head is the newest object, no later segment names its hash.
+        if let Some(head) = head.filter(|head| head.sequence == newest && !self.has_log)
+            && log.read(&[newest])?.iter().any(|(_, bytes)| crypto::hash::sha256(bytes) != head.segment.sha256)
+        {
+            self.reject(log.locate(newest), "it is not the segment that the cluster wrote".to_owned());
+        }
+        self.has_log |= head.is_some();
+        sequences.retain(|sequence| *sequence > self.sequence);
+        // The listing of a directory can miss a file that is created meanwhile, and yet have the next one. So try the
+        // unlisted names too, unless there are many.
+        if newest - self.sequence <= (sequences.len() + BATCH_OBJECTS) as u64 {
+            sequences = (self.sequence..newest).map(|previous| previous + 1).collect();
+        }
+        for batch in sequences.chunks(BATCH_OBJECTS) {
+            for (sequence, bytes) in log.read(batch)? {
+                if sequence != self.sequence + 1 {
+                    self.stray.get_or_insert(sequence);
+                    if self.stopped != Some(QuarantineReason::NoLog) {
+                        self.reject(log.locate(self.sequence + 1), "it is missing".to_owned());
+                    }
+                }
+                match self.read_object(sequence, &bytes) {
+                    Ok(()) => {}
+                    Err(ObjectError::Rejected(reason)) => self.reject(log.locate(sequence), reason),
+                    Err(ObjectError::NodeBehind) => return Err(BackupError::NodeBehind),
+                    Err(ObjectError::NoIdentity) => return Err(BackupError::NoSegmentIdentity(log.locate(sequence))),
+                }
+                (self.sequence, self.previous_sha256) = (sequence, crypto::hash::sha256(&bytes));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a generation from `first` on has just written to the log, and so may still be running.
+    pub(crate) fn check_idle(&self, log: &LogStore, first: Generation) -> Result<(), BackupError> {
+        let Some((sequence, bytes)) = log.read_newest(self.sequence)? else { return Ok(()) };
+        let Ok(Segment { header, .. }) = Segment::parse(&bytes, self.cluster, sequence) else { return Ok(()) };
+        let idle = clock::now().since(header.time_ms);
+        if header.entries.is_some() && header.generation >= first && idle < IDLE_MIN {
+            return Err(BackupError::StillRunning { generation: header.generation, idle });
+        }
+        Ok(())
+    }
+
+    /// Returns the next generation, which is later than `latest_known`. If `log` has objects, first follows it to its
+    /// end and creates the generation's marker there, so that the previous generation can add nothing.
+    pub(crate) fn claim_generation(
+        &mut self,
+        log: Option<&LogStore>,
+        latest_known: Generation,
+    ) -> Result<Generation, BackupError> {
+        for _ in 0..MARKER_ATTEMPTS_MAX {
+            if let Some(log) = log {
+                self.follow(log)?;
+            }
+            let generation = self.state.next_generation(self.latest_generation.max(latest_known))?;
+            let has_objects = self.has_log || (self.stopped.is_some() && self.sequence > 0);
+            let Some(log) = log.filter(|_| has_objects) else {
+                return Ok(generation);
+            };
+            // A marker after a stray object would leave the old cluster's next name free.
+            if let Some(stray) = self.stray {
+                let text = format!(
+                    "the cluster key did not sign `{}` or any later object: move them away. If a compromise recovery \
+                     replaced that key, pass the new one as the last `--cluster-key` instead",
+                    log.locate(stray).display()
+                );
+                return Err(BackupError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
+            }
+            let signer = cluster_signer(&self.state, &self.keyring()?)?;
+            let header = Header {
+                cluster_id: self.cluster.0,
+                generation,
+                sequence: self.sequence.saturating_add(1),
+                cluster_spki: signer.spki_der(),
+                previous_sha256: self.previous_sha256,
+                time_ms: clock::now(),
+                entries: None,
+            };
+            let marker = segment::sign(&header, &[], &signer).map_err(BackupError::io(&log.locate(header.sequence)))?;
+            if !log.create(header.sequence, marker)? {
+                continue;
+            }
+            // The name can be free because the old cluster has meanwhile written that segment and pruned it.
+            if log.list(header.sequence)?.last() == Some(&header.sequence) {
+                return Ok(generation);
+            }
+            break;
+        }
+        let text =
+            "the old cluster keeps writing to the backup destination: stop it, or revoke its access, and try again";
+        Err(BackupError::Refused(Refusal::new(Reason::Conflict, text)))
+    }
+
+    /// Reports that the destination could be neither read nor marked.
+    pub(crate) fn record_unreachable(&mut self, error: &BackupError) {
+        self.report.destination_error = Some(error.to_string());
+    }
+
+    /// Returns a keyring with the state's active root key.
+    pub(crate) fn keyring(&self) -> Result<Keyring, BackupError> {
+        let (epoch, id) = (self.state.root_epoch(), self.state.root_keys().and_then(|row| row.id));
+        let root = self.roots.iter().find(|root| root.epoch == epoch && id.is_none_or(|id| id == root.id));
+        let missing =
+            || BackupError::Failed(format!("the log lacks root key {epoch}: restore to another point in time"));
+        let keyring = Keyring::new(self.cluster, []);
+        keyring.add_root_key(Arc::clone(root.ok_or_else(missing)?));
+        Ok(keyring)
+    }
+
+    /// Returns what was applied so far, and what the state lacks.
+    pub(crate) fn report(&self) -> ReplayReport {
+        // An attacker with the state's cluster key may have forged the segments that were applied.
+        let has_later_key = self.later_key().is_some();
+        let quarantine = self.stopped.or((!self.has_log).then_some(QuarantineReason::NoLog));
+        ReplayReport {
+            as_of: self.state.time(),
+            keys: self.state.key_count(),
+            quarantine: quarantine.or(has_later_key.then_some(QuarantineReason::LogIncomplete)),
+            is_exposed: self.report.is_exposed || has_later_key,
+            has_several_sites: self.state.sites().len() > 1,
+            ..self.report.clone()
+        }
+    }
+
+    fn read_object(&mut self, sequence: u64, bytes: &[u8]) -> Result<(), ObjectError> {
+        let segment = Segment::parse(bytes, self.cluster, sequence)?;
+        let (own_key, header) = (self.own_key(), &segment.header);
+        if segment.signer == self.later_key().unwrap_or(own_key) {
+            self.latest_generation = self.latest_generation.max(header.generation);
+        } else if segment.signer != own_key && !self.state.is_previous_cluster_key(segment.signer) {
+            return Err(ObjectError::rejected(&format!(
+                "it is signed by the unknown key {}: if a compromise recovery made that the cluster key, pass it as \
+                 the last `--cluster-key`",
+                segment.signer
+            )));
+        }
+        let is_current = segment.signer == own_key || Some(segment.signer) == self.later_key();
+        if is_current {
+            self.stray = None;
+        }
+        let pending = self.state.protection().cut.and_then(|cut| segment.stored_for(cut.id));
+        if header.generation < self.state.generation() && self.stopped.is_some() {
+            return Ok(());
+        }
+        if pending.is_some() {
+            // The state already has all of its entries.
+            self.has_log = true;
+            return Ok(());
+        }
+        let range = header.entries.filter(|_| is_current);
+        if range.is_some() && self.report.backup.is_none() {
+            return Err(ObjectError::NodeBehind);
+        }
+        if self.stopped.is_some() {
+            return range.map_or(Ok(()), |range| self.record_missing_in(&segment, range));
+        }
+        if !is_current {
+            return Err(ObjectError::rejected("it is signed by a cluster key that was replaced"));
+        }
+        let applied = match range {
+            _ if header.previous_sha256 != self.previous_sha256 => {
+                Err(ObjectError::rejected("it does not follow the previous segment"))
+            }
+            None => Ok(()),
+            Some(range) => self.apply(&segment, range),
+        };
+        if let Some(range) = range.filter(|_| applied.is_err()) {
+            self.record_missing_in(&segment, range)?;
+        }
+        applied
+    }
+
+    /// Applies a segment that follows the previous one. Changes nothing if it fails.
+    fn apply(&mut self, segment: &Segment<'_>, range: EntryRange) -> Result<(), ObjectError> {
+        let is_same_log = segment.header.generation == self.state.generation() && segment.signer == self.own_key();
+        if !is_same_log || range.start_index > self.state.index() {
+            return Err(ObjectError::rejected("it continues a later backup: restore that one"));
+        }
+        let segment::Contents { root, entries } = segment.decrypt(self.options.identities)?;
+        let (mut state, mut leaves) = (self.state.clone(), Vec::new());
+        let new = entries.get(entries.partition_point(|entry| entry.index <= state.index())..).unwrap_or_default();
+        let is_late = |entry: &Entry| self.options.until.is_some_and(|until| entry.proposal.at > until);
+        let (applied, late) = new.split_at(new.iter().position(is_late).unwrap_or(new.len()));
+        for entry in applied {
+            leaves.extend(state.apply(entry).record);
+        }
+        if late.is_empty() && state.protection().cut.is_none_or(|cut| cut.id != range.cut_id) {
+            return Err(ObjectError::rejected("its entries do not end at its cut"));
+        }
+        (self.state, self.end_index, self.has_log) = (state, range.end_index, true);
+        self.leaves.extend(leaves);
+        self.report.entries += applied.len() as u64;
+        if self.roots.iter().all(|known| known.id != root.id) {
+            self.roots.push(Arc::new(root));
+        }
+        if !late.is_empty() {
+            self.stopped = Some(QuarantineReason::PointInTime);
+            late.iter().for_each(|entry| self.record_missing(entry));
+        }
+        Ok(())
+    }
+
+    /// Records the changes of a segment that is not applied.
+    fn record_missing_in(&mut self, segment: &Segment<'_>, range: EntryRange) -> Result<(), ObjectError> {
+        let is_same_generation = segment.header.generation == self.state.generation();
+        if self.stopped == Some(QuarantineReason::PointInTime)
+            && (!is_same_generation || range.start_index > self.end_index)
+        {
+            // The changes in the gap cannot be listed.
+            self.stopped = Some(QuarantineReason::LogIncomplete);
+        }
+        self.end_index = range.end_index;
+        let first = if is_same_generation { self.state.index() + 1 } else { 0 };
+        let entries = segment.decrypt(self.options.identities)?.entries;
+        entries.iter().filter(|entry| entry.index >= first).for_each(|entry| self.record_missing(entry));
+        Ok(())
+    }
+
+    fn record_missing(&mut self, Entry { proposal, .. }: &Entry) {
+        let (command, report) = (&proposal.command, &mut self.report);
+        report.is_exposed |= command.reports_compromise();
+        let adds_key_material = command.adds_key_material();
+        if proposal.durability() != state::Durability::Required {
+            return;
+        }
+        let (action, resource) = command.action_and_resource();
+        if self.listed_changes.insert((action.as_str(), resource.clone())) {
+            report.missing_count += 1;
+            if report.missing.len() < REPORT_ITEMS_MAX {
+                report.missing.push(MissingChange { time: proposal.at, adds_key_material, action, resource });
+            }
+        }
+    }
+
+    fn reject(&mut self, path: PathBuf, reason: String) {
+        self.stopped = Some(QuarantineReason::LogIncomplete);
+        if self.report.rejected.len() < REPORT_ITEMS_MAX {
+            self.report.rejected.push(RejectedObject { path, reason });
+        }
+    }
+
+    fn own_key(&self) -> SpkiHash {
+        ca::spki_hash(self.state.cluster().map_or(&[], |row| &row.spki))
+    }
+
+    /// Returns the last pinned key that the state does not know, which a later compromise recovery created.
+    fn later_key(&self) -> Option<SpkiHash> {
+        let own_key = self.own_key();
+        self.options.pinned.iter().copied().rfind(|key| *key != own_key && !self.state.is_previous_cluster_key(*key))
+    }
+}
+
+/// Why an object of the log was not applied.
+enum ObjectError {
+    /// The object is invalid, and the replay goes on without it.
+    Rejected(String),
+    NodeBehind,
+    NoIdentity,
+}
+
+impl ObjectError {
+    fn rejected(reason: &str) -> Self {
+        Self::Rejected(reason.to_owned())
+    }
+}
+
+impl From<SegmentError> for ObjectError {
+    fn from(error: SegmentError) -> Self {
+        if error == SegmentError::NoIdentity { Self::NoIdentity } else { Self::Rejected(error.to_string()) }
+    }
+}

@@ -1,0 +1,365 @@
+//! Keeps the backup log up to date while this node is the leader, and halts any node whose state the log contradicts
+//! (docs/spec/continuous-backup.md §3 and §5).
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use kernel::common::clock::{self, ClockReading};
+use kernel::controllers::leader_tick::TICK_INTERVAL;
+use kernel::node::Node;
+use kernel::node::protection::superseded_message;
+use kernel::node::unsealed::{UnsealedNode, no_leader};
+use state::rows::{Cut, Protection};
+use state::{ProtectionCommand, State, StoredSegment};
+use tokio::time::{sleep, timeout};
+use types::Refusal;
+
+use super::backup_schedule::back_up;
+use super::protected_index::{DestinationVerified, protectable};
+use crate::backup::BackupError;
+use crate::backup::destination::Destination;
+use crate::backup::log_end::{Contradiction, LogEnd};
+use crate::backup::log_store::LogStore;
+use crate::backup::segment::{self, EntryRange, Header};
+use crate::backup::verify::cluster_signer;
+use crate::metrics::BackupMetrics;
+
+/// Interval between two comparisons of the state with the destination.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The destination counts as failing while a request takes longer than this.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for confirming the state with a quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay after a full backup has failed, which costs much more.
+const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long entries wait for a segment if some have audit records.
+const AUDITED_DELAY: Duration = Duration::from_secs(2);
+/// How long they wait otherwise.
+const IDLE_DELAY: Duration = Duration::from_secs(30);
+/// A segment is due once its entries have this size.
+const SEGMENT_BYTES_TARGET: usize = 1 << 20;
+/// The shortest average time between segments.
+const SEGMENT_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// How far the leader may get ahead of that rate.
+const SEGMENT_BURST: Duration = Duration::from_secs(50);
+
+/// The task that reads and writes the backup log.
+pub(super) struct BackupLog {
+    node: Arc<Node>,
+    unsealed: Arc<UnsealedNode>,
+    /// Opened on first use.
+    store: Arc<OnceLock<LogStore>>,
+    /// The result of the last check. Any failure discards it.
+    check: Option<Check>,
+    /// When this node last wrote a segment, and the size of the cluster audit log at that time.
+    last_segment: (Instant, u64),
+    /// When the segments so far would have been written at the average rate.
+    paced_until: Instant,
+    /// The cut for which this node last wrote a full backup, and the index of that backup.
+    last_backup: Option<(Cut, u64)>,
+}
+
+#[derive(Clone, Copy)]
+struct Check {
+    end: LogEnd,
+    /// The boot clock at its start.
+    at: Duration,
+    /// This node's term at that time, if it was the leader.
+    leader_term: Option<u64>,
+}
+
+/// Why a step did not finish.
+enum StepError {
+    /// The destination cannot be used, for this reason.
+    Destination(String),
+    /// Raft is unavailable, or the step must be repeated with a new check.
+    Interrupted,
+}
+
+impl BackupLog {
+    pub(super) fn new(node: Arc<Node>, unsealed: Arc<UnsealedNode>) -> Self {
+        let now = Instant::now();
+        let store = Arc::default();
+        Self { node, unsealed, store, check: None, last_segment: (now, 0), paced_until: now, last_backup: None }
+    }
+
+    /// Runs until the node is sealed or stopped. Returns at once if it has no destination.
+    pub(super) async fn run(mut self) {
+        if self.node.config.backup.destination().is_none() {
+            return;
+        }
+        let stop = self.unsealed.stop.clone();
+        let work = async {
+            loop {
+                let Err(error) = Box::pin(self.step()).await else { continue };
+                self.check = None;
+                let StepError::Destination(reason) = error else {
+                    sleep(TICK_INTERVAL).await;
+                    continue;
+                };
+                self.set_failure(Some(reason));
+                self.unsealed.protection.allow_serving();
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        stop.run_until_cancelled(work).await;
+    }
+
+    async fn step(&mut self) -> Result<(), StepError> {
+        if !self.unsealed.state().is_initialized() {
+            return Err(StepError::Interrupted);
+        }
+        let leader_term = self.unsealed.is_leader().then(|| self.unsealed.raft.status().term);
+        let at = ClockReading::now().boot;
+        let is_current = |check: &Check| check.leader_term == leader_term && at < check.at + CHECK_INTERVAL;
+        let check = match self.check.filter(is_current) {
+            Some(check) => check,
+            None => Check { end: self.find_end(leader_term.is_some()).await?, at, leader_term },
+        };
+        self.check = Some(check);
+        let state = self.unsealed.state();
+        if leader_term.is_none() {
+            if check.end == LogEnd::HeadMissing {
+                let text = "it lacks the log that the leader writes: all nodes must share one destination";
+                return Err(StepError::Destination(text.to_owned()));
+            }
+            self.set_failure(None);
+            sleep(TICK_INTERVAL).await;
+        } else if check.end != LogEnd::AtHead || self.is_segment_due(&state) {
+            self.write_segment(check.end).await?;
+            self.check = Some(Check { end: LogEnd::AtHead, ..check });
+            self.set_failure(None);
+        } else {
+            let mut views = self.unsealed.raft.watch_state();
+            drop(timeout(TICK_INTERVAL, views.wait_for(|view| is_awaited(&view.state.state.protection()))).await);
+        }
+        Ok(())
+    }
+
+    /// Compares the state with the newest object, and halts the node if they contradict each other.
+    async fn find_end(&self, is_leader: bool) -> Result<LogEnd, StepError> {
+        let unsealed = &self.unsealed;
+        let fresh_state = async || timeout(QUORUM_TIMEOUT, unsealed.fresh_state()).await.ok().and_then(Result::ok);
+        // A new leader may not have applied all that its predecessor committed.
+        let before = if is_leader { fresh_state().await } else { None };
+        let (is_fresh, before) = (before.is_some(), before.unwrap_or_else(|| unsealed.state()));
+        let head = before.protection().head.map_or(0, |head| head.sequence);
+        let objects = self.with_store(move |log| log.read_end(head)).await?;
+        let end = match LogEnd::find(&before, &objects) {
+            Ok(end) => Ok(end),
+            // The objects can be newer than our state, so only a state from after the read is evidence.
+            Err(contradiction) => match (fresh_state().await, contradiction) {
+                (_, Contradiction::Superseded(_)) => LogEnd::find(&unsealed.state(), &objects),
+                (Some(after), _) => match LogEnd::find(&after, &objects) {
+                    // The head may have been written since the read.
+                    Ok(LogEnd::HeadMissing) => Ok(LogEnd::AtHead),
+                    other => other,
+                },
+                (None, _) => {
+                    tracing::warn!(
+                        "the backup log is ahead of this node, and no quorum confirms its state; if the other nodes \
+                         have halted after a rollback, stop this one too"
+                    );
+                    return Err(StepError::Interrupted);
+                }
+            },
+        };
+        let newest = objects.last().zip(self.store.get());
+        let path = newest.map(|((sequence, _), log)| log.locate(*sequence).display().to_string()).unwrap_or_default();
+        let reason = match end {
+            Ok(_) if is_leader && !is_fresh => return Err(StepError::Interrupted),
+            Ok(end) => {
+                if end == LogEnd::HeadMissing && objects.is_empty() {
+                    self.check_is_not_empty().await?;
+                }
+                unsealed.local::<DestinationVerified>().0.store(true, Ordering::Relaxed);
+                unsealed.protection.allow_serving();
+                return Ok(end);
+            }
+            Err(Contradiction::Invalid(reason)) => {
+                return Err(StepError::Destination(format!(
+                    "`{path}` cannot be trusted, because {reason}: move it away"
+                )));
+            }
+            Err(Contradiction::Superseded(generation)) => superseded_message(generation),
+            Err(Contradiction::RolledBack) => format!(
+                "the cluster's disks were rolled back, for example to VM snapshots: `{path}` has changes that it \
+                 lacks. Stop all nodes, run `chancery cluster recover --config FILE --backup-key FILE` on one, and \
+                 join the others as new nodes"
+            ),
+        };
+        self.node.halt(&reason);
+        Err(StepError::Interrupted)
+    }
+
+    /// Fails if the destination has no backup of the cluster. An unmounted share looks like that, and a new log in its
+    /// mount point would protect nothing and hide a rollback.
+    async fn check_is_not_empty(&self) -> Result<(), StepError> {
+        let (config, cluster) = (self.node.config.backup.clone(), self.unsealed.cluster);
+        if self.with_store(move |_| Destination::require(&config)?.has_backup_of(cluster)).await? {
+            return Ok(());
+        }
+        let text = "it lacks the log that the cluster wrote: check that it is mounted, and that all nodes share one \
+                    destination. To start again in a new one, put a backup from `chancery backup create` in it";
+        Err(StepError::Destination(text.to_owned()))
+    }
+
+    fn is_segment_due(&self, state: &State) -> bool {
+        let ((written, audit_size), protection) = (self.last_segment, state.protection());
+        let delay = if state.cluster_audit_head().size > audit_size { AUDITED_DELAY } else { IDLE_DELAY };
+        is_awaited(&protection)
+            || protection.cut.is_some()
+            || written.elapsed() >= delay
+            || self.unsealed.log_tail.bytes() >= SEGMENT_BYTES_TARGET
+            || self.unsealed.protection.destination_status().failure.is_some()
+    }
+
+    /// Finishes the pending cut or makes a new one, and commits its segment as the head.
+    async fn write_segment(&mut self, end: LogEnd) -> Result<(), StepError> {
+        self.paced_until = self.paced_until.max(Instant::now()) + SEGMENT_INTERVAL_MIN;
+        let ahead = self.paced_until.saturating_duration_since(Instant::now());
+        if ahead > SEGMENT_BURST {
+            sleep(ahead - SEGMENT_BURST).await;
+        }
+        let unsealed = Arc::clone(&self.unsealed);
+        unsealed.record_placement().await?;
+        let before = unsealed.state();
+        if end == LogEnd::HeadMissing {
+            tracing::warn!("the backup destination is new or damaged: starting again with a full backup");
+        }
+        let first_free = if let LogEnd::Occupied(last) = end { last.saturating_add(1) } else { 1 };
+        let sequence = before.protection().next_sequence().unwrap_or(0).max(first_free);
+        if before.protection().cut.is_none_or(|cut| cut.sequence < sequence) {
+            unsealed
+                .propose_as_leader(ProtectionCommand::Cut { sequence, id: crypto::entropy::array() }.into())
+                .await?;
+            self.last_segment = (Instant::now(), before.cluster_audit_head().size);
+        }
+        let state = unsealed.state();
+        let cut = state.protection().cut.filter(|cut| cut.sequence == sequence).ok_or_else(no_leader)?;
+        let stored = match end {
+            LogEnd::AtCut(stored) if stored.cut_id == cut.id => stored,
+            _ => self.store_segment(&state, cut, end != LogEnd::AtHead).await?,
+        };
+        let protected = protectable(&unsealed, &unsealed.state(), cut.index, true);
+        unsealed.propose_as_leader(ProtectionCommand::Advance { stored: Some(stored), protected }.into()).await?;
+        Ok(())
+    }
+
+    /// Writes the segment that ends at `cut`, after a full backup if no earlier one can be continued.
+    async fn store_segment(&mut self, state: &State, cut: Cut, restarts: bool) -> Result<StoredSegment, StepError> {
+        let (keyring, recipients) = (&self.unsealed.keyring, &self.node.config.backup.recipients);
+        let (signer, head) = (cluster_signer(state, keyring)?, state.protection().head);
+        let keys_sha256 = segment::keys_sha256(&signer.spki_der(), recipients);
+        let (tail_start, mut entries) = self.unsealed.log_tail.read(cut.index);
+        let head_index = head.map_or(0, |head| head.index);
+        let start_index = tail_start.max(head_index).min(cut.index);
+        entries.retain(|entry| entry.index > start_index);
+        let root = keyring.roots().into_iter().find(|root| root.epoch == cut.root_epoch);
+        let needs_backup = restarts
+            || root.is_none()
+            || head.is_none_or(|head| head.segment.keys_sha256 != keys_sha256)
+            || start_index > head_index.max(self.last_backup.map_or(0, |(_, index)| index));
+        if needs_backup && !self.has_backup_for(cut).await? {
+            match back_up(&self.node, &self.unsealed).await {
+                Ok(index) => self.last_backup = Some((cut, index)),
+                Err(refusal) => {
+                    self.set_failure(Some(refusal.message.clone()));
+                    sleep(BACKUP_RETRY_DELAY).await;
+                    return Err(StepError::Destination(refusal.message));
+                }
+            }
+        }
+        let root = root.map_or_else(|| keyring.root(state.root_epoch()), Ok)?;
+        let header = Header {
+            cluster_id: self.unsealed.cluster.0,
+            generation: state.generation(),
+            sequence: cut.sequence,
+            cluster_spki: signer.spki_der(),
+            previous_sha256: head.map_or([0; 32], |head| head.segment.sha256),
+            time_ms: clock::now(),
+            entries: Some(EntryRange { start_index, end_index: cut.index, cut_id: cut.id, keys_sha256 }),
+        };
+        // Sign here, so that a thread that hangs on the destination holds no key.
+        let recipients = recipients.clone();
+        let encode = move || segment::sign(&header, &segment::encrypt(&recipients, &root, &entries)?, &signer);
+        let bytes = tokio::task::spawn_blocking(encode).await.map_err(std::io::Error::other).and_then(|bytes| bytes);
+        let bytes = bytes.map_err(|error| StepError::Destination(format!("cannot encode a segment: {error}")))?;
+        let (sha256, size) = (crypto::hash::sha256(&bytes), bytes.len() as u64);
+        let previous = head.filter(|_| !needs_backup);
+        let create = move |log: &LogStore| {
+            if let Some(previous) = previous {
+                let stored = log.read(&[previous.sequence])?.pop();
+                if stored.is_none_or(|(_, bytes)| crypto::hash::sha256(&bytes) != previous.segment.sha256) {
+                    return Ok(false);
+                }
+            }
+            log.create(cut.sequence, bytes)
+        };
+        if !self.with_store(create).await? {
+            // The head was damaged, or the previous leader or a restore came first. The next check shows which.
+            return Err(StepError::Interrupted);
+        }
+        let metrics = self.node.local::<BackupMetrics>();
+        metrics.segments.inc();
+        metrics.segment_bytes.inc_by(size);
+        Ok(StoredSegment { cut_id: cut.id, sha256, keys_sha256 })
+    }
+
+    /// Whether the destination still has the full backup that an earlier attempt at this cut wrote. Writing one for
+    /// each attempt would displace the older backups.
+    async fn has_backup_for(&self, cut: Cut) -> Result<bool, StepError> {
+        let Some((_, index)) = self.last_backup.filter(|(last, _)| *last == cut) else { return Ok(false) };
+        let (config, cluster) = (self.node.config.backup.clone(), self.unsealed.cluster);
+        let backups =
+            self.with_store(move |_| Ok(Destination::require(&config)?.scheduled_backups(cluster)?.readable)).await?;
+        Ok(backups.iter().any(|(_, manifest)| manifest.index == index))
+    }
+
+    /// Runs a blocking request to the destination. A slow one counts as a failure, but its result is still used, so that
+    /// a long listing or a large segment finishes in the end, and at most one thread hangs on a dead mount.
+    async fn with_store<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&LogStore) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, StepError> {
+        let (store, config, cluster) =
+            (Arc::clone(&self.store), self.node.config.backup.clone(), self.unsealed.cluster);
+        let mut task = tokio::task::spawn_blocking(move || match store.get() {
+            Some(log) => request(log),
+            None => {
+                let destination = Destination::require(&config)?;
+                request(store.get_or_init(|| LogStore::open(&destination, cluster)))
+            }
+        });
+        let result = match timeout(REQUEST_TIMEOUT, &mut task).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.set_failure(Some(format!("it did not respond within {REQUEST_TIMEOUT:?}")));
+                self.unsealed.protection.allow_serving();
+                task.await
+            }
+        };
+        let result = result.map_err(|error| StepError::Destination(error.to_string()))?;
+        result.map_err(|error| StepError::Destination(error.to_string()))
+    }
+
+    fn set_failure(&self, reason: Option<String>) {
+        self.node.local::<BackupMetrics>().destination_failing.set(i64::from(reason.is_some()));
+        self.unsealed.protection.set_destination_failure(reason);
+    }
+}
+
+/// Whether a response waits, or has waited, for an entry that the destination lacks.
+fn is_awaited(protection: &Protection) -> bool {
+    protection.head.is_none_or(|head| protection.awaited.0 > head.index)
+}
+
+impl From<Refusal> for StepError {
+    fn from(refusal: Refusal) -> Self {
+        tracing::debug!(%refusal, "cannot advance the backup log");
+        Self::Interrupted
+    }
+}

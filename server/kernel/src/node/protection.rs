@@ -1,0 +1,171 @@
+//! Waits for entries to be protected, and tracks whether they can be (docs/spec/continuous-backup.md).
+//!
+//! The protected index itself is in the replicated state. The cluster feature writes the backup log, and reports here
+//! on the destination.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use state::{Durability, NodeChange, NodeCommand, Placement, Proposal};
+use types::{Generation, Reason, Refusal, Revision, Time};
+
+use crate::common::{clock, trace};
+use crate::node::unsealed::UnsealedNode;
+
+/// How long one call waits for its entry to be protected. Clients retry to keep waiting.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What this node knows about the backup destination and the other sites.
+#[derive(Debug)]
+pub struct ProtectionMonitor {
+    placement: Placement,
+    failure: Mutex<Option<DestinationFailure>>,
+    may_serve: AtomicBool,
+    is_stalled: AtomicBool,
+}
+
+/// An ongoing failure to read or write the backup destination.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DestinationFailure {
+    /// When the failures began, by this node's clock.
+    pub since: Time,
+    /// The most recent error. It can name the destination, so tenants must not see it.
+    pub reason: String,
+}
+
+/// The status of the backup destination, as one node sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DestinationStatus {
+    /// Whether this node has a destination.
+    pub is_configured: bool,
+    /// The current failure, if any.
+    pub failure: Option<DestinationFailure>,
+}
+
+impl ProtectionMonitor {
+    pub(crate) fn new(placement: Placement) -> Self {
+        let may_serve = AtomicBool::new(placement.destination_site.is_none());
+        Self { placement, failure: Mutex::default(), may_serve, is_stalled: AtomicBool::new(false) }
+    }
+
+    /// Returns the status that `cluster status` shows.
+    pub fn destination_status(&self) -> DestinationStatus {
+        let is_configured = self.placement.destination_site.is_some();
+        DestinationStatus { is_configured, failure: self.failure.lock().clone() }
+    }
+
+    /// Records why the destination is failing, or `None` if it works. Logs each change.
+    pub fn set_destination_failure(&self, reason: Option<String>) {
+        let mut failure = self.failure.lock();
+        match (&*failure, &reason) {
+            (Some(old), Some(new)) if old.reason == *new => {}
+            (_, Some(error)) => tracing::error!(%error, "the backup destination is failing"),
+            (Some(_), None) => tracing::info!("the backup destination works again"),
+            (None, None) => {}
+        }
+        let since = failure.as_ref().map_or_else(clock::now, |failure| failure.since);
+        *failure = reason.map(|reason| DestinationFailure { since, reason });
+    }
+
+    /// Lets the node take a lease. Call it once the destination has shown no rollback, or could not be read.
+    pub fn allow_serving(&self) {
+        self.may_serve.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn may_serve(&self) -> bool {
+        self.may_serve.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node is the leader, and can protect no new entry.
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Records whether this node is a leader that can protect no new entry. Logs each change.
+    pub fn set_stalled(&self, is_stalled: bool) {
+        if !self.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
+            tracing::error!(
+                "changes reach neither the backup destination nor another site: new keys and rotations wait"
+            );
+        }
+    }
+}
+
+impl UnsealedNode {
+    /// Waits until the entry at `index` is protected. Returns at once if the cluster has no protected index.
+    ///
+    /// # Errors
+    /// Returns [`Reason::ProtectionPending`] on timeout. The change stays committed, and a retry of the request
+    /// succeeds once it is protected.
+    pub async fn await_protected(&self, index: u64) -> Result<(), Refusal> {
+        if self.state().is_protected(Revision(index)) {
+            return Ok(());
+        }
+        let (_span, mut views) = (trace::child("protection"), self.raft.watch_state());
+        let protected = views.wait_for(|view| view.state.state.is_protected(Revision(index)));
+        if tokio::time::timeout(WAIT_TIMEOUT, protected).await.is_ok_and(|view| view.is_ok()) {
+            return Ok(());
+        }
+        let text = "the change is committed, but is not in the backup destination or another site yet; it completes by \
+                    itself: retry with the same request ID, or ask an admin to check `chancery status`";
+        Err(Refusal::new(Reason::ProtectionPending, text))
+    }
+
+    /// Waits until the changes so far are protected. Call it before refusing a change because its target is gone:
+    /// clients that repeat a deletion under a new request ID take that refusal as its acknowledgment.
+    ///
+    /// # Errors
+    /// Returns `ProtectionPending` if that takes too long.
+    pub async fn await_earlier_changes(&self) -> Result<(), Refusal> {
+        let awaited = self.state().protection().awaited;
+        self.await_protected(awaited.0).await.map_err(|_| {
+            let text = "the resource is missing or cannot be changed, perhaps because of a recent change that is not \
+                        backed up yet: try again";
+            Refusal::new(Reason::ProtectionPending, text)
+        })
+    }
+
+    /// Commits this node's sites, unless the state has them.
+    ///
+    /// # Errors
+    /// Fails if no leader accepts the entry.
+    pub async fn record_placement(&self) -> Result<(), Refusal> {
+        let placement = &self.protection.placement;
+        if self.state().node(self.node).is_none_or(|row| row.placement.as_ref() == Some(placement)) {
+            return Ok(());
+        }
+        let command = NodeCommand::Update { node: self.node, change: NodeChange::Placement(placement.clone()) };
+        self.propose_own(command.into()).await.map(drop)
+    }
+
+    /// Prepares the leader for a proposal that must be protected. Refuses key material that could not be used.
+    pub(super) async fn check_protectable(&self, proposal: &Proposal) -> Result<(), Refusal> {
+        if proposal.durability() != Durability::Required || !self.is_leader() {
+            return Ok(());
+        }
+        // A node that has just been given a destination must not let an entry pass as protected without it.
+        if self.protection.placement.destination_site.is_some() && !self.state().has_destination() {
+            self.record_placement_boxed().await?;
+        }
+        if self.protection.is_stalled() && proposal.command.adds_key_material() {
+            let text = "no key can be added while changes reach neither the backup destination nor another site: try \
+                        again later, or ask an admin to check `chancery status`; existing keys still work";
+            return Err(Refusal::new(Reason::ProtectionPending, text));
+        }
+        Ok(())
+    }
+
+    /// [`Self::record_placement`] proposes an entry, so its future would otherwise contain itself.
+    fn record_placement_boxed(&self) -> futures::future::BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(self.record_placement())
+    }
+}
+
+/// Returns the reason to halt for a node that has learned of a later generation.
+pub fn superseded_message(generation: Generation) -> String {
+    format!(
+        "a restore or promotion to generation {generation} has superseded this node: keep a copy of `audit`, delete \
+         its data directory, and join it as a new node with a token from `chancery cluster token create --for node`"
+    )
+}

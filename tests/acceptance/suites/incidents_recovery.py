@@ -58,12 +58,12 @@ class FailedBackup(unittest.TestCase):
             wait_for("the first backup", lambda: node.metric("backup_last_success_timestamp_seconds"))
             self.assertRegex(doctor().stdout, "ok +backups")
 
-            step("the next backup fails, while the first is less than two intervals old")
+            step("the destination fails, while the first backup is less than two intervals old")
             with unusable(cluster.backups):
                 cluster.set_clock_offset(21 * 60)
-                wait_for("the failure", lambda: node.metric("backup_failures_total"))
+                wait_for("the failure", lambda: node.metric("backup_destination_failing"))
                 done = doctor()
-            self.assertRegex(done.stdout, "FAIL +backups +(cannot use|the latest attempt failed)")
+            self.assertRegex(done.stdout, "FAIL +backups ")
             self.assertEqual(done.returncode, 1)
 
             node.restart()

@@ -9,7 +9,7 @@ import time
 import unittest
 
 from harness import aws_tools, tools
-from harness.process import step, wait_for
+from harness.process import CommandFailed, step, wait_for
 from harness.sites import ROUND_TRIP, SITES, STORAGE, SiteCluster
 from harness.traffic import ENCRYPTIONS, NEW_MATERIAL, REVOCATIONS, Traffic
 
@@ -164,7 +164,7 @@ class TwoSites(SiteCase):
         under_load = lambda: self.lose_first_site(fail_back_under_load=True)
         without_destination = lambda: self.lose_first_site(without_destination=True)
         rounds = [under_load, without_destination, *splits, self.lose_second_site]
-        self.run_rounds(self.form, [*rounds, self.lose_first_site, self.promote_without_destination])
+        self.run_rounds(self.form, [*rounds, self.lose_first_site])
 
     def form(self):
         """Creates the layout, or returns to it."""
@@ -177,23 +177,17 @@ class TwoSites(SiteCase):
     def lose_first_site(self, without_destination=False, fail_back_under_load=False):
         with self.destination(is_down=without_destination):
             self.destroy(FIRST)
+            if without_destination:
+                # The learner cannot know that the destination protected nothing that it lacks.
+                with self.assertRaisesRegex(CommandFailed, "may have changes that this node lacks"):
+                    self.cluster.promote(*self.cluster.nodes)
+                self._failed_at = time.monotonic()
         self.cluster.promote(*self.cluster.nodes)
         self.cluster.published = self.cluster.nodes[:]
         self.assert_not_quarantined()
         self.assert_service_returns("two sites: promote the second")
         self.assert_nothing_lost()
         self.fail_back(fail_back_under_load)
-
-    def promote_without_destination(self):
-        """The destination returns only after the promotion, so the learner alone must have everything."""
-        with self.destination(is_down=True):
-            self.destroy(FIRST)
-            self.cluster.promote(*self.cluster.nodes)
-            self.cluster.published = self.cluster.nodes[:]
-            self.assert_not_quarantined()
-            self.assert_nothing_lost()
-        self.wait_for_every_call()
-        self.fail_back()
 
     def lose_second_site(self):
         (learner,) = self.destroy(SECOND)

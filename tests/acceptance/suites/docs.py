@@ -57,7 +57,7 @@ class Book(unittest.TestCase):
         # The program's tests keep this list of commands equal to its parser.
         for line in (tools.REPOSITORY / "cli/src/args/commands.txt").read_text().splitlines()[1:]:
             words = [word for word in line.split() if re.fullmatch("[a-z][a-z0-9-]*", word)]
-            is_hidden = words[1] == "dev-workload" or words[1:3] == ["kubernetes", "pod"]
+            is_hidden = words[1] == "dev-workload" or words[1:3] in (["kubernetes", "pod"], ["kubernetes", "set-site"])
             if not is_hidden:
                 page = self.pages[BOOK / f"reference/cli/{words[1]}.html"]
                 self.assertIn("-".join(words), page.ids)

@@ -289,7 +289,7 @@ class Destination(IncidentCase):
     def test_failing_backups(self):
         leader = self.cluster.leader()
         with unusable(self.cluster.backups):
-            runbook = self.alert("BackupOld", None, "backup failed", node=leader)
+            runbook = self.alert("BackupOld", None, "destination is failing", node=leader)
             self.assertRegex(self.doctor(leader), "FAIL +backups")
             runbook.fix("chancery backup create --out cluster.chybackup")
 

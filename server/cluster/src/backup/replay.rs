@@ -215,7 +215,7 @@ impl<'a> Replay<'a> {
             let Some(log) = log.filter(|_| has_objects) else {
                 return Ok(generation);
             };
-            // A marker after a stray object would leave the old cluster's next name free.
+            // The marker stops the old cluster by taking the number of its next segment. After a gap, it would not.
             if let Some(stray) = self.stray {
                 let text = format!(
                     "the cluster key did not sign `{}` or any later object: move them away. If a compromise recovery \

@@ -194,8 +194,8 @@ struct CaughtUp<'a> {
     generation: Generation,
 }
 
-/// Chooses between the node's `own` state and the destination's, and claims the next generation there. `is_sufficient`
-/// says that the node has every protected entry, so that the destination may have been lost with the other site.
+/// Keeps the node's `own` state, or restores from the backup destination if that is ahead, and writes the generation
+/// marker. If `is_sufficient`, the node has every protected entry, so an unreachable destination is not an error.
 fn catch_up<'a>(
     mut own: Replay<'a>,
     is_sufficient: bool,

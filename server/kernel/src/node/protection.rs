@@ -77,12 +77,12 @@ impl ProtectionMonitor {
         self.may_serve.load(Ordering::Relaxed)
     }
 
-    /// Whether this node is the leader, and can protect no new entry.
+    /// Whether this node is the leader, and new entries reach neither the backup destination nor another site.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Records whether this node is a leader that can protect no new entry. Logs each change.
+    /// Sets the value of [`Self::is_stalled`], and logs each change.
     pub fn set_stalled(&self, is_stalled: bool) {
         if !self.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
             tracing::error!(

@@ -1,5 +1,5 @@
 //! A simplified Raft: each node has its own log, which lags behind the leader's and may end in a deposed leader's
-//! entries.
+//! entries. This keeps thousands of seeds fast. `tests/sim-raft` and the `sites` acceptance suite run the real Raft.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -208,6 +208,8 @@ class TwoSites(SiteCase):
         self.traffic.wait_for(ENCRYPTIONS if STORAGE in unreachable else NEW_MATERIAL, time.monotonic())
         superseded = cluster.abandon(FIRST)
         cluster.promote(*cluster.nodes)
+        # A change that is sent to the first site can wait for seconds, so most calls go to the promoted node.
+        cluster.published = superseded + 9 * cluster.nodes
         self.traffic.wait_for(NEW_MATERIAL + REVOCATIONS, time.monotonic())
 
         step("the old nodes halt, and do not start again")

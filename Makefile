@@ -134,7 +134,8 @@ sdk-python-proto:
 
 # Runs the tier B simulation (docs/RELIABILITY.md): openraft and our adapters on a simulated network and disks, one
 # process per seed. A failing seed prints the command that replays it: `make sim SEEDS=1 SEED=n`. With ten or more
-# seeds, three are run again and must produce the same trace, and tier A's `sites` scenario runs with 100 times as many.
+# seeds, three are run again and must produce the same trace, tier A's `sites` scenario runs with 100 times as many, and
+# its `years` scenario with as many.
 # SIM_PROFILE=dev builds faster, runs slower, and disables openraft's internal state checks.
 SEEDS ?= 30
 SEED ?= 1
@@ -146,6 +147,8 @@ sim: sim-build
 	test $(SEEDS) -lt 10 || $(SIM) twice 3 $(SEED)
 	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$$(($(SEEDS) * 100)) \
 		cargo test --locked --profile $(SIM_PROFILE) --package sim --test it sites:: -- --nocapture
+	test $(SEEDS) -lt 10 || SEED=$(SEED) SEEDS=$(SEEDS) DAILY=1 \
+		cargo test --locked --profile $(SIM_PROFILE) --package sim --test it years:: -- --nocapture
 
 # Injects each deliberate bug in turn and checks that the simulation detects it within 100 seeds.
 sim-plants: sim-build

@@ -48,6 +48,16 @@ pub enum AgentError {
          agent with it; if the agent was revoked, use a new data directory and a new name"
     )]
     NotEnrolled,
+    /// The cluster no longer accepts an agent that has no evidence and no unused join token.
+    #[error(
+        "agent `{name}` was removed or its enrollment has expired: if `chancery status` shows the wrong time, correct \
+         the nodes' clocks and run `chancery cluster reset-time`; otherwise restart the agent with a join token from \
+         `chancery cluster token create --for agent --agent {name}`"
+    )]
+    EnrollmentLost {
+        /// The agent's name, without `agents/`.
+        name: String,
+    },
     /// A file with attestation evidence is unusable.
     #[error("`{}`: {reason}", path.display())]
     Evidence {

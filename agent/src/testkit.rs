@@ -25,7 +25,7 @@ pub(crate) struct Host {
 impl Host {
     /// Creates a host with a certificate for `name` and 127.0.0.1, issued by a new CA.
     pub(crate) fn new(name: &str) -> Self {
-        let (signer, key, now) = (P256Signer::generate(), P256Signer::generate(), clock::now());
+        let (signer, key, now) = (P256Signer::generate(), P256Signer::generate(), clock::wall());
         let trust_domain = TrustDomain::parse("platform").expect("valid name");
         let serial = || Serial::from_random(crypto::entropy::array());
         let root = ca::generate_authority(NodeId(1), &trust_domain, &signer, serial(), now).expect("generate CA");

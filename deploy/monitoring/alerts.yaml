@@ -22,12 +22,26 @@ groups:
           summary: "No Chancery node can serve requests."
           runbook_url: docs/runbooks/README.md#chancerynonodeready
       - alert: ChanceryNodeSealed
-        expr: chancery_sealed == 1
+        expr: chancery_sealed == 1 unless chancery_damaged == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.instance }} is sealed."
           runbook_url: docs/runbooks/README.md#chancerynodesealed
+      - alert: ChanceryNodeDamaged
+        expr: chancery_damaged == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} has damaged files, and must be replaced."
+          runbook_url: docs/runbooks/README.md#chancerynodedamaged
+      - alert: ChanceryNodeCloned
+        expr: max by (job) (chancery_cloned_nodes) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Two processes claim to be the same node of cluster {{ $labels.job }}."
+          runbook_url: docs/runbooks/README.md#chancerynodecloned
       - alert: ChanceryNodeNotReady
         expr: chancery_ready == 0 and chancery_sealed == 0
         for: 5m
@@ -63,6 +77,24 @@ groups:
         annotations:
           summary: "The clock of node {{ $labels.instance }} is wrong by more than 5 seconds."
           runbook_url: docs/runbooks/README.md#chanceryclockskew
+      # Rules that use `time()` are right only while this alert is silent.
+      - alert: ChanceryClocksDisagree
+        expr: |
+          2 * count by (job) (abs(chancery_clock_skew_seconds) > 30 and chancery_sealed == 0)
+          > count by (job) (chancery_sealed == 0)
+          or min by (job) (abs(chancery_time_seconds - timestamp(chancery_time_seconds)) and chancery_sealed == 0) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The time of cluster {{ $labels.job }} differs from most nodes' clocks, or from Prometheus's."
+          runbook_url: docs/runbooks/README.md#chanceryclocksdisagree
+      - alert: ChanceryClockJumpUnconfirmed
+        expr: max by (job) (chancery_clock_jump_unconfirmed and chancery_sealed == 0) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The time of cluster {{ $labels.job }} has jumped, so scheduled destructions wait for an admin."
+          runbook_url: docs/runbooks/README.md#chanceryclockjumpunconfirmed
   - name: chancery-storage
     rules:
       - alert: ChanceryDiskLow
@@ -99,11 +131,11 @@ groups:
           summary: "Cluster {{ $labels.job }} has no recent scheduled backup."
           runbook_url: docs/runbooks/README.md#chancerybackupold
       - alert: ChanceryCannotSurviveLoss
-        expr: max by (job, loss) (chancery_survives) == 0
+        expr: max by (job, loss) (chancery_survives) < max by (job, loss) (chancery_survives_planned)
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.job }} cannot survive the loss of a {{ $labels.loss }}."
+          summary: "Cluster {{ $labels.job }} would not survive the loss of a {{ $labels.loss }} as planned."
           runbook_url: docs/runbooks/README.md#chancerycannotsurviveloss
       - alert: ChanceryAuditBudgetAlmostFull
         expr: chancery_audit_used_bytes / chancery_audit_budget_bytes > 0.85
@@ -134,13 +166,11 @@ groups:
     rules:
       - alert: ChanceryExpiresSoon
         expr: |
-          min by (job, kind, name) (
-            chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle|external_authority"}
-          ) - time() < 21 * 86400
+          min by (job, kind, name) (chancery_expiry_timestamp_seconds{kind!~"ca|node_.*"}) - time() < 30 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
+          summary: "{{ $labels.kind }} {{ $labels.name }} must be renewed. Time left: {{ $value | humanizeDuration }}."
           runbook_url: docs/runbooks/README.md#chanceryexpiressoon
       - alert: ChanceryExpiryImminent
         expr: |
@@ -153,8 +183,21 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
+          summary: "{{ $labels.kind }} {{ $labels.name }} must be renewed. Time left: {{ $value | humanizeDuration }}."
           runbook_url: docs/runbooks/README.md#chanceryexpiryimminent
+      # A node renews by its own time, so its expiry times are compared with that.
+      - alert: ChanceryRenewalStuck
+        expr: |
+          chancery_agent_renewal_overdue == 1
+          or chancery_expiry_timestamp_seconds{kind="node_svid"} - ignoring (kind, name) chancery_time_seconds < 15 * 60
+          or chancery_expiry_timestamp_seconds{kind="node_certificate"}
+            - ignoring (kind, name) chancery_time_seconds < 6 * 3600
+          or chancery_expiry_timestamp_seconds{kind="ca"} - ignoring (kind, name) chancery_time_seconds < 36 * 3600
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is overdue to renew an SVID, its certificate or its CA."
+          runbook_url: docs/runbooks/README.md#chanceryrenewalstuck
       - alert: ChanceryExternalSyncStopped
         expr: max by (job) (chancery_external_sync_stopped) == 1
         for: 5m
@@ -198,6 +241,13 @@ groups:
         annotations:
           summary: "A key is at or near its usage limit ({{ $labels.level }})."
           runbook_url: docs/runbooks/README.md#chancerykeyusagelimit
+      - alert: ChanceryKeyRotationOverdue
+        expr: max by (job) (chancery_rotations_due and chancery_sealed == 0) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys of cluster {{ $labels.job }} are overdue for rotation."
+          runbook_url: docs/runbooks/README.md#chancerykeyrotationoverdue
       - alert: ChanceryOpenFindings
         expr: max by (job) (chancery_security_open_findings) > 0
         for: 5m
@@ -233,14 +283,11 @@ groups:
           summary: "Agent {{ $labels.instance }} is not connected to the cluster."
           runbook_url: docs/runbooks/README.md#chanceryagentdisconnected
       - alert: ChanceryAgentNotServing
-        expr: |
-          chancery_agent_renewal_overdue == 1
-          or chancery_agent_mesh_policy_current == 0
-          or chancery_agent_kubelet_available == 0
+        expr: chancery_agent_mesh_policy_current == 0 or chancery_agent_kubelet_available == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Agent {{ $labels.instance }} cannot renew SVIDs, decide traffic or identify pods."
+          summary: "Agent {{ $labels.instance }} cannot decide traffic or identify pods."
           runbook_url: docs/runbooks/README.md#chanceryagentnotserving
       - alert: ChanceryPluginNotReady
         expr: chancery_kms_plugin_ready == 0 or chancery_csi_driver_ready == 0

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 )
 
 const (
@@ -47,7 +48,12 @@ func (c *cluster) call(ctx context.Context, send attempt) error {
 		for offset := range c.nodes {
 			index := (first + offset) % len(c.nodes)
 			presented := c.credential.tlsConfig()
-			failure := c.try(ctx, c.nodes[index], attemptTimeout, send)
+			attemptCtx := ctx
+			if round == 0 && offset < len(c.nodes)-1 {
+				// A node that is draining or has no lease then refuses the call instead of serving it or waiting.
+				attemptCtx = metadata.AppendToOutgoingContext(ctx, "x-chancery-failover", "1")
+			}
+			failure := c.try(attemptCtx, c.nodes[index], attemptTimeout, send)
 			if failure == nil {
 				c.preferred.Store(int64(index))
 				return nil

@@ -81,7 +81,7 @@ pub const JOIN_TOKEN: &[Action] = &[Action::RedeemAgentToken, Action::RedeemNode
 pub const LOCAL_ADMIN: &[Action] = &[Action::Init];
 
 /// Actions allowed to a caller that has proven it can unseal the node.
-pub const SEAL: &[Action] = &[Action::RecoverOperator];
+pub const SEAL: &[Action] = &[Action::RecoverOperator, Action::RecoverTime];
 
 /// Actions that an identity provider may perform on its own users and groups.
 pub const IDENTITY_PROVIDER: &[Action] = &[

@@ -1,7 +1,6 @@
-//! The Prometheus metrics of admins, policies, the mesh and security events.
+//! The Prometheus metrics of policies, the mesh and security events.
 
 use kernel::common::metrics::set_gauge;
-use kernel::node::unsealed::effective_time;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -11,8 +10,6 @@ use state::State;
 /// The metrics. Their help texts are in [`AccessMetrics::register`].
 #[derive(Debug, Default)]
 pub(crate) struct AccessMetrics {
-    pub(crate) admin_credentials_expiring: Gauge,
-    pub(crate) last_admin_expiry: Gauge,
     pub(crate) namespace_policy_bytes: Gauge,
     pub(crate) mesh_streams: Gauge,
     mesh_decisions: Family<[(&'static str, &'static str); 1], Counter>,
@@ -24,10 +21,6 @@ pub(crate) struct AccessMetrics {
 impl AccessMetrics {
     /// Adds the metrics to `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let help = "Admins whose credentials expire within 30 days";
-        registry.register("admin_credentials_expiring", help, self.admin_credentials_expiring.clone());
-        let help = "Unix time at which the last admin credential expires; 0 if no admin is left";
-        registry.register("last_admin_expiry_timestamp_seconds", help, self.last_admin_expiry.clone());
         let help = "Total size of the policies of all namespaces";
         registry.register("namespace_policy_bytes", help, self.namespace_policy_bytes.clone());
         registry.register("mesh_streams", "Agents' open streams of policy updates", self.mesh_streams.clone());
@@ -42,10 +35,7 @@ impl AccessMetrics {
 
     /// Sets the gauges from the state.
     pub(crate) fn sample(&self, state: &State) {
-        let now = effective_time(state);
         set_gauge(&self.namespace_policy_bytes, state.namespace_policy_usage().1 as u64);
-        set_gauge(&self.admin_credentials_expiring, state.expiring_admins(now).count() as u64);
-        set_gauge(&self.last_admin_expiry, state.last_admin_expiry(now).map_or(0, types::Time::as_unix_seconds));
     }
 
     /// Counts decisions that an agent reported.

@@ -1,20 +1,154 @@
-//! The host's clocks: the wall clock for certificate validity, and the uptime for the length of an outage.
+//! The host's clocks, and the cluster's time as the agent knows it (docs/spec/workload-api.md, clocks).
 
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use types::Time;
-
-/// Returns the current time. A clock set before 1970 yields the epoch, at which no certificate is valid.
-pub(crate) fn now() -> Time {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
-}
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use types::limits::CLOCK_SKEW_MAX;
+use types::{Millis, Time};
 
 /// The value of [`uptime`] when the host booted. It is not zero, so that an earlier time can be expressed.
-pub(crate) const BOOT: Duration = Duration::from_secs(365 * 24 * 3_600);
+const BOOT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// Returns [`BOOT`] plus the time since the host booted. Unlike `Instant` it includes suspend, and unlike [`now`] it
+/// The cluster's time: the last one that a node sent, carried forward by [`uptime`]. Until then, it is [`wall`].
+#[derive(Default, Debug)]
+pub(crate) struct ClusterClock(Mutex<Option<(Time, Duration)>>);
+
+/// A time on both of the host's clocks, which can be saved.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Moment {
+    pub(crate) boot_id: Option<String>,
+    pub(crate) uptime: Duration,
+    pub(crate) wall: Time,
+}
+
+/// Returns the time on the host's wall clock, which may be wrong. Use [`ClusterClock`] for credentials.
+pub(crate) fn wall() -> Time {
+    Time::EPOCH.after(to_millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
+}
+
+/// Returns [`BOOT`] plus the time since the host booted. Unlike `Instant` it includes suspend, and unlike [`wall`] it
 /// cannot be set.
 pub(crate) fn uptime() -> Duration {
     BOOT + Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime)).unwrap_or_default()
+}
+
+/// Returns [`wall`] as it would be if it had not been set since the first call. Use it to compute ages.
+pub(crate) fn steady() -> Time {
+    static START: LazyLock<(Time, Duration)> = LazyLock::new(|| (wall(), uptime()));
+    carry_forward(*START)
+}
+
+impl ClusterClock {
+    /// Restores a clock that showed `time` at `saved`. Returns `None` if it is not known how long ago that was.
+    pub(crate) fn restore(time: Time, saved: &Moment) -> Option<Self> {
+        let now = Moment::now();
+        Some(Self(Mutex::new(Some((time.after(to_millis(saved.age_at(&now)?)), now.uptime)))))
+    }
+
+    /// Sets the clock to a node's time. Returns `false` instead if that would make it jump, because the message may
+    /// have been delayed.
+    pub(crate) fn follow(&self, time: Time) -> bool {
+        let mut last = self.0.lock();
+        let is_near = last.is_none_or(|last| carry_forward(last).0.abs_diff(time.0) <= CLOCK_SKEW_MAX.0);
+        if is_near {
+            *last = Some((time, uptime()));
+        }
+        is_near
+    }
+
+    /// Returns the time by which SVIDs are renewed and served.
+    pub(crate) fn now(&self) -> Time {
+        let (cluster, wall) = self.read();
+        // The node's time is late by the delay of its message, which a correct wall clock makes up for.
+        if wall.since(cluster) <= CLOCK_SKEW_MAX { cluster.max(wall) } else { cluster }
+    }
+
+    /// Returns the time by which the credentials of others are checked: the later of the two clocks, because the agent
+    /// cannot tell which one is wrong.
+    pub(crate) fn expiry_time(&self) -> Time {
+        let (cluster, wall) = self.read();
+        cluster.max(wall)
+    }
+
+    /// Returns the wall clock minus the cluster's time, in seconds.
+    pub(crate) fn skew_seconds(&self) -> i64 {
+        let (cluster, wall) = self.read();
+        wall.0.wrapping_sub(cluster.0).cast_signed() / 1_000
+    }
+
+    /// Describes how the wall clock differs from the cluster's time, if it does by more than [`CLOCK_SKEW_MAX`].
+    pub(crate) fn skew_warning(&self) -> Option<String> {
+        let (cluster, wall) = self.read();
+        (cluster.0.abs_diff(wall.0) > CLOCK_SKEW_MAX.0).then(|| {
+            format!(
+                "this host's clock shows {wall}, but the cluster's shows {cluster}: synchronize it with NTP, or see \
+                 `chancery status` if it is correct"
+            )
+        })
+    }
+
+    /// Returns the cluster's time and the wall clock.
+    fn read(&self) -> (Time, Time) {
+        let wall = wall();
+        (self.0.lock().map_or(wall, carry_forward), wall)
+    }
+}
+
+impl Moment {
+    pub(crate) fn now() -> Self {
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        Self { boot_id, uptime: uptime(), wall: wall() }
+    }
+
+    /// Returns how long before `now` this moment was, or `None` if a clock has gone backward. Only the wall clock spans
+    /// a reboot.
+    pub(crate) fn age_at(&self, now: &Self) -> Option<Duration> {
+        if self.boot_id.is_some() && self.boot_id == now.boot_id {
+            return now.uptime.checked_sub(self.uptime);
+        }
+        let age = (self.wall <= now.wall).then(|| now.wall.since(self.wall).to_std())?;
+        Some(age.max(now.uptime.saturating_sub(BOOT)))
+    }
+}
+
+/// Returns what a clock shows now that showed `time` at the uptime `then`.
+fn carry_forward((time, then): (Time, Duration)) -> Time {
+    time.after(to_millis(uptime().saturating_sub(then)))
+}
+
+fn to_millis(duration: Duration) -> Millis {
+    Millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn age_follows_the_uptime_and_after_a_reboot_the_wall_clock() {
+        let moment = |boot: &str, uptime: u64, wall: u64| Moment {
+            boot_id: Some(boot.to_owned()),
+            uptime: BOOT + Duration::from_secs(uptime),
+            wall: Time(wall * 1_000),
+        };
+        let age = |now| moment("a", 100, 5_000).age_at(&now).map(|age| age.as_secs());
+        assert_eq!(age(moment("a", 130, 1)), Some(30), "setting the wall clock changes nothing");
+        assert_eq!(age(moment("b", 130, 5_600)), Some(600));
+        assert_eq!(age(moment("b", 130, 5_001)), Some(130), "the policy is older than the boot");
+        assert_eq!(age(moment("b", 130, 4_999)), None);
+    }
+
+    #[test]
+    fn credentials_of_others_expire_by_the_later_clock() {
+        let (start, day) = (wall(), Millis::from_days(1));
+        for cluster in [start.before(day), start.after(day)] {
+            let clock = ClusterClock::default();
+            assert!(clock.follow(cluster) && !clock.follow(cluster.before(day)), "a late message should be ignored");
+            assert!((cluster..cluster.after(Millis::from_hours(1))).contains(&clock.now()));
+            assert!(clock.expiry_time() >= cluster.max(start));
+            assert_eq!(clock.skew_seconds() < 0, cluster > start);
+        }
+    }
 }

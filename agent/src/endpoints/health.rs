@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use chancery_client::Error;
 use chancery_client::workload::WorkloadError;
@@ -21,6 +22,9 @@ use crate::manager::view::View;
 const OVERALL_SERVICE: &str = "";
 /// The service name that reports whether the agent can list pods. It is serving if no kubelet is configured.
 const KUBELET_SERVICE: &str = "kubelet";
+/// The service name that reports whether the host's clock agrees with the cluster's.
+const CLOCK_SERVICE: &str = "clock";
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The health that an agent reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +35,8 @@ pub enum HealthStatus {
     RenewalOverdue,
     /// The agent cannot list pods from the kubelet, so new pods get no identity.
     KubeletUnavailable,
+    /// The host's clock differs from the cluster's, so workloads may reject valid SVIDs.
+    ClockSkewed,
     /// The agent is not serving workloads because it has not reached the cluster yet.
     NotReady,
 }
@@ -48,6 +54,9 @@ pub async fn check_health(socket: &Path) -> Result<HealthStatus, WorkloadError> 
     }
     if !is_serving(&mut client, WORKLOAD_API_SERVICE).await? {
         return Ok(HealthStatus::NotReady);
+    }
+    if !is_serving(&mut client, CLOCK_SERVICE).await? {
+        return Ok(HealthStatus::ClockSkewed);
     }
     let is_kubelet_available = is_serving(&mut client, KUBELET_SERVICE).await?;
     Ok(if is_kubelet_available { HealthStatus::RenewalOverdue } else { HealthStatus::KubeletUnavailable })
@@ -69,17 +78,19 @@ pub(crate) struct Health {
     is_renewal_overdue: bool,
     /// True if a kubelet is configured, and the last periodic request for its pods did not succeed.
     is_kubelet_unavailable: bool,
+    is_clock_skewed: bool,
 }
 
 pub(crate) async fn set_health(reporter: &HealthReporter, health: Health) {
     let status = |is_healthy: bool| if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing };
     reporter.set_service_status(WORKLOAD_API_SERVICE, status(health.is_serving)).await;
     reporter.set_service_status(KUBELET_SERVICE, status(!health.is_kubelet_unavailable)).await;
-    let is_healthy = health.is_serving && !health.is_renewal_overdue && !health.is_kubelet_unavailable;
+    reporter.set_service_status(CLOCK_SERVICE, status(!health.is_clock_skewed)).await;
+    let is_healthy = health == Health { is_serving: true, ..Health::default() };
     reporter.set_service_status(OVERALL_SERVICE, status(is_healthy)).await;
 }
 
-/// Updates the health service whenever the view or the kubelet's availability changes.
+/// Updates the health service whenever the view, the kubelet's availability or the clock changes.
 pub(crate) async fn report_health(
     reporter: HealthReporter,
     mut view: watch::Receiver<Arc<View>>,
@@ -89,10 +100,17 @@ pub(crate) async fn report_health(
     loop {
         let health = {
             let view = view.borrow_and_update();
+            let skew = view.snapshot.as_ref().and_then(|snapshot| snapshot.clock().skew_warning());
+            match (&skew, reported.is_clock_skewed) {
+                (Some(warning), false) => tracing::error!("{warning}"),
+                (None, true) => tracing::info!("this host's clock agrees with the cluster's again"),
+                _ => {}
+            }
             Health {
                 is_serving: view.snapshot.is_some(),
                 is_renewal_overdue: view.is_renewal_overdue,
                 is_kubelet_unavailable: !*kubelet.borrow_and_update(),
+                is_clock_skewed: skew.is_some(),
             }
         };
         if health != reported {
@@ -104,6 +122,7 @@ pub(crate) async fn report_health(
         }
         tokio::select! {
             Ok(()) = kubelet.changed() => {}
+            () = tokio::time::sleep(CLOCK_CHECK_INTERVAL) => {}
             changed = view.changed() => {
                 if changed.is_err() {
                     return;

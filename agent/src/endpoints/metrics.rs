@@ -45,7 +45,7 @@ impl Metrics {
         mesh: Option<MeshHandle>,
         kubelet: Option<watch::Receiver<bool>>,
     ) -> Self {
-        Self { view, is_connected, is_pin_replaced, mesh, kubelet, started: clock::now() }
+        Self { view, is_connected, is_pin_replaced, mesh, kubelet, started: clock::wall() }
     }
 
     /// Serves the metrics until the future is dropped, which also closes its connections.
@@ -104,6 +104,11 @@ impl Collector for Metrics {
             if let Some(value) = value {
                 metric.encode_gauge(&value)?;
             }
+        }
+        let help = "The host's clock minus the cluster's time.";
+        let mut metric = encoder.encode_descriptor("clock_skew_seconds", help, None, MetricType::Gauge)?;
+        if let Some(snapshot) = snapshot {
+            metric.encode_gauge(&snapshot.clock().skew_seconds())?;
         }
         let mut metric = encoder.encode_descriptor("svids", "X.509-SVIDs by state.", None, MetricType::Gauge)?;
         for (state, count) in [("ready", ready), ("pending", pending), ("replacing", replacing), ("failed", failed)] {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use types::{Millis, NamespaceName, PathPrefixes, Time, TrustDomain};
 
 use crate::common::cache_file::{Cache, CacheFile};
+use crate::common::clock::{ClusterClock, Moment};
 use crate::manager::svid::Svid;
 use crate::manager::view::{SvidStatus, View};
 use crate::upstream::{IssuedCertificate, Registration, Snapshot, Trust, TrustPolicy, Workload};
@@ -41,6 +42,8 @@ struct StoredState<'a> {
     svids: Vec<StoredSvid<'a>>,
     path_prefixes: Cow<'a, PathPrefixes>,
     external: StoredBundle<'a>,
+    /// When the state was saved, by the cluster's clock and by the host's.
+    saved: (Time, Moment),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,8 +76,13 @@ struct StoredSvid<'a> {
 /// Loads the cached state, if there is a usable one.
 pub(crate) fn load(cache: &Cache) -> Option<CachedState> {
     cache.load(CacheFile::State, |plaintext| {
-        postcard::from_bytes::<StoredState<'_>>(plaintext).ok()?.into_cached_state()
-    })
+        let stored = postcard::from_bytes::<StoredState<'_>>(plaintext).ok()?;
+        let Some(clock) = ClusterClock::restore(stored.saved.0, &stored.saved.1) else {
+            tracing::warn!("this host's clock has gone backward, so cached SVIDs may have expired; not using them");
+            return Some(None);
+        };
+        stored.into_cached_state(clock).map(Some)
+    })?
 }
 
 /// Saves the view whenever it changes, until the agent stops.
@@ -138,10 +146,11 @@ impl<'a> StoredState<'a> {
                 .collect(),
             path_prefixes: Cow::Borrowed(trust_policy.revocations.path_prefixes()),
             external: StoredBundle::from_bundle(snapshot.trust().external()),
+            saved: (snapshot.clock().now(), Moment::now()),
         }
     }
 
-    fn into_cached_state(self) -> Option<CachedState> {
+    fn into_cached_state(self, clock: ClusterClock) -> Option<CachedState> {
         let entry = |entry: StoredEntry<'_>| {
             let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
             Arc::new(Registration { name, created: entry.created, spec })
@@ -156,7 +165,7 @@ impl<'a> StoredState<'a> {
             unparsed_revocations: self.unparsed_revocations.into_owned(),
             federated: federated.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
         };
-        let snapshot = Snapshot::new(self.entries.into_iter().map(entry).collect(), trust);
+        let snapshot = Snapshot::new(self.entries.into_iter().map(entry).collect(), trust).with_clock(Arc::new(clock));
         let snapshot =
             snapshot.with_node_selectors(self.node_selectors.into_owned()).with_trust_policy(Arc::new(trust_policy));
         let svids = self.svids.into_iter().filter_map(|svid| svid.into_svid(&snapshot)).collect();
@@ -232,5 +241,22 @@ mod tests {
         assert!(load(&cache).is_none() && !is_saved(), "writes should stay disabled after invalidation");
         cache.enable();
         assert!(is_saved());
+    }
+
+    #[test]
+    fn clock_that_went_back_does_not_revive_cached_state() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
+        let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), 1, []);
+        let (snapshot, view) =
+            (Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle))), View::default());
+        let later = snapshot.clock().now().after(Millis::from_days(1));
+        let restored_time = |moment: Moment| {
+            let stored = StoredState { saved: (later, moment), ..StoredState::from_view(&snapshot, &view) };
+            cache.save(CacheFile::State, &encode(&stored).expect("encodes")).expect("writes");
+            load(&cache).map(|cached| cached.snapshot.clock().now())
+        };
+        assert!(restored_time(Moment { wall: later, ..Moment::now() }) >= Some(later));
+        assert_eq!(restored_time(Moment { wall: later, boot_id: Some("earlier".to_owned()), ..Moment::now() }), None);
     }
 }

@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ca::{Bundle, RevocationSet};
+use ca::Bundle;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use types::{Refusal, SpiffeId, Time};
 
 use crate::common::cache_file::{Cache, CacheFile};
-use crate::common::clock;
 use crate::manager::cached_state::WRITE_BACKOFF_FACTOR;
 use crate::manager::jwt_store::JwtStore;
 use crate::upstream::{IssuedJwt, Snapshot, Upstream, UpstreamError, Workload};
@@ -65,14 +64,13 @@ impl<U: Upstream> JwtSvidCache<U> {
         admit: impl FnOnce() -> Result<(), Refusal> + Send,
     ) -> Result<IssuedJwt, UpstreamError> {
         let (trust, bundle) = (snapshot.trust(), snapshot.trust().own());
-        let cached = self.cached.lock().get(workload, audience, clock::now());
-        let verify = |token: &IssuedJwt, bundle: &Bundle| {
-            verify_token(token, spiffe_id, audience, bundle, &snapshot.trust_policy().revocations)
-        };
+        let now = || snapshot.clock().now();
+        let cached = self.cached.lock().get(workload, audience, now());
+        let verify = |token: &IssuedJwt, bundle: &Bundle| verify_token(token, spiffe_id, audience, bundle, snapshot);
         let is_tainted = |token: &IssuedJwt| verify(token, trust.tainted()).is_ok();
         let is_reusable = !snapshot.trust_policy().has_unparsed_revocation(spiffe_id);
         let cached = cached.filter(|(token, _)| is_reusable && verify(token, bundle).is_ok() && !is_tainted(token));
-        if let Some((token, _)) = cached.as_ref().filter(|(_, renew_at)| clock::now() < *renew_at) {
+        if let Some((token, _)) = cached.as_ref().filter(|(_, renew_at)| now() < *renew_at) {
             return Ok(token.clone());
         }
         let issued = match admit() {
@@ -80,14 +78,18 @@ impl<U: Upstream> JwtSvidCache<U> {
             Err(refusal) => Err(UpstreamError::RateLimited(refusal)),
         };
         let issued = match (issued, cached) {
-            (Err(UpstreamError::Unavailable(_) | UpstreamError::RateLimited(_)), Some((token, _))) => return Ok(token),
+            (Err(UpstreamError::Unavailable(_) | UpstreamError::RateLimited(_)), Some((token, _)))
+                if now() < token.expires =>
+            {
+                return Ok(token);
+            }
             (issued, _) => issued?,
         };
         verify(&issued, bundle)?;
         if is_tainted(&issued) {
             return Err(UpstreamError::Unavailable("the signing authority is tainted".to_owned()));
         }
-        let now = clock::now();
+        let now = now();
         let renew_at = Time(now.0.saturating_add(issued.expires.since(now).0 / 2));
         self.cached.lock().insert(workload, audience, (issued.clone(), renew_at));
         self.added.notify_one();
@@ -102,12 +104,13 @@ fn verify_token(
     spiffe_id: &SpiffeId,
     audience: &[String],
     bundle: &Bundle,
-    revocations: &RevocationSet,
+    snapshot: &Snapshot,
 ) -> Result<(), UpstreamError> {
+    let (revocations, now) = (&snapshot.trust_policy().revocations, snapshot.clock().now());
     let unusable = |reason: String| UpstreamError::InvalidResponse(format!("JWT-SVID verification failed: {reason}"));
     for recipient in audience {
-        let verified = ca::jwt::verify(&token.token, recipient, &[bundle], clock::now())
-            .map_err(|reason| unusable(reason.to_string()))?;
+        let verified =
+            ca::jwt::verify(&token.token, recipient, &[bundle], now).map_err(|reason| unusable(reason.to_string()))?;
         if revocations.covers(&verified.spiffe_id, verified.serial().as_ref()) {
             return Err(UpstreamError::Unavailable("the issued SVID is revoked".to_owned()));
         }

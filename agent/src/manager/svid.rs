@@ -58,12 +58,14 @@ impl SvidRequest {
         if key != ca::spki_hash(&self.signer.spki_der()) {
             return Err(unusable("the certificate is for another key than the one requested".to_owned()));
         }
+        // A wrong expiry time in the response must not postpone renewal.
+        let expires = issued.expires.min(ca::keys::validity(leaf).map_err(|fault| unusable(fault.to_string()))?.end);
         Ok(Svid {
             identity: self.identity,
             key: self.signer.to_pkcs8(),
             serial: Serial::from_certificate(leaf),
-            renew_at: renewal_time(now, issued.expires, jitter),
-            expires: issued.expires,
+            renew_at: renewal_time(now, expires, jitter),
+            expires,
             chain: issued.chain,
         })
     }

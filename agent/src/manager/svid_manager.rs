@@ -17,12 +17,12 @@ use types::{Millis, Time};
 
 use crate::common::clock;
 use crate::manager::cached_state::CachedState;
-use crate::manager::svid::{Svid, SvidRequest, SvidValidator};
+use crate::manager::svid::{SvidRequest, SvidValidator};
 use crate::manager::svid_slot::SvidSlot;
 use crate::manager::view::View;
-use crate::upstream::{Snapshot, Upstream, UpstreamError, Workload};
+use crate::upstream::{IssuedCertificate, Snapshot, Upstream, UpstreamError, Workload};
 
-/// Maximum time between wall clock checks. The clock can jump, for example when a laptop resumes.
+/// Maximum time between clock checks. Timers do not run while the host is suspended.
 const SLEEP_MAX: Millis = Millis::from_secs(15);
 
 /// Multiplied by the number of workloads, this gives the minimum interval between published views. Every stream
@@ -47,7 +47,7 @@ pub(crate) enum ClusterEvent {
 struct IssuanceResult {
     workload: Workload,
     identity: Identity,
-    result: Result<Svid, UpstreamError>,
+    result: Result<(SvidRequest, IssuedCertificate), UpstreamError>,
 }
 
 /// The state of the task that manages all X.509-SVIDs.
@@ -100,42 +100,46 @@ impl<U: Upstream> SvidManager<U> {
         let fallback_timer = tokio::time::sleep(CACHE_FALLBACK_TIMEOUT);
         tokio::pin!(fallback_timer);
         loop {
-            let sleep_for = self.next_wakeup_delay(clock::now());
+            let sleep_for = self.next_wakeup_delay(self.now());
             tokio::select! {
                 event = self.events.recv() => match event {
                     Some(ClusterEvent::Snapshot(snapshot)) => {
                         self.is_serving_cache = false;
-                        self.apply_snapshot(snapshot, clock::now());
+                        self.apply_snapshot(snapshot);
                     }
                     Some(ClusterEvent::Refused) => self.discard_cached_state(),
                     None => return,
                 },
-                () = &mut fallback_timer, if self.cached.is_some() => self.fall_back_to_cache(clock::now()),
+                () = &mut fallback_timer, if self.cached.is_some() => self.fall_back_to_cache(),
                 workloads = self.svid_requests.recv() => match workloads {
-                    Some(workloads) => self.request_svids(workloads, clock::now()),
+                    Some(workloads) => self.request_svids(workloads, self.now()),
                     None => return,
                 },
-                Some(outcome) = self.issuances.join_next() => self.finish_issuance(outcome, clock::now()),
+                Some(outcome) = self.issuances.join_next() => self.finish_issuance(outcome, self.now()),
                 () = tokio::time::sleep(sleep_for) => {}
             }
             // Drain the queues first, because each reconciliation scans all workloads.
             while let Ok(workloads) = self.svid_requests.try_recv() {
-                self.request_svids(workloads, clock::now());
+                self.request_svids(workloads, self.now());
             }
             while let Some(outcome) = self.issuances.try_join_next() {
-                self.finish_issuance(outcome, clock::now());
+                self.finish_issuance(outcome, self.now());
             }
-            self.reconcile(clock::now());
+            self.reconcile(self.now());
         }
     }
 
+    fn now(&self) -> Time {
+        self.snapshot.as_ref().map_or_else(clock::wall, |snapshot| snapshot.clock().now())
+    }
+
     /// Serves the cached state until the cluster responds.
-    fn fall_back_to_cache(&mut self, now: Time) {
+    fn fall_back_to_cache(&mut self) {
         let Some(cached) = &self.cached else { return };
         tracing::warn!(svids = cached.svids.len(), "the cluster is not responding; serving cached state");
         let snapshot = cached.snapshot.clone();
         self.is_serving_cache = true;
-        self.apply_snapshot(snapshot, now);
+        self.apply_snapshot(snapshot);
     }
 
     /// Discards the cached state, even if it is already being served, because the cluster rejected this agent.
@@ -147,7 +151,8 @@ impl<U: Upstream> SvidManager<U> {
         }
     }
 
-    fn apply_snapshot(&mut self, snapshot: Snapshot, now: Time) {
+    fn apply_snapshot(&mut self, snapshot: Snapshot) {
+        let now = snapshot.clock().now();
         for (workload, svid) in self.cached.take().into_iter().flat_map(|cached| cached.svids) {
             if snapshot.identity(&workload).is_some()
                 && SvidValidator::for_snapshot(&snapshot).check(&svid, now).is_ok()
@@ -238,10 +243,12 @@ impl<U: Upstream> SvidManager<U> {
         };
         // The entry or the bundle may have changed during the issuance.
         let (Some(slot), Some(snapshot)) = (self.slots.get_mut(&outcome.workload), &self.snapshot) else { return };
-        if let Err(error) = &outcome.result {
+        let [jitter] = crypto::entropy::array::<1>();
+        let result = outcome.result.and_then(|(request, issued)| request.finish(issued, now, jitter));
+        if let Err(error) = &result {
             tracing::warn!(entry = &*outcome.workload.entry, %error, "cannot obtain an X.509-SVID");
         }
-        slot.finish_issuance(&outcome.identity, outcome.result, SvidValidator::for_snapshot(snapshot), now);
+        slot.finish_issuance(&outcome.identity, result, SvidValidator::for_snapshot(snapshot), now);
     }
 
     /// Drops expired and unused SVIDs, starts the issuances that are due, and publishes the result.
@@ -294,11 +301,14 @@ impl<U: Upstream> SvidManager<U> {
     }
 }
 
-async fn issue<U: Upstream>(upstream: &U, workload: &Workload, identity: Identity) -> Result<Svid, UpstreamError> {
+async fn issue<U: Upstream>(
+    upstream: &U,
+    workload: &Workload,
+    identity: Identity,
+) -> Result<(SvidRequest, IssuedCertificate), UpstreamError> {
     let request = SvidRequest::new(identity);
     let issued = upstream.issue_x509(workload, request.csr()?).await?;
-    let [jitter] = crypto::entropy::array::<1>();
-    request.finish(issued, clock::now(), jitter)
+    Ok((request, issued))
 }
 
 #[cfg(test)]
@@ -381,7 +391,7 @@ mod tests {
         let upstream = Arc::new(UnresponsiveUpstream { watch_panics: false });
         let mut manager = SvidManager::new(upstream, mpsc::channel(1).1, mpsc::channel(1).1, view_tx, None);
         let shared = Snapshot::new(vec![entry("evil"), entry("pay")], Arc::clone(snapshot(1).trust()));
-        manager.apply_snapshot(shared.with_shared(true), Time(0));
+        manager.apply_snapshot(shared.with_shared(true));
         for (namespace, count) in [("evil", 10_000), ("pay", 1)] {
             manager.request_svids((0..count).map(|number| workload(namespace, number)).collect(), Time(0));
             tokio::time::advance(Duration::from_secs(1)).await;

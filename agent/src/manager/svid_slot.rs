@@ -28,7 +28,7 @@ pub(crate) struct SvidSlot {
     in_flight: bool,
     failures: u32,
     /// When a failing renewal counts as overdue: halfway between the renewal time and the SVID's expiry. Set after a
-    /// failed renewal, and cleared only by a successful issuance, not when the SVID expires.
+    /// failed renewal or when a requested SVID expires, and cleared only by a successful issuance.
     overdue_at: Option<Time>,
     /// The time of the next issuance, provided the SVID has been requested.
     due_at: Time,
@@ -140,12 +140,19 @@ impl SvidSlot {
 
     /// Drops an expired SVID. Returns `false` if the slot is unused and can be removed.
     pub(crate) fn tick(&mut self, now: Time) -> bool {
-        if self.svid.as_ref().is_some_and(|svid| now >= svid.expires()) {
-            self.svid = None;
+        // After a jump forward, an SVID can expire without a failed renewal.
+        if self.svid.take_if(|svid| now >= svid.expires()).is_some() && self.requested {
+            self.overdue_at.get_or_insert(Time::NEVER);
         }
+        // Cap the deadlines in case time was reset.
+        let latest = now.after(RETRY_MAX);
         if self.failures > 0 {
-            // Cap the retry delay in case the clock was set back.
-            self.due_at = self.due_at.min(now.after(RETRY_MAX));
+            self.due_at = self.due_at.min(latest);
+        } else if self.svid.is_none() {
+            self.due_at = self.due_at.min(now);
+        }
+        if self.svid.is_none() {
+            self.overdue_at = self.overdue_at.map(|overdue_at| overdue_at.min(latest));
         }
         self.in_flight || self.requested || self.svid.is_some() || now < self.due_at
     }
@@ -261,6 +268,17 @@ mod tests {
         slot.request(Time(0));
         assert!(slot.tick(Time(0)));
         assert!(slot.is_due(Time::EPOCH.after(RETRY_MAX)));
+    }
+
+    #[test]
+    fn svid_that_expires_in_a_jump_is_replaced_or_overdue_after_a_reset() {
+        let issued = IssuedCertificate { chain: Vec::new(), expires: Time(200) };
+        let svid = Svid::from_cached(identity("/ns/a/b"), issued, SecretBytes::from_vec(Vec::new()), Time(100));
+        let (mut slot, year) = (SvidSlot::from_cached(svid), Time::EPOCH.after(Millis::from_days(365)));
+        slot.request(year);
+        assert!(slot.tick(year) && slot.tick(Time(0)));
+        assert!(slot.is_due(Time(0)) && !slot.is_overdue(Time(0)));
+        assert!(slot.is_overdue(Time::EPOCH.after(RETRY_MAX)));
     }
 
     #[test]

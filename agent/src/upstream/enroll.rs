@@ -91,7 +91,7 @@ impl Enrollment {
     /// a key that the cluster has enrolled.
     async fn replace_key(&self) -> Result<(), AgentError> {
         let signer = self.dir.replace_key(&Protection::DangerousUnencrypted)?;
-        let identity = Identity::self_signed(&signer, &self.profile.name, clock::now())?;
+        let identity = Identity::self_signed(&signer, &self.profile.name, clock::wall())?;
         self.cache.set_agent_key(&signer.to_pkcs8());
         let client = connect(&self.dir, &identity, &self.profile, self.endpoints()).await?;
         *self.credentials.lock() = (identity, client);
@@ -100,8 +100,9 @@ impl Enrollment {
 
     async fn join_with_current_key(&self) -> Result<(), AgentError> {
         let Some(attestation) = &self.attestation else {
-            let token = self.join_token.as_ref().ok_or(AgentError::NotEnrolled)?;
-            return redeem(&self.client(), token, &self.profile.name).await;
+            let lost = || AgentError::EnrollmentLost { name: self.name().trim_start_matches("agents/").to_owned() };
+            let result = redeem(&self.client(), self.join_token.as_ref().ok_or_else(lost)?, self.name()).await;
+            return if matches!(result, Err(AgentError::TokenRejected { .. })) { Err(lost()) } else { result };
         };
         let name = attest(&self.client(), attestation, &self.identity()).await?;
         if name == self.profile.name {
@@ -181,7 +182,7 @@ async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Resu
         }
         (None, None, None) => return Err(AgentError::NotEnrolled),
     };
-    let mut identity = Identity::self_signed(&signer, &profile.name, clock::now())?;
+    let mut identity = Identity::self_signed(&signer, &profile.name, clock::wall())?;
     let preferred_endpoints = config.endpoints.clone();
     let endpoints = if preferred_endpoints.is_empty() { &profile.endpoints } else { &preferred_endpoints };
     let endpoints = shuffled(endpoints, identity.spki());
@@ -205,7 +206,7 @@ async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Resu
         Some(JoinMethod::Attestation(attestation)) => {
             profile.name = attest(&client, attestation, &identity).await?;
             dir.write_profile(&profile)?;
-            identity = Identity::self_signed(&signer, &profile.name, clock::now())?;
+            identity = Identity::self_signed(&signer, &profile.name, clock::wall())?;
         }
     }
     let cache = Arc::new(Cache::new(dir.path().join(CACHE_FILE), &signer.to_pkcs8()));

@@ -145,7 +145,7 @@ impl MeshUpdateBuilder {
 
 impl TrafficReport {
     pub(super) fn to_wire(&self) -> wire::ReportTrafficRequest {
-        let now = clock::now();
+        let now = clock::steady();
         wire::ReportTrafficRequest {
             records: self.records.iter().map(|(record, tally)| record.to_wire(*tally, now)).collect(),
             revisions: self.revisions.iter().map(|(scope, revision)| (scope.to_string(), *revision)).collect(),

@@ -153,7 +153,7 @@ mod tests {
                 .x509_pop
                 .expect("machine proof should be set");
             let evidence = ca::Evidence::Machine { chain: &proof.chain, signature: &proof.signature };
-            let attested = attestor.attest(&evidence, &AgentCandidate { cluster, spki }, clock::now());
+            let attested = attestor.attest(&evidence, &AgentCandidate { cluster, spki }, clock::wall());
             attested.map(|attested| attested.agent.to_string())
         };
         assert_eq!(attest_with(&host.key), Ok("web-1".to_owned()));

@@ -8,6 +8,7 @@ use ca::{Bundle, EntrySpec, Identity, Pattern, Selector, TemplateValues};
 use types::{MeshMode, Time};
 
 use crate::attest::{AttestOptions, accounts};
+use crate::common::clock::ClusterClock;
 use crate::upstream::trust::{Trust, TrustPolicy};
 
 /// A registration entry that this agent serves.
@@ -48,6 +49,8 @@ pub struct Snapshot {
     node_selectors: BTreeSet<Selector>,
     attest_options: AttestOptions,
     is_shared: bool,
+    /// Shared by the snapshots of one stream.
+    clock: Arc<ClusterClock>,
 }
 
 impl Workload {
@@ -95,6 +98,7 @@ impl Snapshot {
             node_selectors,
             attest_options,
             is_shared: false,
+            clock: Arc::default(),
         }
     }
 
@@ -108,6 +112,12 @@ impl Snapshot {
     #[must_use]
     pub(crate) fn with_shared(self, is_shared: bool) -> Self {
         Self { is_shared, ..self }
+    }
+
+    /// Sets the cluster's time.
+    #[must_use]
+    pub(crate) fn with_clock(self, clock: Arc<ClusterClock>) -> Self {
+        Self { clock, ..self }
     }
 
     /// Sets the revocations and federated bundles.
@@ -153,6 +163,11 @@ impl Snapshot {
     /// Returns the trust policy. Snapshots share the `Arc` until the cluster replaces the policy.
     pub(crate) fn trust_policy(&self) -> &Arc<TrustPolicy> {
         &self.trust_policy
+    }
+
+    /// Returns the cluster's time.
+    pub(crate) fn clock(&self) -> &ClusterClock {
+        &self.clock
     }
 
     pub(crate) fn node_selectors(&self) -> &BTreeSet<Selector> {

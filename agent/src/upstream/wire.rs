@@ -16,9 +16,10 @@ use ca::{
 };
 use prost_types::Timestamp;
 use proto::ca::v1::{self as wire, IssueJwtSvidResponse, IssueX509SvidResponse, WatchResponse};
-use types::limits::{AUTHORITY_LIFETIME, BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT};
+use types::limits::{BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT};
 use types::{Labels, MeshMode, Millis, NamespaceName, Refusal, Time, TrustDomain};
 
+use crate::common::clock::ClusterClock;
 use crate::upstream::{IssuedCertificate, IssuedJwt, Registration, Snapshot, Trust, TrustPolicy, UpstreamError};
 
 /// Assembles snapshots from the messages of a watch stream.
@@ -33,6 +34,7 @@ pub(crate) struct SnapshotBuilder {
     node_selectors: BTreeSet<Selector>,
     /// Whether more messages of the current snapshot will follow.
     is_partial: bool,
+    clock: Arc<ClusterClock>,
 }
 
 #[derive(Default)]
@@ -47,8 +49,19 @@ impl SnapshotBuilder {
     /// Applies a message, and returns the snapshot if the message completes one.
     ///
     /// # Errors
-    /// Fails if the bundle is missing or invalid, because nothing can be served without it.
+    /// Fails if the bundle is missing or invalid, because nothing can be served without it. Also fails if the
+    /// cluster's time has jumped: a new stream confirms that, and its snapshot has every SVID checked again.
     pub(crate) fn apply(&mut self, message: WatchResponse) -> Result<Option<Snapshot>, UpstreamError> {
+        if let Some(time) = message.current_time.and_then(|time| to_time(time.seconds, time.nanos))
+            && !self.clock.follow(time)
+        {
+            return Err(UpstreamError::Unavailable(format!("its time has jumped to {time}")));
+        }
+        let (revision, current_time) = (message.revision, message.current_time);
+        let time_only = WatchResponse { revision, current_time, incremental: true, ..WatchResponse::default() };
+        if !self.is_partial && message == time_only {
+            return Ok(None);
+        }
         if !self.is_partial && !message.incremental {
             self.entries.clear();
         }
@@ -100,9 +113,8 @@ impl SnapshotBuilder {
         self.node_selectors.extend(message.node_selectors.iter().filter_map(|text| Selector::parse(text).ok()));
         let local_trust = self.local_trust.clone().ok_or_else(|| invalid_response("the snapshot has no bundle"))?;
         let snapshot = Snapshot::new(self.entries.values().cloned().collect(), local_trust).with_shared(message.shared);
-        Ok(Some(
-            snapshot.with_node_selectors(self.node_selectors.clone()).with_trust_policy(Arc::clone(&self.trust_policy)),
-        ))
+        let snapshot = snapshot.with_node_selectors(self.node_selectors.clone()).with_clock(Arc::clone(&self.clock));
+        Ok(Some(snapshot.with_trust_policy(Arc::clone(&self.trust_policy))))
     }
 }
 
@@ -156,10 +168,7 @@ pub(crate) fn parse_jwt_response(response: IssueJwtSvidResponse) -> Result<Issue
 
 fn parse_expiry(expire_time: Option<Timestamp>) -> Result<Time, UpstreamError> {
     let timestamp = expire_time.ok_or_else(|| invalid_response("the SVID has no expiry time"))?;
-    let expires = to_time(timestamp.seconds, timestamp.nanos)
-        .ok_or_else(|| invalid_response("the SVID's expiry time is before 1970"))?;
-    // No SVID outlives its authority. Cap the expiry so that a wrong value cannot postpone renewal indefinitely.
-    Ok(expires.min(crate::common::clock::now().after(AUTHORITY_LIFETIME)))
+    to_time(timestamp.seconds, timestamp.nanos).ok_or_else(|| invalid_response("the SVID's expiry time is before 1970"))
 }
 
 pub(super) fn invalid_response(reason: &str) -> UpstreamError {
@@ -296,6 +305,18 @@ mod tests {
             let snapshot = builder.apply(message).expect("valid message").expect("complete snapshot");
             assert_eq!(snapshot.node_selectors().iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn time_alone_is_no_snapshot_and_a_jump_ends_the_stream() {
+        let mut builder = SnapshotBuilder::default();
+        let time = |seconds| Some(Timestamp { seconds, nanos: 0 });
+        let first = WatchResponse { current_time: time(9_000), ..full_snapshot(Vec::new()) };
+        let snapshot = builder.apply(first).expect("valid message").expect("complete snapshot");
+        let update = |seconds| WatchResponse { current_time: time(seconds), incremental: true, ..Default::default() };
+        assert_eq!(names(&mut builder, update(9_020)), None);
+        assert!(builder.apply(update(1_000)).is_err());
+        assert!((9_020..12_000).contains(&snapshot.clock().now().as_unix_seconds()));
     }
 
     #[test]

@@ -47,10 +47,10 @@ impl AuditStore {
     }
 
     /// Closes the current segment of each log whose file was deleted, whose records are all pruned, or whose first
-    /// record is older than `older_than`.
+    /// record is dated outside `recent`. A record from the future would otherwise keep its segment open.
     ///
     /// A deleted file is still open, so compressing it afterward saves its records.
-    pub async fn close_segments(&self, older_than: Option<Time>) -> Result<(), AuditUnavailable> {
+    pub async fn close_segments(&self, recent: Option<Range<Time>>) -> Result<(), AuditUnavailable> {
         let is_due = move |log: &Arc<Log>| {
             let Some(segment) = log.files.segment_at_or_before(u64::MAX) else { return false };
             if !segment.path().exists() {
@@ -58,9 +58,9 @@ impl AuditStore {
                 return true;
             }
             let Range { start, end } = segment.range();
-            let is_old =
-                || older_than.is_some_and(|limit| record_time(&log.files, start).is_some_and(|time| time < limit));
-            start < end && (end <= log.files.pruned() || is_old())
+            let is_outside =
+                |recent: &Range<Time>| record_time(&log.files, start).is_some_and(|at| !recent.contains(&at));
+            start < end && (end <= log.files.pruned() || recent.as_ref().is_some_and(is_outside))
         };
         let due = self.run_blocking(move |shared| Ok(shared.all_logs().into_iter().filter(is_due).collect::<Vec<_>>()));
         for log in due.await.unwrap_or_default() {

@@ -219,6 +219,11 @@ impl Entry {
         Self::new(spec, grant, self.created, revision)
     }
 
+    /// Replaces the creation and expiry times, after cluster time was set back.
+    pub const fn set_times(&mut self, created: Time, expires: Option<Time>) {
+        (self.created, self.spec.expires) = (created, expires);
+    }
+
     /// Returns the entry's spec.
     #[must_use]
     pub const fn spec(&self) -> &EntrySpec {

@@ -52,8 +52,8 @@ pub use entry::{Entry, EntrySpec, Identity, NamespaceGrant, Parent};
 pub use error::CaError;
 pub use federation::{Endpoint, EndpointProfile};
 pub use issue::{
-    ApiRootIssuer, HostSigningRequest, IssueError, IssuedCertificate, Issuer, NodeSigningRequest, Purpose,
-    SvidSigningRequest, delivering_agent, endpoint_id, generate_api_root, generate_authority, server_id,
+    API_ROOT_NOT_AFTER, ApiRootIssuer, HostSigningRequest, IssueError, IssuedCertificate, Issuer, NodeSigningRequest,
+    Purpose, SvidSigningRequest, delivering_agent, endpoint_id, generate_api_root, generate_authority, server_id,
 };
 pub use jwt::{IssuedJwt, JwtRefusal, JwtSigningRequest, JwtSvid};
 pub use keys::{RcgenKey, spki_hash, spki_hash_of_cert};

@@ -16,7 +16,7 @@ use state::State;
 use state::rows::{CertificateIssuer, CertificateIssuerVersion};
 use tokio::sync::Mutex;
 use types::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
-use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, Revision, SpkiHash, Time};
+use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 /// A stalled connection keeps only the chunks in its send buffer in memory.
 const CHUNK_BYTES: usize = 4_096;
@@ -78,10 +78,10 @@ pub(crate) async fn current(
 ) -> Result<Vec<Crl>, Refusal> {
     let mut cache = Arc::clone(&unsealed.local::<CrlCache>().0).lock_owned().await;
     unsealed.lease.check(ClockReading::now())?;
-    let (state, now) = (unsealed.state(), unsealed.clock_monitor.corrected_now());
+    let (state, now) = (unsealed.state(), unsealed.now());
     let cached: Option<Vec<Crl>> = {
         let (issuer, versions) = select(&state, name, version)?;
-        let number = CrlId::of(issuer, now).number;
+        let number = CrlId::of(&state, issuer, now).number;
         let lookup =
             |row: &CertificateIssuerVersion| cache.latest.get(&row.key.id).filter(|crl| crl.number == number).cloned();
         versions.into_iter().map(|(_, row)| lookup(row)).collect()
@@ -97,7 +97,7 @@ pub(crate) async fn current(
         let mut crls = Vec::new();
         for (version, row) in versions {
             let crl = match cache.latest.get(&row.key.id) {
-                Some(crl) if crl.number == CrlId::of(issuer, now).number => crl.clone(),
+                Some(crl) if crl.number == CrlId::of(&state, issuer, now).number => crl.clone(),
                 _ => {
                     let crl = sign(&keyring, &state, issuer, (version, row), now)?;
                     cache.replace(row.key.id, crl.clone(), CRL_OUTDATED_BYTES_MAX);
@@ -142,21 +142,23 @@ struct CrlId {
 }
 
 impl CrlId {
-    fn of(issuer: &CertificateIssuer, now: Time) -> Self {
+    fn of(state: &State, issuer: &CertificateIssuer, now: Time) -> Self {
         let revocation_count = issuer.versions.values().map(|row| row.revocation_count).sum::<u64>();
         let last_revoked = issuer.versions.values().filter_map(|row| row.last_revoked).max();
-        Self::new(issuer.revision, revocation_count, last_revoked, now)
+        // Time can move back only in a reset, which starts a new epoch.
+        let sequence = state.sequence_at(issuer.revision.max(state.time_epoch()));
+        Self::new(sequence, revocation_count, last_revoked, now)
     }
 
-    fn new(revision: Revision, revocation_count: u64, last_revoked: Option<Time>, now: Time) -> Self {
+    fn new(sequence: u64, revocation_count: u64, last_revoked: Option<Time>, now: Time) -> Self {
         // A period is used only once it has also begun for clients whose clocks are slow.
         let period_start = Time(now.before(SVID_BACKDATE).0 / CRL_PERIOD.0 * CRL_PERIOD.0);
-        // A revocation is backdated for the same clients. Its time is in the future if cluster time was reset since.
+        // A revocation is backdated for the same clients. It may be ahead of this node's clock.
         let last_revoked = last_revoked.map(|at| at.before(SVID_BACKDATE)).filter(|at| *at <= now);
         let this_update = period_start.max(last_revoked.unwrap_or(Time::EPOCH));
-        // 40 bits of seconds, 56 of revision and 32 of count. The count decreases only with a new revision.
+        // 56 bits of sequence, 40 of seconds and 32 of count. The latter two decrease only with a new sequence.
         let seconds = u128::from(this_update.as_unix_seconds());
-        Self { this_update, number: (seconds << 88) | (u128::from(revision.0) << 32) | u128::from(revocation_count) }
+        Self { this_update, number: (u128::from(sequence) << 72) | (seconds << 32) | u128::from(revocation_count) }
     }
 }
 
@@ -187,7 +189,7 @@ fn sign(
     (version, row): Version<'_>,
     now: Time,
 ) -> Result<Crl, Refusal> {
-    let CrlId { this_update, number } = CrlId::of(issuer, now);
+    let CrlId { this_update, number } = CrlId::of(state, issuer, now);
     // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
     // therefore check a certificate with the CRL of another version.
     let since = this_update.before(CRL_EXPIRED_RETENTION);
@@ -222,7 +224,7 @@ mod tests {
 
     #[test]
     fn nodes_agree_throughout_a_period() {
-        let at = |now: Time| CrlId::new(Revision(7), 0, None, now);
+        let at = |now: Time| CrlId::new(7, 0, None, now);
         let first = PERIOD_START.after(SVID_BACKDATE);
         assert_eq!(at(first).this_update, PERIOD_START);
         assert_eq!(at(first), at(first.after(CRL_PERIOD).before(Millis(1))));
@@ -233,20 +235,23 @@ mod tests {
     fn number_grows_with_every_change() {
         let now = PERIOD_START.after(Millis::from_secs(300));
         let ids = [
-            CrlId::new(Revision(7), 0, None, now),
-            CrlId::new(Revision(7), 1, Some(now), now),
-            CrlId::new(Revision(7), 2, Some(now), now),
-            CrlId::new(Revision(1 << 52), 2, Some(now), now),
-            CrlId::new(Revision(1 << 52), 2, Some(now), now.after(CRL_PERIOD)),
+            CrlId::new(7, 0, None, now),
+            CrlId::new(7, 1, Some(now), now),
+            CrlId::new(7, 2, Some(now), now),
+            CrlId::new(1 << 52, 2, Some(now), now),
+            CrlId::new(1 << 52, 2, Some(now), now.after(CRL_PERIOD)),
         ];
         assert!(ids.is_sorted_by(|a, b| a.number < b.number && a.this_update <= b.this_update));
+        assert!(
+            CrlId::new(8, 0, None, now).number > CrlId::new(7, 9, None, now.after(Millis::from_days(4_000))).number
+        );
         assert_eq!(ids[1].this_update, now.before(SVID_BACKDATE));
     }
 
     #[test]
     fn revocation_in_the_future_does_not_postdate_the_crl() {
         let now = PERIOD_START.after(Millis::from_secs(300));
-        let id = CrlId::new(Revision(7), 1, Some(now.after(Millis::from_days(60))), now);
+        let id = CrlId::new(7, 1, Some(now.after(Millis::from_days(60))), now);
         assert_eq!(id.this_update, PERIOD_START);
     }
 

@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use kernel::Feature;
 use kernel::common::locals::Locals;
-use kernel::common::metrics::set_gauge;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::operation::Operation;
@@ -48,10 +47,8 @@ impl Feature for CaFeature {
     }
 
     fn sample_metrics(&self, node: &Node, unsealed: Option<&UnsealedNode>) {
-        let metrics = node.local::<PkiMetrics>();
-        let Some(state) = unsealed.map(UnsealedNode::state) else { return metrics.set_sample(None) };
-        if let Some(tls) = state.api_tls() {
-            set_gauge(&metrics.api_root_expiry, tls.active.not_after.as_unix_seconds());
+        if unsealed.is_none() {
+            node.local::<PkiMetrics>().set_sample(None);
         }
     }
 

@@ -222,6 +222,8 @@ impl From<chancery_client::Error> for Failure {
         };
         let hint = match (&error, reason) {
             (_, Some(Reason::Sealed)) => Some("chancery seal unseal"),
+            // The message has the repair.
+            _ if error.cause() == Some(Cause::NodeDamaged) => None,
             (_, Some(Reason::CredentialRejected)) => Some(
                 "check `--credentials`; an admin can look for it in `chancery auth operator list` and `chancery \
                  security response list`",

@@ -11,7 +11,7 @@
 //! | `input`, `process` | Parses values, passphrases and manifests; runs child programs, disables core dumps |
 //! | `output` | Tables, JSON and YAML |
 //! | `context` | Turns global options and named contexts into credentials and a client |
-//! | `admin_socket`, `enrollment`, `lists` | Calls that commands in several crates make |
+//! | `admin_socket`, `cluster_time`, `enrollment`, `lists` | Calls that commands in several crates make |
 //! | `apply` | Applies manifests and SPIRE's entries |
 //!
 //! To print an API message, list it in `output::api_json` and write a function for its text, or its table's columns.
@@ -20,6 +20,7 @@
 
 pub mod admin_socket;
 pub mod apply;
+pub mod cluster_time;
 pub mod context;
 pub mod enrollment;
 mod exit;

@@ -109,6 +109,9 @@ fn health_result(condition: agent::HealthStatus) -> Result<&'static str, Failure
         agent::HealthStatus::KubeletUnavailable => {
             "the agent cannot list pods from the kubelet, so new pods get no identity"
         }
+        agent::HealthStatus::ClockSkewed => {
+            "this host's clock differs from the cluster's, so workloads may reject SVIDs"
+        }
         agent::HealthStatus::NotReady => "the agent is not serving workloads: it has not reached the cluster yet",
     };
     Err(Failure::new(Exit::Unavailable, reason).hint("check the agent's log"))
@@ -124,6 +127,7 @@ mod tests {
         for condition in [
             agent::HealthStatus::RenewalOverdue,
             agent::HealthStatus::KubeletUnavailable,
+            agent::HealthStatus::ClockSkewed,
             agent::HealthStatus::NotReady,
         ] {
             assert_eq!(

@@ -63,6 +63,7 @@ const AGENT_COLUMNS: Columns<Agent> = &[
     ("STATE", |agent| match (agent.banned, agent.revoked) {
         (true, _) => "banned".to_owned(),
         (false, true) => "evicted".to_owned(),
+        (false, false) if agent.expired => "expired".to_owned(),
         (false, false) => "enrolled".to_owned(),
     }),
     ("EXPIRES", |agent| table_date(agent.expire_time.as_ref())),

@@ -30,12 +30,12 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "SOURCE")]
     backup: Option<PathBuf>,
     /// Stop at this time (RFC 3339), or this long ago (1h), and list the later keys and revocations
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, now()))]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text).map(|time| time.at(now())))]
     until: Option<Time>,
     /// Restore even if the cluster has written to the configured destination in the last minute, and so may be running
     #[arg(long)]
     force: bool,
-    /// Accept this machine's clock even if it is behind the backup or far ahead of it
+    /// Set cluster time to this machine's clock, even if that is behind the backup or far ahead of it
     #[arg(long)]
     trust_clock: bool,
     #[command(flatten)]

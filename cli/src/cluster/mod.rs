@@ -27,12 +27,14 @@ pub(crate) enum ClusterCommand {
     /// Create, list and revoke one-time join tokens
     #[command(subcommand)]
     Token(join_tokens::TokenCommand),
-    /// Move clients and leadership away from a node before stopping it
+    /// Move clients and leadership away from a node that keeps running
+    ///
+    /// A restart does not need this command, because SIGTERM also drains the node.
     Drain {
         /// Node to drain, for example node-2
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: NodeId,
-        /// Stop draining, so that the node serves requests again; a restart has the same effect
+        /// Stop draining, so that the node is ready again; a restart has the same effect
         #[arg(long)]
         undo: bool,
     },
@@ -97,13 +99,15 @@ pub(crate) enum ClusterCommand {
     /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
     #[cfg(feature = "server")]
     SetAddresses(offline::SetAddressesArgs),
-    /// Reset cluster time to the time on a majority of the nodes' clocks; use this after clocks ran ahead
-    ResetTime,
-    /// Confirm that a jump in cluster time of more than an hour was correct
+    /// Set cluster time to the time on most nodes' clocks, and repair what a wrong time has dated
     ///
-    /// Cluster time jumps after the cluster was down for a while, or when most clocks run ahead. Scheduled destructions
-    /// are paused until an admin runs this command (the jump was correct) or `reset-time` (the clocks were wrong).
-    /// `cluster status` shows whether a confirmation is needed.
+    /// Correct the clocks first. If no admin can sign in, run this on a node's host with `--data-dir`. It then asks for
+    /// the node's seal, and needs no approval.
+    ResetTime(cli_common::admin_socket::SealHolderArgs),
+    /// Confirm that the nodes' clocks are right after they jumped forward
+    ///
+    /// If the clocks jumped while the cluster ran, cluster time follows them only after this command. If the cluster was
+    /// down for more than an hour, scheduled destructions wait for it. `cluster status` shows whether it is needed.
     ConfirmTime,
     /// Manage the paths of the Vault-compatible API
     #[command(subcommand)]
@@ -116,6 +120,12 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::Status => {
             let status = context.client().await?.cluster().status(GetStatusRequest {}).await?;
             context.print_message(&status, status_text)?;
+            // Cluster time advances only with a leader.
+            status
+                .cluster_time
+                .iter()
+                .filter(|_| status.leader != 0)
+                .for_each(cli_common::cluster_time::warn_if_skewed);
             check_healthy(&status)
         }
         ClusterCommand::Token(command) => join_tokens::run(command, context).await,
@@ -130,7 +140,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
         ClusterCommand::Limits(command) => limits::run(command, context).await,
-        ClusterCommand::ResetTime => settings::reset_time(context).await,
+        ClusterCommand::ResetTime(seal) => settings::reset_time(&seal, context).await,
         ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
         ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
@@ -165,6 +175,7 @@ const NODE_COLUMNS: Columns<NodeStatus> = &[
     ("LAG", |node| if node.reachable { node.lag.to_string() } else { "-".to_owned() }),
     ("STATE", |node| match (node.reachable, node.sealed) {
         (false, _) => "unreachable".to_owned(),
+        (true, true) if node.damaged => "damaged".to_owned(),
         (true, true) => "sealed".to_owned(),
         (true, false) if node.draining => "draining".to_owned(),
         (true, false) => "unsealed".to_owned(),

@@ -44,10 +44,10 @@ pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result
     let response = context.client().await?.cluster().drain_node(request).await?;
     let (node, leader) = (NodeName(node.0), NodeName(response.leader));
     let text = if undo {
-        format!("{node} is serving requests again")
+        format!("{node} is no longer draining")
     } else {
         let undo_command = format!("`chancery cluster drain {node} --undo`");
-        format!("{node} is drained: clients use other nodes until it restarts or you run {undo_command}")
+        format!("{node} is draining: clients move to other nodes until it restarts or you run {undo_command}")
     };
     context.print_as(&json!({ "node": node, "draining": !undo, "leader": leader }), &text)
 }

@@ -50,7 +50,7 @@ pub(crate) struct RecoverArgs {
     /// instead of trusted until they expire, and start a recovery that replaces the cluster's secrets
     #[arg(long)]
     compromised: bool,
-    /// Accept this machine's clock even if it is behind the node's log or far ahead of it
+    /// Set cluster time to this machine's clock, even if that is behind the node's log or far ahead of it
     #[arg(long)]
     trust_clock: bool,
     /// The latest generation of the cluster, if it was restored or recovered elsewhere since this node last ran

@@ -1,16 +1,19 @@
 //! `chancery cluster lease`, `cluster reset-time` and `cluster confirm-time`, and the related warnings in `cluster
 //! status`.
 
+use chancery_client::Error;
 use chancery_client::proto::cluster::v1::{
-    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, Operator, PendingClockJump, ResetTimeRequest,
-    SetLeaseRequest,
+    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, Operator, PendingClockJump, RecoverTimeRequest,
+    ResetTimeRequest, SetLeaseRequest,
 };
 use clap::Subcommand;
+use cli_common::admin_socket::SealHolderArgs;
 use cli_common::input::values::{from_wire_duration, parse_duration, to_wire_duration};
 use cli_common::output::fields::{json_duration, recovery_summary, rfc3339, table_duration, table_time};
 use cli_common::output::printable;
 use cli_common::{Context, Failure, ResultExt as _};
 use prost_types::Duration;
+use proto::rpc::RpcChannel as _;
 use serde_json::json;
 use types::limits::NODE_LEASE_DEFAULT;
 use types::{Millis, Reason};
@@ -48,7 +51,7 @@ pub(super) fn warnings(status: &ClusterStatus) -> Vec<String> {
         format!("warning: the recovery that started {time} is not finished: see `chancery cluster recovery status`")
     }));
     lines.extend(status.recovered_operators.iter().filter_map(recovered_admin_warning));
-    let others = status.certificate_issuer_warnings.iter().chain(&status.warnings);
+    let others = status.expiry_warnings.iter().chain(&status.warnings);
     lines.extend(others.map(|text| format!("warning: {}", printable(text))));
     lines
 }
@@ -85,8 +88,8 @@ fn pending_jump_warning(jump: &PendingClockJump) -> String {
 
 fn unconfirmed_jump_warning(jump: &ClockJump) -> String {
     format!(
-        "cluster time advanced from {} to {} in steps of more than an hour: scheduled destructions are paused until \
-         `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong",
+        "cluster time jumped from {} to {}: scheduled destructions are paused until `chancery cluster confirm-time`; if \
+         the clocks are wrong, correct them and run `chancery cluster reset-time`",
         table_time(jump.from_time.as_ref()),
         table_time(jump.to_time.as_ref()),
     )
@@ -116,9 +119,20 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
 }
 
 /// Runs `cluster reset-time`.
-pub(crate) async fn reset_time(context: &Context) -> Result<(), Failure> {
-    let request = ResetTimeRequest { validate_only: context.dry_run(), ..Default::default() };
-    let response = context.client().await?.cluster().reset_time(request).await;
+pub(crate) async fn reset_time(seal: &SealHolderArgs, context: &Context) -> Result<(), Failure> {
+    let response = if seal.is_given() {
+        let node = seal.connect().await?;
+        let (passphrase, shares) = seal.read_secrets(&node).await?;
+        let request = RecoverTimeRequest {
+            passphrase: passphrase.expose().to_vec(),
+            shares: shares.iter().map(|share| String::from_utf8_lossy(share.expose()).into_owned()).collect(),
+            request_id: chancery_client::api::request_id(),
+        };
+        node.unary(request).await.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
+    } else {
+        let request = ResetTimeRequest { validate_only: context.dry_run(), ..Default::default() };
+        context.client().await?.cluster().reset_time(request).await
+    };
     let response = response.hint_for(Reason::PreconditionFailed, "chancery cluster status")?;
     let time = rfc3339(response.cluster_time.as_ref());
     let text = format!("cluster time was reset: {}", time.as_deref().unwrap_or("set"));
@@ -128,10 +142,11 @@ pub(crate) async fn reset_time(context: &Context) -> Result<(), Failure> {
 /// Runs `cluster confirm-time`.
 pub(crate) async fn confirm_time(context: &Context) -> Result<(), Failure> {
     let cluster = context.client().await?.cluster();
-    let Some(step) = cluster.status(GetStatusRequest {}).await?.unconfirmed_clock_jump else {
+    let status = cluster.status(GetStatusRequest {}).await?;
+    let Some(to) = status.clock_time.or(status.unconfirmed_clock_jump.and_then(|jump| jump.to_time)) else {
         return print_confirmed(None, context);
     };
-    let request = ConfirmTimeRequest { to_time: step.to_time, validate_only: context.dry_run(), ..Default::default() };
+    let request = ConfirmTimeRequest { to_time: Some(to), validate_only: context.dry_run(), ..Default::default() };
     let response =
         cluster.confirm_time(request).await.hint_for(Reason::PreconditionFailed, "chancery cluster status")?;
     print_confirmed(rfc3339(response.cluster_time.as_ref()), context)
@@ -182,7 +197,7 @@ mod tests {
         expect_test::expect![[r#"
             node lease: 30s (an unreachable node may still hold a lease of 1d)
             clock jump pending: time jumped from 1970-01-01T00:00Z to 1970-01-03T00:00Z; scheduled rotation, destruction and cleanup are paused until a majority of clocks has agreed for 10m (1m so far)
-            cluster time advanced from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: scheduled destructions are paused until `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong
+            cluster time jumped from 1970-01-01T00:00Z to 1970-01-03T00:00Z: scheduled destructions are paused until `chancery cluster confirm-time`; if the clocks are wrong, correct them and run `chancery cluster reset-time`
             operators/eve became admin through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`
             operators/mal became admin through operators/eve, an admin recovered through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery auth operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery auth operator enroll`"#]]
         .assert_eq(&warnings(&degraded).join("\n"));

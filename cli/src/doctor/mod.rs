@@ -41,12 +41,10 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     match &metrics {
         Some(Ok(metrics)) => node::check_node(metrics, server::belongs_to_a_cluster(&config.data_dir), &mut report),
         Some(Err(error)) => report.fail("node", format!("cannot read its metrics: {error}"), "check `health.listen`"),
-        None if server::has_halted(&config.data_dir) => {
-            report.fail("node", "halted", "follow the reason in `halted.json` in its data directory");
-        }
-        None => report.warn("node", "not running", "start it, and run this command again for the skipped checks"),
+        None => node::check_stopped_node(&config.data_dir, &mut report),
     }
     let metrics = metrics.and_then(Result::ok);
+    node::check_files(&config.data_dir, metrics.as_ref(), &mut report);
     node::check_clock(metrics.as_ref(), &mut report);
     host::check_limits(pid, &mut report);
     host::check_ports(&config, pid.is_some(), &mut report).await;
@@ -54,6 +52,7 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     host::check_seal(&config, &mut report);
     node::check_backups(&config, metrics.as_ref(), now(), &mut report);
     node::check_sites(metrics.as_ref(), &mut report);
+    node::check_quarantine(metrics.as_ref(), &mut report);
     node::check_expiry(metrics.as_ref(), now(), &mut report);
     context.print(&report)?;
     match report.rows.iter().filter(|row| row.result == CheckResult::Fail).count() {

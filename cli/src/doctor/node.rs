@@ -1,6 +1,8 @@
-//! The checks that use a running node's metrics. Each is skipped if the node cannot report its value.
+//! The checks of the node itself. Those that use its metrics are skipped if the node cannot report their values.
 
-use server::Config;
+use std::path::Path;
+
+use server::{Config, Damage};
 use types::{Millis, Time, limits};
 
 use super::metrics::Metrics;
@@ -14,6 +16,8 @@ pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: 
         report.fail("node", "has no leader, and serves only until its lease expires", "chancery cluster status");
     } else if metrics.is_set("ready") {
         report.ok("node", "ready");
+    } else if metrics.is_set("damaged") {
+        report.fail("node", "not ready, because it is damaged", "see the check `files`");
     } else if !belongs_to_a_cluster {
         report.warn("node", "belongs to no cluster", "run `chancery init`, or start it with a join token");
     } else {
@@ -26,15 +30,42 @@ pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: 
         };
         report.fail("node", format!("not ready: {}", metrics.readiness), fix);
     }
+    if metrics.is_set("cloned_nodes") {
+        report.fail("node", "hears two processes that claim to be one other node", SEE_STATUS);
+    }
+}
+
+pub(super) fn check_stopped_node(data_dir: &Path, report: &mut Report) {
+    if server::has_halted(data_dir) {
+        report.fail("node", "halted", "follow the reason in `halted.json` in its data directory");
+    } else if server::find_damage(data_dir).is_some() {
+        report.fail("node", "not running, and damaged", "see the check `files`");
+    } else {
+        report.warn("node", "not running", "start it, and run this command again for the skipped checks");
+    }
+}
+
+/// Names any known damage. A running node may not have noticed it yet.
+pub(super) fn check_files(data_dir: &Path, metrics: Option<&Metrics>, report: &mut Report) {
+    if let Some(damage) = server::find_damage(data_dir) {
+        report.fail("files", format!("the node is damaged: {}", damage.problem), Damage::REPAIR);
+    } else if metrics.is_some_and(|metrics| metrics.is_set("damaged")) {
+        report.warn("files", "changed since the damage was found", "if you have repaired them, restart the node");
+    }
+}
+
+pub(super) fn check_quarantine(metrics: Option<&Metrics>, report: &mut Report) {
+    if unsealed(metrics).is_some_and(|metrics| metrics.is_set("restore_quarantined")) {
+        let fix = "review and release each, as docs/operate/backup.md describes";
+        report.warn("restore", "namespaces or identity providers are still in restore quarantine", fix);
+    }
 }
 
 pub(super) fn check_clock(metrics: Option<&Metrics>, report: &mut Report) {
     let Some(metrics) = unsealed(metrics) else { return report.skip("clock", NEEDS_UNSEALED_NODE) };
-    if metrics.value("raft_voters").is_none_or(|voters| voters < 2.0) {
-        return report.skip("clock", "no other voter to compare with");
-    }
     let skew = Millis((metrics.value("clock_skew_seconds").unwrap_or_default().abs() * 1_000.0) as u64);
-    let (detail, fix) = (format!("{skew} from the cluster's median"), "synchronize the clock with NTP");
+    let (detail, fix) =
+        (format!("{skew} from cluster time"), "synchronize the clock with NTP, then see `chancery cluster status`");
     if skew > limits::CLOCK_SKEW_MAX {
         report.fail("clock", detail, fix);
     } else if skew > limits::CLOCK_SKEW_WARNING {
@@ -101,9 +132,8 @@ pub(super) fn check_expiry(metrics: Option<&Metrics>, now: Time, report: &mut Re
 /// The `chancery-expiry` alerts in deploy/monitoring/alerts.yaml have their own thresholds: review both together.
 fn warning_period(kind: &str) -> Millis {
     match kind {
-        "api_root" | "attestor_roots" | "certificate_issuer" | "last_admin" => Millis::from_days(30),
-        "agent" | "operator" | "scim_token" | "supplied_certificate" => Millis::from_days(14),
-        _ => Millis::from_secs(15 * 60),
+        "ca" | "node_certificate" | "node_svid" => Millis::from_secs(15 * 60),
+        _ => limits::CREDENTIAL_EXPIRY_WARNING,
     }
 }
 
@@ -133,6 +163,7 @@ mod tests {
         check_clock(Some(&metrics), &mut report);
         check_backups(&config, Some(&metrics), now, &mut report);
         check_sites(Some(&metrics), &mut report);
+        check_quarantine(Some(&metrics), &mut report);
         check_expiry(Some(&metrics), now, &mut report);
         expected.assert_eq(&report.text());
     }
@@ -149,7 +180,7 @@ mod tests {
             metrics,
             &expect_test::expect![[r#"
             ok    node     ready
-            ok    clock    250ms from the cluster's median
+            ok    clock    250ms from cluster time
             ok    backups  the newest in /backups is 10m old
             ok    sites    the cluster survives the loss of a site
             ok    expiry   no certificate or credential expires soon"#]],
@@ -169,8 +200,8 @@ mod tests {
             metrics,
             &expect_test::expect![[r#"
             ok    node     ready
-            FAIL  clock    10m from the cluster's median
-                           fix: synchronize the clock with NTP
+            FAIL  clock    10m from cluster time
+                           fix: synchronize the clock with NTP, then see `chancery cluster status`
             FAIL  backups  the newest in /backups is 3h old
                            fix: look for `backup` in the leader's log
             WARN  sites    the cluster cannot survive the loss of a site
@@ -188,7 +219,7 @@ mod tests {
             "ready 1\nbackup_last_success_timestamp_seconds 996340\nbackup_failing 1",
             &expect_test::expect![[r#"
                 ok    node     ready
-                skip  clock    no other voter to compare with
+                ok    clock    0ms from cluster time
                 FAIL  backups  the latest attempt failed; the newest in /backups is 1h 1m old
                                fix: look for `backup` in the leader's log
                 skip  sites    needs an unsealed node
@@ -202,13 +233,44 @@ mod tests {
             "ready 1\nbackup_last_success_timestamp_seconds 999400\nbackup_destination_failing 1\nprotection_stalled 1",
             &expect_test::expect![[r#"
                 ok    node     ready
-                skip  clock    no other voter to compare with
+                ok    clock    0ms from cluster time
                 FAIL  backups  cannot use /backups
                                fix: `chancery cluster status` shows the cause
                 FAIL  sites    new keys and revocations cannot be protected
                                fix: `chancery cluster status` shows the cause
                 ok    expiry   no certificate or credential expires soon"#]],
         );
+    }
+
+    #[test]
+    fn reports_clones_and_quarantine() {
+        check(
+            "ready 1\nbackup_last_success_timestamp_seconds 999400\ncloned_nodes 1\nrestore_quarantined 2",
+            &expect_test::expect![[r#"
+                ok    node     ready
+                FAIL  node     hears two processes that claim to be one other node
+                               fix: `chancery cluster status` shows the cause
+                ok    clock    0ms from cluster time
+                ok    backups  the newest in /backups is 10m old
+                skip  sites    needs an unsealed node
+                WARN  restore  namespaces or identity providers are still in restore quarantine
+                               fix: review and release each, as docs/operate/backup.md describes
+                ok    expiry   no certificate or credential expires soon"#]],
+        );
+    }
+
+    #[test]
+    fn stopped_node_fails_if_halted_or_damaged() {
+        for (file, content, result, detail) in [
+            ("members.json", "{}", CheckResult::Warn, "not running"),
+            ("members.json", r#"{"checksum": "00"}"#, CheckResult::Fail, "not running, and damaged"),
+            ("halted.json", "{}", CheckResult::Fail, "halted"),
+        ] {
+            let (dir, mut report) = (tempfile::tempdir().unwrap(), Report::default());
+            std::fs::write(dir.path().join(file), content).unwrap();
+            check_stopped_node(dir.path(), &mut report);
+            assert_eq!((report.rows[0].result, report.rows[0].detail.as_str()), (result, detail));
+        }
     }
 
     #[test]

@@ -96,7 +96,7 @@ pub(super) async fn run(args: &InitArgs, context: &Context) -> Result<(), Failur
 
     let stop = CancellationToken::new();
     let node = async {
-        let result = server::run(config, None, stop.clone()).await;
+        let result = server::run(config, None, CancellationToken::new(), stop.clone()).await;
         stop.cancel();
         result
     };

@@ -10,7 +10,7 @@ use chancery_client::proto::cluster::v1::UnsealRequest;
 use clap::Args;
 use cli_common::admin_socket::{POLL_INTERVAL, admin_channel, seal_status};
 use cli_common::output::note;
-use cli_common::process::private_memory;
+use cli_common::process::{private_memory, stdin_closed};
 use cli_common::{Exit, Failure};
 use crypto::SecretBytes;
 use proto::rpc::RpcChannel as _;
@@ -99,18 +99,27 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         }
         Ok(reloaded.log_level)
     })?;
-    let (signal, stop) = (stop_signal(until_stdin_closes)?, CancellationToken::new());
-    let stop_on_signal = stop.clone();
+    let (signal, drain, stop) = (stop_signal(false)?, CancellationToken::new(), CancellationToken::new());
+    let (drain_on_signal, stop_on_signal) = (drain.clone(), stop.clone());
     let was_prompted = passphrase.is_some();
     tokio::spawn(async move {
+        let second_signal = async {
+            signal.await;
+            let second = stop_signal(false);
+            drain_on_signal.cancel();
+            if let Ok(second) = second {
+                second.await;
+            }
+        };
         tokio::select! {
-            () = signal => {}
+            () = second_signal => {}
+            () = stdin_closed(), if until_stdin_closes => {}
             Some(()) = terminal_closed(), if was_prompted => {}
         }
         stop_on_signal.cancel();
     });
     let token = join.as_ref().map(encode_join_token).transpose()?;
-    let node = server::run(config, token, stop.clone());
+    let node = server::run(config, token, drain, stop.clone());
     tokio::pin!(node);
     let result = tokio::select! {
         result = &mut node => result,

@@ -41,12 +41,6 @@ impl Supervisor {
         Self { scope, ..self.clone() }
     }
 
-    /// The token that tells this supervisor's tasks to stop.
-    #[must_use]
-    pub fn stop_token(&self) -> CancellationToken {
-        self.scope.clone()
-    }
-
     /// Wraps a long-lived task, for the caller to spawn. A panic or an early return is a failure.
     #[must_use]
     pub fn supervise(

@@ -8,6 +8,9 @@ pub const CONSISTENCY_STALE: &str = "stale";
 /// Header with an index token. In a request, it is the minimum index that the node must have applied. In a response,
 /// it is the index of the change that was made, or of the state that was read.
 pub const INDEX_HEADER: &str = "x-chancery-index";
+/// Request header with any value. The client knows a node that it has not tried yet, so a node that is draining or has
+/// no lease refuses the call instead of serving it or waiting.
+pub const FAILOVER_HEADER: &str = "x-chancery-failover";
 /// Response header of a stale read. The read saw every change acknowledged at least this many milliseconds ago.
 pub const AGE_MS_HEADER: &str = "x-chancery-age-ms";
 /// Response header with the sequence number of the serving node's current trust document.

@@ -34,6 +34,8 @@ pub enum Cause {
     Acme(ProblemType),
     /// The new key of an ACME account already belongs to this account.
     AcmeKeyInUse(AcmeAccountId),
+    /// The node cannot be unsealed, because its files are damaged.
+    NodeDamaged,
 }
 
 impl Cause {
@@ -55,6 +57,7 @@ impl Cause {
             ("VAULT_FORMAT", "") => Self::VaultFormat,
             ("ACME", kind) => Self::Acme(ProblemType::parse(kind)?),
             ("ACME_KEY_IN_USE", account) => Self::AcmeKeyInUse(AcmeAccountId::from_hex(account)?),
+            ("NODE_DAMAGED", "") => Self::NodeDamaged,
             _ => return None,
         })
     }
@@ -74,6 +77,7 @@ impl fmt::Display for Cause {
             Self::VaultFormat => f.write_str("VAULT_FORMAT"),
             Self::Acme(kind) => write!(f, "ACME:{}", kind.as_str()),
             Self::AcmeKeyInUse(account) => write!(f, "ACME_KEY_IN_USE:{account}"),
+            Self::NodeDamaged => f.write_str("NODE_DAMAGED"),
         }
     }
 }
@@ -93,6 +97,7 @@ mod tests {
             Cause::DnsSuffixNotGranted,
             Cause::NameNotAllowed,
             Cause::VaultFormat,
+            Cause::NodeDamaged,
             Cause::AcmeKeyInUse(AcmeAccountId([7; 16])),
         ];
         let not_found = ResourceKind::ALL.iter().copied().map(Cause::NotFound);

@@ -236,9 +236,11 @@ pub const PEER_UNSEAL_COOLDOWN: Millis = Millis::from_secs(10);
 /// Extra operators and role bindings that admin recovery may create beyond the normal limits, so that reaching those
 /// limits cannot lock admins out.
 pub const RECOVERY_RESERVE: usize = 16;
+/// How long a recovered admin can add admins without approval, until there are enough to approve changes.
+pub const RECOVERY_APPROVAL_WAIVER: Millis = Millis::from_hours(24);
 /// Maximum validity of an operator's or agent's enrollment.
 pub const ENROLLMENT_TTL_MAX: Millis = Millis::from_days(365);
-/// How long before an operator's credential expires the warnings start.
+/// How long before a credential or certificate that a person must renew expires the warnings start.
 pub const CREDENTIAL_EXPIRY_WARNING: Millis = Millis::from_days(30);
 /// How long a suspension of an operator lasts.
 pub const OPERATOR_SUSPENSION: Millis = Millis::from_hours(72);
@@ -365,8 +367,6 @@ pub const AUTHORITY_LIFETIME: Millis = Millis::from_days(7);
 pub const AUTHORITY_ACTIVE_PERIOD: Millis = Millis::from_hours(60);
 /// How long an authority stays in the bundle after it stops signing.
 pub const AUTHORITY_DRAIN_PERIOD: Millis = Millis::from_hours(28);
-/// Lifetime of an API root: ten years.
-pub const API_ROOT_LIFETIME: Millis = Millis::from_days(3_653);
 /// Lifetime of a node's certificate under the API root. The node renews it at half of this.
 pub const API_CERTIFICATE_TTL: Millis = Millis::from_hours(24);
 /// Maximum number of extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
@@ -430,10 +430,8 @@ pub const CRL_OUTDATED_BYTES_MAX: usize = 128 * 1_024 * 1_024;
 /// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
 /// records loses one. That principal's request IDs up to the evicted one are then refused as expired.
 pub const REQUEST_IDS_MAX: usize = 100_000;
-/// How far a request ID's timestamp may be ahead of cluster time.
-pub const REQUEST_ID_FUTURE_MAX: Millis = Millis::from_secs(300);
-/// How far a request ID's timestamp may be behind cluster time. Older idempotency records are pruned.
-pub const REQUEST_ID_PAST_MAX: Millis = Millis::from_hours(24);
+/// How long the result of a request is kept for its retries, and how long an evicted request ID is refused.
+pub const IDEMPOTENCY_RETENTION: Millis = Millis::from_hours(24);
 /// How long an authorization decision stays valid.
 pub const DECISION_TTL: Millis = Millis::from_secs(60);
 /// How many times the leader attempts a mutation whose preconditions keep changing before it returns `CONFLICT`.
@@ -441,7 +439,7 @@ pub const MUTATION_ATTEMPTS_MAX: u32 = 3;
 
 /// Clock skew at which a node reports a warning.
 pub const CLOCK_SKEW_WARNING: Millis = Millis::from_secs(5);
-/// Clock skew above which a node stops signing: half of [`SVID_BACKDATE`].
+/// Clock skew above which a wall clock counts as wrong: half of [`SVID_BACKDATE`].
 pub const CLOCK_SKEW_MAX: Millis = Millis(SVID_BACKDATE.0 / 2);
 
 /// Default duration of a node's lease to serve and sign.
@@ -458,6 +456,12 @@ pub const CLOCK_JUMP_MAX: Millis = Millis::from_hours(1);
 pub const CLOCK_AGREEMENT_TOLERANCE: Millis = Millis::from_secs(60);
 /// A pending clock jump is accepted once a majority of nodes has agreed with it for this long.
 pub const CLOCK_AGREEMENT_PERIOD: Millis = Millis::from_secs(600);
+/// How long after an unconfirmed clock jump rows are kept that would not have expired without it.
+pub const CLOCK_JUMP_DOUBT_PERIOD: Millis = Millis::from_days(30);
+/// Shortest interval between two forward steps of the wall clocks that cluster time follows without an admin.
+pub const CLOCK_STEP_INTERVAL_MIN: Millis = Millis::from_hours(12);
+/// How far most wall clocks can be behind cluster time while nodes still sign, with the time of those clocks.
+pub const SIGNING_BEHIND_MAX: Millis = Millis::from_secs(600);
 /// How often a node reports its audit log's tree head and its clock to the leader.
 pub const NODE_REPORT_INTERVAL: Millis = Millis::from_secs(1);
 
@@ -820,7 +824,7 @@ pub const RENEWABLE_TOKENS_MAX: usize = 50_000;
 pub const LOGIN_ROLES_MAX: usize = 5_000;
 /// Default lifetime beyond which the login of a login role cannot be renewed.
 pub const LOGIN_ROLE_MAX_TTL_DEFAULT: Millis = Millis::from_hours(24);
-/// Maximum lifetime of the logins, secret IDs and fixed tokens of a login role.
+/// Maximum lifetime, or period, of the logins, secret IDs and fixed tokens of a login role.
 pub const LOGIN_ROLE_TTL_MAX: Millis = Millis::from_days(730);
 /// Maximum length of an auth path, a role ID, a role's Vault name or a secret ID.
 pub const LOGIN_ROLE_TEXT_BYTES_MAX: usize = 256;
@@ -900,8 +904,6 @@ pub const CERTIFICATE_ISSUERS_MAX: usize = 64;
 pub const CERTIFICATE_ISSUER_VERSIONS_MAX: usize = 16;
 /// Maximum length of a certificate issuer's base URL.
 pub const CERTIFICATE_ISSUER_URL_BYTES_MAX: usize = 256;
-/// A certificate issuer is reported as expiring at least this long before its chain expires.
-pub const CERTIFICATE_ISSUER_WARNING: Millis = Millis::from_days(30);
 /// The lifetime of a CRL, unless its issuer sets another.
 pub const CRL_LIFETIME_DEFAULT: Millis = Millis::from_days(3);
 /// The shortest setting for the lifetime of a CRL.

@@ -30,7 +30,7 @@ named_enum! {
         LimitExceeded = "LIMIT_EXCEEDED",
         /// The request ID was already used for a different request.
         RequestIdReused = "REQUEST_ID_REUSED",
-        /// The request ID is older than the retained idempotency records, or too far in the future.
+        /// The request may already have been executed, but its idempotency record was evicted.
         RequestIdExpired = "REQUEST_ID_EXPIRED",
         /// The key or version is disabled.
         KeyDisabled = "KEY_DISABLED",
@@ -64,7 +64,7 @@ named_enum! {
         Unimplemented = "UNIMPLEMENTED",
         /// An internal error occurred. The node's log has details.
         Internal = "INTERNAL",
-        /// The node is about to stop and accepts no new calls. Retry on another node.
+        /// The node is moving its clients away. Retry on another node.
         Draining = "DRAINING",
         /// The change is committed, but a node may still serve the previous state. Retry the same request to wait until
         /// no node can.

@@ -11,7 +11,6 @@ use gateway::aws::{AwsRequest, SignatureError};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderName, StatusCode};
-use kernel::common::clock;
 use serde_json::json;
 use types::limits::REQUEST_TIMEOUT;
 use types::{Reason, Refusal};
@@ -84,7 +83,7 @@ fn authenticate<'a>(
     head: &Parts,
     service: &str,
 ) -> Result<(Call<'a>, &'a [u8]), Error> {
-    let verified = sigv4::parse(head, &request.body, service, clock::now()).and_then(|signature| {
+    let verified = sigv4::parse(head, &request.body, service, request.client.node_time()).and_then(|signature| {
         match request.verify(head, &signature) {
             Ok(session) => Ok((signature.access_key_id.to_owned(), session)),
             Err(SignatureError::Unrecognized) => Err(unrecognized()),

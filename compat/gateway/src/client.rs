@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use http::HeaderMap;
 use kernel::http::HttpApi;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::{StateView, expiry_time};
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::context::RequestContext;
@@ -83,7 +83,12 @@ impl Client<'_> {
 
     /// Returns the time against which credentials expire.
     pub fn now(&self) -> Result<Time, Refusal> {
-        Ok(effective_time(&*self.state()?))
+        Ok(expiry_time(&*self.state()?))
+    }
+
+    /// Returns the node's time, which it also has while it is sealed.
+    pub fn node_time(&self) -> Time {
+        self.node().now()
     }
 
     pub(crate) fn token_credentials(&self, token: &str) -> Credentials {

@@ -44,6 +44,8 @@ pub struct TokenDetails {
     pub created: Time,
     /// The lifetime that a renewal gives it by default.
     pub renewal_ttl: Option<Millis>,
+    /// Its period, if it can be renewed without limit.
+    pub period: Option<Millis>,
     /// Whether it can be renewed.
     pub is_renewable: bool,
     /// Whether another token created it.
@@ -154,7 +156,7 @@ impl Client<'_> {
     /// Checks that the node accepts requests.
     ///
     /// # Errors
-    /// Fails if it is sealed, draining or removed.
+    /// Fails if it is sealed or removed.
     pub fn check_accepting(&self) -> Result<(), Refusal> {
         self.node().accept_request(Action::ListMounts).map(drop)
     }
@@ -182,6 +184,7 @@ impl Client<'_> {
         Some(TokenDetails {
             created: row.created,
             renewal_ttl: row.renewal.map(|renewal| renewal.ttl),
+            period: row.period(),
             is_renewable: row.is_renewable(),
             is_child: matches!(row.grant.origin, TokenOrigin::Parent(_)),
         })

@@ -2,7 +2,6 @@
 
 use gateway::vault::NodeStatus;
 use http::StatusCode;
-use kernel::common::clock;
 use kernel::wire::time::duration;
 use prost_types::FieldMask;
 use proto::compat::v1 as wire;
@@ -81,7 +80,7 @@ fn health(call: &mut Call<'_>) -> Result<Reply, Error> {
         "initialized": node.is_initialized, "sealed": node.cluster.is_none(), "standby": false,
         "performance_standby": false,
         "replication_performance_mode": "disabled", "replication_dr_mode": "disabled",
-        "server_time_utc": clock::now().as_unix_seconds(), "version": VERSION, "enterprise": false,
+        "server_time_utc": call.client.node_time().as_unix_seconds(), "version": VERSION, "enterprise": false,
         "cluster_name": "chancery", "cluster_id": cluster_id(&node),
     });
     Ok(Reply::Bare(status.ok_or_else(|| Error::invalid(format!("`{parameter}` must be an HTTP status")))?, body))

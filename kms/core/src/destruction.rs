@@ -13,9 +13,24 @@ pub struct ScheduledDestruction {
     pub due: Time,
     /// If true, nodes erase the key material immediately after destruction instead of within a day.
     pub urgent: bool,
+    /// The waiting period, which limits `due` if cluster time is set back. `None` in older backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub period: Option<Millis>,
 }
 
 impl ScheduledDestruction {
+    /// Returns a destruction whose waiting period starts at `now`.
+    #[must_use]
+    pub const fn new(period: Millis, urgent: bool, now: Time) -> Self {
+        Self { due: now.after(period), urgent, period: Some(period) }
+    }
+
+    /// Starts the waiting period again at `now`, and makes it at least `min_period`. The due time never moves earlier.
+    pub fn restart(&mut self, min_period: Millis, now: Time) {
+        self.period = self.period.map(|period| period.max(min_period));
+        self.due = self.due.max(now.after(self.period.unwrap_or(min_period)));
+    }
+
     /// Returns whether the waiting period has elapsed.
     #[must_use]
     pub fn is_due(self, now: Time) -> bool {

@@ -83,7 +83,7 @@ fn scheduled_or_completed_destruction_frees_the_vault_name() {
     let name = vault::VaultName { mount: Revision(1), path: "transit/orders".to_owned() };
     let mut key = new_key(None);
     key.vault = Some(Box::new(vault::VaultSettings { name: Some(name.clone()), ..Default::default() }));
-    key.schedule_destruction(kms::ScheduledDestruction { due: Time(9), urgent: false }, stamp(2));
+    key.schedule_destruction(kms::ScheduledDestruction { due: Time(9), urgent: false, period: None }, stamp(2));
     assert_eq!(key.active_vault_name(), None);
     key.restore(stamp(3)).expect("restores");
     assert_eq!(key.active_vault_name(), Some(&name));

@@ -404,7 +404,7 @@ async fn request_block(
         version: *version,
         min_block: min_amount,
     });
-    match unsealed.propose_own(command).await.map_err(map_limits_removed)? {
+    match unsealed.propose_own_with_retries(command).await.map_err(map_limits_removed)? {
         Reply::Usage { block, limits_revision: limits } => {
             counters.leased.inc();
             Ok((block, limits))

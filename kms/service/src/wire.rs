@@ -47,6 +47,7 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         rotation_period: key.rotation.as_ref().map(|rotation| duration(rotation.period)),
         next_rotation_time: key.rotation.as_ref().and_then(|rotation| timestamp(rotation.next_due)),
         primary_version: key.primary,
+        protection_pending: state.check_protected(state::MaterialId::KeyVersion(key.id, key.primary)).is_err(),
         enabled: key.enabled && destroyed.is_none(),
         etag: etag(state, key.revision),
         key_id: key.id.to_hex(),

@@ -652,6 +652,12 @@ pub struct AccessToken {
     /// Time when the token expires.
     #[prost(message, optional, tag = "7")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set if the token is periodic: the lifetime that each renewal gives it.
+    #[prost(message, optional, tag = "8")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
+    /// Whether the token has expired.
+    #[prost(bool, tag = "9")]
+    pub expired: bool,
 }
 /// Request for `TokenService.GetLoginOptions`.
 #[derive(Debug)]
@@ -771,7 +777,7 @@ pub struct CreateAccessTokenRequest {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewAccessTokenRequest {
-    /// The new lifetime, counted from now. Defaults to the token's first lifetime.
+    /// The new lifetime, counted from now. Defaults to the token's first lifetime. A periodic token gets its period.
     #[prost(message, optional, tag = "1")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1067,6 +1073,10 @@ pub struct LoginRole {
     /// Opaque value for optimistic concurrency control (AIP-154).
     #[prost(string, tag = "17")]
     pub etag: ::prost::alloc::string::String,
+    /// If set, logins are periodic: each renewal gives this lifetime, at most 730 days, and there is no maximum. Replaces
+    /// `token_ttl` and `token_max_ttl`.
+    #[prost(message, optional, tag = "18")]
+    pub token_period: ::core::option::Option<::prost_types::Duration>,
 }
 /// Request for `LoginRoleService.SetLoginRole`.
 #[derive(Debug)]
@@ -1156,6 +1166,10 @@ pub struct CreateLoginSecretRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
+    /// Instead of `ttl`, makes the secret periodic: it expires once it has not been renewed for this long, at most 730
+    /// days. `TokenService.RenewAccessToken` renews a fixed token. A login, or its renewal, renews a secret ID.
+    #[prost(message, optional, tag = "7")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
 }
 /// Response for `LoginRoleService.CreateLoginSecret`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1984,6 +1998,7 @@ impl ::core::fmt::Debug for CreateLoginSecretRequest {
             .field("ttl", &self.ttl)
             .field("request_id", &self.request_id)
             .field("validate_only", &self.validate_only)
+            .field("period", &self.period)
             .finish()
     }
 }

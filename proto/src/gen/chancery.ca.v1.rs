@@ -398,6 +398,9 @@ pub struct Agent {
     /// Time of the last posture report. Policies ignore a report that is more than an hour old.
     #[prost(message, optional, tag = "13")]
     pub posture_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the enrollment has expired.
+    #[prost(bool, tag = "14")]
+    pub expired: bool,
 }
 /// The state of a host (docs/operate/mesh.md). Each text has at most 64 ASCII characters, and is empty if unknown.
 #[derive(Debug)]
@@ -759,6 +762,10 @@ pub struct WatchResponse {
     /// message of an update.
     #[prost(bool, tag = "12")]
     pub shared: bool,
+    /// The node's current time, which agents use instead of their own clocks. Set in the first message of each update. An
+    /// update without changes repeats it about once a minute.
+    #[prost(message, optional, tag = "13")]
+    pub current_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The trust bundle of a federated trust domain.
 #[derive(Debug)]

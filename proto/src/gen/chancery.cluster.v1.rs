@@ -350,6 +350,9 @@ pub struct Operator {
     /// Set only by RevokeOperator.
     #[prost(message, optional, tag = "9")]
     pub remaining_access: ::core::option::Option<RemainingAccess>,
+    /// Whether the credential has expired.
+    #[prost(bool, tag = "10")]
+    pub expired: bool,
 }
 /// What still gives access among the things that a revoked operator created or changed, itself or through others.
 #[derive(Debug)]
@@ -780,11 +783,13 @@ pub struct ClusterStatus {
     /// then.
     #[prost(message, optional, tag = "25")]
     pub unconfirmed_clock_jump: ::core::option::Option<ClockJump>,
-    /// A human-readable warning for each certificate issuer that is due for renewal.
+    /// The time that most nodes' clocks show. Set only while it differs from `cluster_time` by more than 30 seconds.
+    #[prost(message, optional, tag = "60")]
+    pub clock_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Human-readable warnings about the credentials and certificates that a person must renew, from 30 days before they
+    /// expire until they are renewed, replaced or deleted. Those that the caller may not list are only counted.
     #[prost(string, repeated, tag = "26")]
-    pub certificate_issuer_warnings: ::prost::alloc::vec::Vec<
-        ::prost::alloc::string::String,
-    >,
+    pub expiry_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Time when a recovery from a compromise started. Unset unless one is in progress.
     #[prost(message, optional, tag = "40")]
     pub recovery_start_time: ::core::option::Option<::prost_types::Timestamp>,
@@ -820,7 +825,7 @@ pub struct Survival {
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ClockJump {
-    /// Cluster time before the first jump.
+    /// What `to_time` would be without the jumps.
     #[prost(message, optional, tag = "1")]
     pub from_time: ::core::option::Option<::prost_types::Timestamp>,
     /// Cluster time after the last jump.
@@ -962,8 +967,8 @@ pub struct ConfirmTimeRequest {
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
-    /// Required. Value of `unconfirmed_clock_jump.to_time` from GetStatus. This prevents confirming a later jump that the
-    /// caller has not reviewed.
+    /// Required. Value of `clock_time` from GetStatus if it is set, and otherwise of `unconfirmed_clock_jump.to_time`.
+    /// This prevents confirming a later jump that the caller has not reviewed.
     #[prost(message, optional, tag = "2")]
     pub to_time: ::core::option::Option<::prost_types::Timestamp>,
     /// If true, validates the request but changes nothing (AIP-163).
@@ -1016,7 +1021,7 @@ pub struct NodeStatus {
     /// SHA-256 of the SubjectPublicKeyInfo of the node's identity key, in hexadecimal.
     #[prost(string, tag = "11")]
     pub spki_sha256: ::prost::alloc::string::String,
-    /// Whether the node is draining and rejects new calls.
+    /// Whether the node is draining.
     #[prost(bool, tag = "12")]
     pub draining: bool,
     /// Whether the node is configured as a voter. It may still be catching up: see `voting`.
@@ -1041,6 +1046,9 @@ pub struct NodeStatus {
     /// The node's site. Empty until the node has recorded it.
     #[prost(string, tag = "19")]
     pub site: ::prost::alloc::string::String,
+    /// Whether the node cannot be unsealed because its files are damaged. `unhealthy_reason` has the repair.
+    #[prost(bool, tag = "20")]
+    pub damaged: bool,
 }
 /// The status of the backup destination, as seen by one node.
 #[derive(Debug)]
@@ -1090,7 +1098,7 @@ pub struct DrainNodeRequest {
     /// ID of the node to drain.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// If true, ends the drain so that the node serves again.
+    /// If true, ends the drain.
     #[prost(bool, tag = "2")]
     pub undo: bool,
     /// If true, validates the request but changes nothing (AIP-163).
@@ -1367,6 +1375,9 @@ pub struct WhoAmIResponse {
     /// The number of bindings that `bindings` omits.
     #[prost(uint32, tag = "8")]
     pub omitted_binding_count: u32,
+    /// The node's current time. Compute deadlines from it, because the caller's own clock may be wrong.
+    #[prost(message, optional, tag = "9")]
+    pub current_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Request for `ClusterService.GetTrustDocument`.
 #[derive(Debug)]
@@ -1494,6 +1505,9 @@ pub struct SealStatus {
     /// Why the last attempt to unseal with AWS KMS failed. Set only while the node keeps retrying.
     #[prost(string, tag = "8")]
     pub auto_unseal_error: ::prost::alloc::string::String,
+    /// Why the right secret does not unseal the node, such as a damaged file, and what to do. Empty if no cause is known.
+    #[prost(string, tag = "9")]
+    pub failure: ::prost::alloc::string::String,
 }
 /// One seal of a node.
 #[derive(Debug)]
@@ -1775,6 +1789,21 @@ pub struct RecoverOperatorRequest {
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
 }
+/// Request for `SealService.RecoverTime`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RecoverTimeRequest {
+    /// Passphrase of a `passphrase` seal. Never stored or logged. For a seal that needs no input, leave both this field and
+    /// `shares` empty.
+    #[prost(bytes = "vec", tag = "1")]
+    pub passphrase: ::prost::alloc::vec::Vec<u8>,
+    /// Shares of a `shamir` seal, at least as many as its threshold. Never stored or logged.
+    #[prost(string, repeated, tag = "2")]
+    pub shares: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
 /// Response for `SealService.RecoverOperator`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2004,6 +2033,10 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.SealService/RecoverOperator", RecoverOperatorRequest,
     RecoverOperatorResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.cluster.v1.SealService/RecoverTime", RecoverTimeRequest,
+    ResetTimeResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.SealService/SetPeerUnseal", SetPeerUnsealRequest,
@@ -2493,6 +2526,16 @@ impl ::core::fmt::Debug for RecoverOperatorRequest {
             .field("operator_id", &self.operator_id)
             .field("spki", &self.spki)
             .field("ttl", &self.ttl)
+            .field("passphrase", &::core::format_args!("<{} bytes>", self.passphrase.len()))
+            .field("shares", &::core::format_args!("<redacted>"))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for RecoverTimeRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("RecoverTimeRequest")
             .field("passphrase", &::core::format_args!("<{} bytes>", self.passphrase.len()))
             .field("shares", &::core::format_args!("<redacted>"))
             .field("request_id", &self.request_id)

@@ -109,6 +109,9 @@ pub struct Key {
     /// Limit on the plaintext that each caller gets from the key. Unset if there is none.
     #[prost(message, optional, tag = "34")]
     pub budget: ::core::option::Option<Budget>,
+    /// If true, the primary version is not backed up yet, and operations with it fail with PROTECTION_PENDING.
+    #[prost(bool, tag = "35")]
+    pub protection_pending: bool,
 }
 /// A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
 /// item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls

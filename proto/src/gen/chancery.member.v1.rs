@@ -31,8 +31,9 @@ pub struct SignNodeSvidResponse {
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HelloRequest {}
-/// Response for `MemberService.Hello`. A sealed node sets only `node`, `cluster_id`, `sealed` and `not_ready_reason`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+/// Response for `MemberService.Hello`. A sealed node sets only `node`, `cluster_id`, `sealed`, `damaged` and
+/// `not_ready_reason`.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloResponse {
     /// Node ID.
     #[prost(uint64, tag = "1")]
@@ -55,7 +56,7 @@ pub struct HelloResponse {
     /// Current Raft term.
     #[prost(uint64, tag = "7")]
     pub term: u64,
-    /// Whether the node is draining and rejects new client calls.
+    /// Whether the node is draining.
     #[prost(bool, tag = "8")]
     pub draining: bool,
     /// Set while the node cannot use its backup destination.
@@ -74,6 +75,36 @@ pub struct HelloResponse {
     /// Whether the node is the leader and cannot protect new log entries.
     #[prost(bool, tag = "13")]
     pub protection_stalled: bool,
+    /// Whether the node cannot be unsealed because its files are damaged.
+    #[prost(bool, tag = "14")]
+    pub damaged: bool,
+    /// Random number that the node chose when it was unsealed. It tells a node from its clone.
+    #[prost(fixed64, tag = "15")]
+    pub instance: u64,
+    /// Peer address that the node advertises.
+    #[prost(string, tag = "16")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// The nodes of which this node hears more than one instance.
+    #[prost(message, repeated, tag = "17")]
+    pub clones: ::prost::alloc::vec::Vec<ClonedNode>,
+    /// When the TLS certificates in the node's configuration expire, in Unix milliseconds, by setting.
+    #[prost(btree_map = "string, uint64", tag = "20")]
+    pub certificate_expiries: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+}
+/// A node whose identity is claimed by more than one process.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ClonedNode {
+    /// Node ID.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Peer addresses that two of the processes advertise.
+    #[prost(string, repeated, tag = "2")]
+    pub peer_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Why a node cannot use its backup destination.
 #[derive(Debug)]
@@ -95,6 +126,9 @@ pub struct ListMembersRequest {
     /// Peer address that the caller advertises. The receiver uses it for future connections to the caller.
     #[prost(string, tag = "1")]
     pub peer_address: ::prost::alloc::string::String,
+    /// The caller's `HelloResponse.instance`.
+    #[prost(fixed64, tag = "2")]
+    pub instance: u64,
 }
 /// Response for `MemberService.ListMembers`. The response metadata carries the node's proof that it has the root key.
 #[derive(Debug)]

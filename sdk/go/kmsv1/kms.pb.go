@@ -797,9 +797,11 @@ type Key struct {
 	// Free text.
 	Description string `protobuf:"bytes,33,opt,name=description,proto3" json:"description,omitempty"`
 	// Limit on the plaintext that each caller gets from the key. Unset if there is none.
-	Budget        *Budget `protobuf:"bytes,34,opt,name=budget,proto3" json:"budget,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Budget *Budget `protobuf:"bytes,34,opt,name=budget,proto3" json:"budget,omitempty"`
+	// If true, the primary version is not backed up yet, and operations with it fail with PROTECTION_PENDING.
+	ProtectionPending bool `protobuf:"varint,35,opt,name=protection_pending,json=protectionPending,proto3" json:"protection_pending,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Key) Reset() {
@@ -1068,6 +1070,13 @@ func (x *Key) GetBudget() *Budget {
 		return x.Budget
 	}
 	return nil
+}
+
+func (x *Key) GetProtectionPending() bool {
+	if x != nil {
+		return x.ProtectionPending
+	}
+	return false
 }
 
 // A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
@@ -4187,7 +4196,7 @@ var File_chancery_kms_v1_kms_proto protoreflect.FileDescriptor
 
 const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
-	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\x0e\n" +
+	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf\x0e\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x128\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\x12;\n" +
@@ -4232,7 +4241,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x0frotation_paused\x18\x1f \x01(\bR\x0erotationPaused\x12\x17\n" +
 	"\aaws_arn\x18  \x01(\tR\x06awsArn\x12 \n" +
 	"\vdescription\x18! \x01(\tR\vdescription\x12/\n" +
-	"\x06budget\x18\" \x01(\v2\x17.chancery.kms.v1.BudgetR\x06budget\x1a9\n" +
+	"\x06budget\x18\" \x01(\v2\x17.chancery.kms.v1.BudgetR\x06budget\x12-\n" +
+	"\x12protection_pending\x18# \x01(\bR\x11protectionPending\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +

@@ -14,12 +14,13 @@ use proto::cluster::v1::WhoAmIRequest;
 use proto::rpc::{self, EncodedRequests, EncodedResponses, Rpc, ServerStreaming};
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Extensions, Request, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use transport::Address;
 use transport::checksums::Checksummed;
+use transport::headers::FAILOVER_HEADER;
 use transport::status::ERROR_DOMAIN;
 use transport::tls::{self, ConnectFailureKind, Connector, PinSet, PinnedServerVerifier};
 use transport::trust::TrustDocument;
@@ -492,17 +493,20 @@ impl Client {
         let (mut sealed_count, mut uninitialized, mut final_error) = (0, Vec::new(), None);
         let mut is_rate_limited = false;
         retry.failures.clear();
-        let deadline = retry.deadline;
+        let (deadline, is_first_round) = (retry.deadline, retry.round == 0);
         let mut tried = Vec::new();
         let attempts = (0..count).filter_map(|_| {
             // Read it for each attempt, because another call may have found a working node while this one waited.
             let preferred = self.preferred.load(Ordering::Relaxed);
             let index = next_untried(preferred, count, &tried)?;
             tried.push(index);
-            let node = self.nodes.get(index)?;
+            let (node, mut headers) = (self.nodes.get(index)?, headers.clone());
+            if is_first_round && tried.len() < count {
+                headers.insert(FAILOVER_HEADER, MetadataValue::from_static("1"));
+            }
             Some(async move {
                 let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, count));
-                let pending = attempt(node.channel(&self.shared.config.credentials), headers.clone(), time_limit);
+                let pending = attempt(node.channel(&self.shared.config.credentials), headers, time_limit);
                 let result = match timeout(time_limit, pending).await {
                     Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
                     Err(_) => Err(timed_out()),

@@ -122,7 +122,7 @@ logsource:
   product: chancery
 detection:
   change:
-    api.operation: [AuditService.AcceptGap, ClusterService.ResetTime]
+    api.operation: [AuditService.AcceptGap, ClusterService.ResetTime, SealService.RecoverTime]
     outcome: allow
   removal:
     api.operation: ClusterService.RemoveNode

@@ -45,8 +45,4 @@ impl App for Chancery {
     fn flush_activity<'a>(&self, unsealed: &'a UnsealedNode) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(kms_service::key_activity::flush(unsealed))
     }
-
-    fn renewal_warnings(&self, state: &state::State) -> Vec<String> {
-        ca_service::wire::pki::renewal_warnings(state)
-    }
 }

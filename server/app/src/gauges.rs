@@ -2,11 +2,9 @@
 //!
 //! The values come from the state and the file system, not from events, so they are correct right after a restart.
 
-use std::collections::BTreeMap;
+use std::time::Instant;
 
-use ca::TrustSource;
-use ca::federation::parse_bundle;
-use ca::keys::last_expiry;
+use cluster_service::clones::CloneDetector;
 use kernel::common::clock::ClockReading;
 use kernel::common::health_metrics::Expiry;
 use kernel::common::metrics::Metrics;
@@ -14,8 +12,8 @@ use kernel::node::Node;
 use kernel::node::authority::active_authority;
 use kernel::node::disks::Disk;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
-use state::{AccessTokenKind, State};
-use types::{NodeId, Principal, Time};
+use state::{ExpiryKind, State};
+use types::{NodeId, Time};
 
 use crate::features::FEATURES;
 
@@ -32,6 +30,10 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
     node.metrics.sealed.set(i64::from(unsealed.is_none()));
     let health = &node.metrics.health;
     health.ready.set(i64::from(node.check_ready().is_ok()));
+    health.damaged.set(i64::from(node.is_damaged()));
+    health.set_time(node.now());
+    let clones = unsealed.as_ref().map(|unsealed| unsealed.local::<CloneDetector>().clones(Instant::now()));
+    health.cloned_nodes.set(to_i64(clones.map_or(0, |clones| clones.len() as u64)));
     health.resident_bytes.set(to_i64(resident_bytes().unwrap_or(0)));
     let backup = &node.config.backup;
     health.backup_interval.set(to_i64(backup.destination().map_or(0, |_| backup.interval.as_secs())));
@@ -42,7 +44,7 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
 
     let mut expiries = Vec::new();
     for (setting, at) in health.supplied_certificates.lock().iter() {
-        expiries.push(Expiry { kind: "supplied_certificate", name: (*setting).to_owned(), at: *at });
+        expiries.push(Expiry { kind: ExpiryKind::SuppliedCertificate.as_str(), name: (*setting).to_owned(), at: *at });
     }
     for disk in Disk::ALL {
         let is_hung = unsealed.as_ref().is_some_and(|unsealed| unsealed.hung_disks.contains(disk));
@@ -81,6 +83,9 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));
     health.tenant_memory_bytes.set(to_i64(state.total_memory()));
     health.tenant_memory_limit_bytes.set(i64::from(state.limits().memory_mib) << 20);
+    health.clock_jump_unconfirmed.set(i64::from(state.unconfirmed_clock_jump().is_some()));
+    let (namespaces, providers) = state.quarantine_counts();
+    health.restore_quarantined.set(to_i64((namespaces + providers) as u64));
     health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
     health.external_sync_stopped.set(i64::from(state.external_sync_warning(effective_time(state)).is_some()));
     for (kind, count) in [
@@ -92,60 +97,18 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     }
 }
 
-/// Returns the expiry times in the state. A kind has one for each object only if the state allows few such objects.
-fn state_expiries(state: &State, node: NodeId, now: Time) -> Vec<Expiry> {
-    let mut expiries = Vec::new();
-    let mut add = |kind: &'static str, name: String, at: Option<Time>| {
-        expiries.extend(at.map(|at| Expiry { kind, name, at }));
-    };
-    add("api_root", String::new(), state.api_tls().map(|tls| tls.active.not_after));
-    add("ca", String::new(), active_authority(state, node).ok().map(|authority| authority.not_after));
-    add("last_admin", String::new(), state.last_admin_expiry(now));
-
-    let operators = state.operators(None, usize::MAX).items.into_iter().filter(|(_, row)| row.revoked.is_none());
-    add("operator", String::new(), operators.map(|(_, row)| row.expires).filter(|at| *at > now).min());
-    // An attested agent enrolls again by itself.
-    let agents = state.agents(None, usize::MAX).items.into_iter();
-    let agents = agents.filter(|(_, row)| row.revoked.is_none() && row.admission.is_none());
-    add("agent", String::new(), agents.map(|(_, row)| row.expires).filter(|at| *at > now).min());
-
-    for (name, row) in state.certificate_issuers() {
-        add("certificate_issuer", name.to_string(), row.active_chain().map(|chain| chain.not_after()));
-    }
-    for (name, row) in state.federations() {
-        let bundle = parse_bundle(name, &row.document).ok();
-        add("federated_bundle", name.to_string(), bundle.and_then(|bundle| last_expiry(&bundle.roots)));
-    }
-    // SPIRE's roots are short-lived, so their expiry means nothing while a sync replaces them.
-    let sync = state.external_authorities().and_then(|row| row.sync.as_ref());
-    let external = state.external_bundle().filter(|_| sync.is_none_or(|sync| sync.is_stopped(now)));
-    add("external_authority", String::new(), external.and_then(|bundle| last_expiry(&bundle.roots)));
-    for (name, row) in state.attestors() {
-        if let TrustSource::Roots(machines) = &row.attestor.trust_source {
-            add("attestor_roots", name.to_string(), last_expiry(&machines.roots));
-        }
-    }
-    for ((kind, holder), at) in long_lived_token_expiries(state) {
-        add(kind, holder, Some(at));
-    }
-    expiries
-}
-
-/// Returns when each identity provider's last SCIM token expires, and each login role's last secret ID and last fixed
-/// token. Expired tokens count, so that an alert outlasts the expiry.
-fn long_lived_token_expiries(state: &State) -> BTreeMap<(&'static str, String), Time> {
-    let mut expiries = BTreeMap::new();
-    for (_, token) in state.active_access_tokens(Time::EPOCH, None, usize::MAX).items {
-        let key = match (token.grant.kind(), &token.grant.principal) {
-            (AccessTokenKind::Scim, Principal::IdentityProvider(provider)) => ("scim_token", provider.to_string()),
-            (AccessTokenKind::SecretId, workload) => ("secret_id", workload.to_string()),
-            (AccessTokenKind::FixedToken, workload) => ("fixed_token", workload.to_string()),
-            _ => continue,
-        };
-        let latest = expiries.entry(key).or_insert(Time::EPOCH);
-        *latest = token.expires().max(*latest);
-    }
-    expiries
+/// Returns the expiry times in the state. The metrics port has no authentication, so the labels name no person, host
+/// or workload.
+fn state_expiries(state: &State, node: NodeId, now: Time) -> impl Iterator<Item = Expiry> {
+    let items = state.expiries(now).into_iter().map(|item| {
+        let has_name = !matches!(
+            item.kind,
+            ExpiryKind::Operator | ExpiryKind::Agent | ExpiryKind::SecretId | ExpiryKind::FixedToken
+        );
+        Expiry { kind: item.kind.as_str(), name: if has_name { item.name } else { String::new() }, at: item.at }
+    });
+    let authority = active_authority(state, node).ok().map(|authority| authority.not_after);
+    items.chain(authority.map(|at| Expiry { kind: "ca", name: String::new(), at }))
 }
 
 fn resident_bytes() -> Option<u64> {
@@ -173,7 +136,7 @@ mod tests {
     fn metric_names() -> BTreeSet<String> {
         let locals = Locals::default();
         let metrics = Metrics::new(|registry| Chancery.register_metrics(&locals, registry));
-        let sample = PkiSample { issuers: Vec::new(), certificates: [("valid", 0); 3], expiring: 0 };
+        let sample = PkiSample { certificates: [("valid", 0); 3], expiring: 0 };
         locals.get::<PkiMetrics>().set_sample(Some(sample));
         let text = metrics.render().unwrap();
         let rendered = text.lines().filter_map(|line| line.strip_prefix("# TYPE chancery_")?.split(' ').next());

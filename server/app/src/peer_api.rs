@@ -10,18 +10,18 @@ use access_service::mesh_agents::MeshAgents;
 use audit::{Detail, Event, Text};
 use ca_service::connected_agents::ConnectedAgents;
 use ca_service::node_svid;
+use cluster_service::clones::CloneDetector;
 use cluster_service::key_transfer::StagedKeyTransfer;
 use cluster_service::lifecycle::{decommission, peer_unseal};
 use cluster_service::seal::SealStore;
 use cluster_service::status::hello_response;
 use cluster_service::{key_transfer, peer_discovery};
 use futures::stream::{BoxStream, StreamExt as _};
-use kernel::common::clock;
 use kernel::common::grpc_status::status;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::fence::LeaseGrant;
 use kernel::node::provider_keys::KeyRefreshRequests;
-use kernel::node::unsealed::{ProposalError, UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
+use kernel::node::unsealed::{ProposalError, UnsealedNode, no_leader};
 use kernel::node::{Node, Phase, audit_logs, peer_auth};
 use kernel::pipeline::audit_scope::outcome;
 use kernel::pipeline::authn::Credentials;
@@ -31,8 +31,8 @@ use proto::member::v1::member_service_server::MemberService;
 use raft::PeerInfo;
 use security_service::detection::checkpoint;
 use state::{
-    AuthorityCommand, Command, IdempotencyKey, NodeCommand, OperatorCommand, PeerUnsealCommand, RootKeyCommand,
-    SubjectCommand, UsageCommand,
+    AuthorityCommand, ClusterCommand, Command, IdempotencyKey, NodeCommand, OperatorCommand, PeerUnsealCommand,
+    RootKeyCommand, SubjectCommand, UsageCommand,
 };
 use tonic::{Request, Response, Status};
 use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId, limits};
@@ -94,7 +94,7 @@ impl PeerService {
         // A node that has committed a node report already has the root key, and must not get it again through this
         // call.
         let has_reported = state.report(peer_id).is_some();
-        let mut event = Event::allowed(clock::now(), Principal::Node(peer_id), Action::Unseal);
+        let mut event = Event::allowed(unsealed.now(), Principal::Node(peer_id), Action::Unseal);
         event.source = request.extensions().get::<PeerInfo>().map(|peer| peer.address);
         event.resource = Text::sanitize(&format!("nodes/{}", peer_id.0));
         event.detail = Detail::new().text("transfer", "initial root key for a newly admitted node");
@@ -142,7 +142,7 @@ impl PeerService {
             unsealed.state().staged_root().is_some_and(|staged| staged.epoch == *epoch && staged.id == Some(id));
         let active = unsealed.keyring.root(unsealed.state().root_epoch())?;
         let transfer = StagedKeyTransfer { cluster: unsealed.cluster, to: peer_id, epoch: *epoch, id, recipient };
-        let mut event = Event::allowed(clock::now(), Principal::Node(peer_id), Action::AdvanceRootKey);
+        let mut event = Event::allowed(unsealed.now(), Principal::Node(peer_id), Action::AdvanceRootKey);
         event.source = request.extensions().get::<PeerInfo>().map(|peer| peer.address);
         event.resource = Text::sanitize(&format!("root-keys/{epoch}"));
         if !transfer.verify_proof(&active, proof) {
@@ -208,6 +208,7 @@ impl PeerService {
     /// Proposes a command for the calling node. A node may propose only commands about itself or the audit logs, and
     /// the keys of new subjects.
     async fn handle_propose(&self, request: Request<wire::ProposeRequest>) -> Result<wire::ProposeResponse, Refusal> {
+        self.node.unsealed().map_err(|_| no_leader())?;
         let (unsealed, peer_id) = self.authenticate_peer(&request)?;
         let wire::ProposeRequest { command, idempotency_key: request } = request.into_inner();
         let undecodable =
@@ -215,7 +216,7 @@ impl PeerService {
         let command: Command = state::codec::decode_command(&command).map_err(undecodable)?;
         let subject_node = match &command {
             Command::Node(NodeCommand::Report(report)) => Some(report.node),
-            Command::Authority(AuthorityCommand::Publish { node, .. })
+            Command::Authority(AuthorityCommand::Publish { node, .. } | AuthorityCommand::Abandon { node, .. })
             | Command::Node(NodeCommand::ReportErasure { node, .. })
             | Command::Node(NodeCommand::Update { node, .. })
             | Command::RootKey(RootKeyCommand::Confirm { node, .. })
@@ -224,7 +225,8 @@ impl PeerService {
             | Command::Usage(UsageCommand::Count { node, .. })
             | Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => Some(*node),
             // The calling node has the root key, so we trust its claim that it verified the operator's seal secret.
-            Command::Operator(OperatorCommand::Recover { seal_proof: opened, .. }) => Some(opened.node),
+            Command::Operator(OperatorCommand::Recover { seal_proof, .. })
+            | Command::Cluster(ClusterCommand::RecoverTime(seal_proof)) => Some(seal_proof.node),
             // Any node prunes the audit logs that it keeps when its own disk fills.
             Command::Audit(_) => Some(peer_id),
             // The calling node has authorized the encryption that needs these keys. They replace no key or tombstone.
@@ -235,11 +237,11 @@ impl PeerService {
             return Err(Refusal::new(Reason::PermissionDenied, "a node may propose only commands about itself"));
         }
         let proposal = match command {
-            Command::Operator(OperatorCommand::Recover { .. }) => {
+            Command::Operator(OperatorCommand::Recover { .. }) | Command::Cluster(ClusterCommand::RecoverTime(_)) => {
                 let request: IdempotencyKey = state::codec::decode_idempotency_key(&request).map_err(undecodable)?;
-                seal_holder_proposal(command, request)
+                unsealed.seal_holder_proposal(command, request)
             }
-            _ => node_proposal(peer_id, command),
+            _ => unsealed.node_proposal(peer_id, command),
         };
         let applied = unsealed.propose(&proposal).await.map_err(Refusal::from)?;
         let reply = state::codec::encode_reply(&applied.reply);
@@ -250,6 +252,9 @@ impl PeerService {
         &self,
         request: Request<wire::ForwardRequest>,
     ) -> Result<Response<wire::ForwardResponse>, Status> {
+        // This status has no Chancery reason, which tells the forwarding node to look for the leader and retry.
+        let not_leader = || Status::unavailable("this node is not the leader");
+        self.node.unsealed().map_err(|_| not_leader())?;
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         let (metadata, _, request) = request.into_parts();
         let operation = crate::features::find(&request.action);
@@ -273,8 +278,7 @@ impl PeerService {
         match call.await {
             Ok((response, index)) => Ok(Response::new(wire::ForwardResponse { response, index })),
             Err(ProposalError::Refused(refusal)) => Err(status(&refusal)),
-            // The status has no Chancery reason, which tells the forwarding node to look for the leader and retry.
-            Err(ProposalError::NotLeader) => Err(Status::unavailable("this node is not the leader")),
+            Err(ProposalError::NotLeader) => Err(not_leader()),
         }
     }
 
@@ -319,7 +323,9 @@ impl MemberService for PeerService {
     ) -> Result<Response<wire::ListMembersResponse>, Status> {
         let caller = self.authenticate_peer(&request).map_err(|refusal| status(&refusal));
         let (unsealed, peer_id) = caller?;
-        peer_discovery::update_peer_address(&unsealed, peer_id, &request.get_ref().peer_address);
+        let wire::ListMembersRequest { peer_address, instance } = request.get_ref();
+        unsealed.local::<CloneDetector>().observe(peer_id, *instance, peer_address, Instant::now());
+        peer_discovery::update_peer_address(&unsealed, peer_id, peer_address);
         Ok(peer_discovery::list_members_response(&self.node, &unsealed, peer_id))
     }
 

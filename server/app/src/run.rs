@@ -2,15 +2,16 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cluster_service::leadership::transfer_leadership;
 use cluster_service::lifecycle::boot::{initial_phase, join_and_unseal, unseals_automatically};
 use cluster_service::seal;
 use config::Config;
 use crypto::sign::P256Signer;
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, OptionFuture};
 use kernel::common::clock;
+use kernel::common::damage::Damage;
 use kernel::common::data_dir::{DataDir, DataDirError};
 use kernel::common::node_file::{IDENTITY_FILE, Membership, check_not_halted, check_not_removed};
 use kernel::node::connection_limits::Limiters;
@@ -25,14 +26,13 @@ use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 
 use crate::app::Chancery;
 use crate::features::FEATURES;
-use crate::frontend;
 use crate::frontend::{ApiListeners, health, web};
+use crate::{frontend, shutdown};
 
 const ADMIN_SOCKET: &str = "admin.sock";
-/// Timeout for transferring leadership during shutdown.
-const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum time to wait for in-flight requests during shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long connections wait for a node to become ready once it has been unsealed, or has found that it cannot be.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The file that lists the node's addresses, so that they can be found when the ports were chosen automatically.
 const ADDRESSES_FILE: &str = "addresses.json";
 
@@ -45,7 +45,7 @@ pub enum RunError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The identity key is damaged or TLS cannot be set up.
+    /// A file is damaged or TLS cannot be set up.
     #[error("{0}")]
     Setup(String),
     /// The node failed to join or unseal.
@@ -59,15 +59,20 @@ pub enum RunError {
     Failed(String),
 }
 
-/// Runs a node until `stop` is canceled.
+/// Runs a node until `drain` or `stop` is canceled. After `drain`, it first keeps serving for its drain period.
 ///
 /// With a join token, a node with an empty data directory joins the token's cluster. A node that already belongs to
 /// that cluster ignores the token. Installs a SIGHUP handler, which reloads certificate files.
 ///
 /// # Errors
 /// Fails if the data directory, the ports, the join token or the seal cannot be used. The message says what to do.
-pub async fn run(config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
-    run_boxed(config, join_token, stop).await
+pub async fn run(
+    config: Config,
+    join_token: Option<String>,
+    drain: CancellationToken,
+    stop: CancellationToken,
+) -> Result<(), RunError> {
+    run_boxed(config, join_token, drain, stop).await
 }
 
 /// Boxes the future so that the node is compiled once, in this crate. Otherwise every binary that awaits it would
@@ -75,12 +80,18 @@ pub async fn run(config: Config, join_token: Option<String>, stop: CancellationT
 fn run_boxed(
     config: Config,
     join_token: Option<String>,
+    drain: CancellationToken,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(run_node(config, join_token, stop))
+    Box::pin(run_node(config, join_token, drain, stop))
 }
 
-async fn run_node(mut config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
+async fn run_node(
+    mut config: Config,
+    join_token: Option<String>,
+    drain: CancellationToken,
+    stop: CancellationToken,
+) -> Result<(), RunError> {
     crypto::tls::install_provider();
     let limiters = check_host(&config)?;
     config.check_files().map_err(|error| RunError::Setup(error.to_string()))?;
@@ -88,6 +99,9 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     let hangups = hangups.map_err(|error| RunError::Setup(format!("cannot install the SIGHUP handler: {error}")))?;
     let data_dir = DataDir::open(&config.data_dir)?;
     cluster_service::lifecycle::staging::finish(&data_dir)?;
+    if let Some(damage) = Damage::in_node_files(data_dir.path()) {
+        return Err(RunError::Setup(damage.to_string()));
+    }
     check_not_removed(&data_dir)??;
     check_not_halted(&data_dir)?.map_err(|refusal| RunError::Halted(refusal.message))?;
     seal::warn_if_type_differs(&data_dir, config.seal);
@@ -140,57 +154,31 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     supplied::load(&node).map_err(RunError::Setup)?;
     #[cfg(test)]
     tests::inject_failure(&node);
-    tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
     node.spawn_finite("trace export", crate::trace_export::run(Arc::clone(&node)));
     let serving = serve(Arc::clone(&node), ApiListeners { api, vault, aws }, health, web, console, pki);
-    let startup = join_and_unseal(&node, join_token);
-    tokio::pin!(serving);
     let served = tokio::select! {
-        served = &mut serving => served,
-        result = startup => match result {
-            Ok(()) => serve_until_stopped(&node, serving.as_mut()).await,
-            Err(refusal) => Err(refusal.into()),
-        },
+        served = serving => served,
+        Err(refusal) = start(&node, join_token) => Err(refusal.into()),
+        () = shutdown::run(&node, drain, stop) => Ok(()),
     };
     let closed = close(&node).await;
     closed.and(served)
 }
 
-/// Stops the node when `shutdown` is canceled. A leader transfers leadership first, so that the cluster need not wait
-/// for an election.
-async fn stop_gracefully(shutdown: CancellationToken, node: Arc<Node>) {
-    tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = node.stop.cancelled() => return,
+/// Joins and unseals the node if that needs no operator, and then lets in the connections that have waited for it.
+async fn start(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusal> {
+    if matches!(node.phase(), Phase::Empty) {
+        node.started.cancel();
     }
-    if let Ok(unsealed) = node.unsealed()
-        && unsealed.is_leader()
-    {
-        unsealed.raft.set_elections_enabled(false);
-        match tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, transfer_leadership(&node, &unsealed, None)).await {
-            Ok(Ok(new_leader)) => tracing::info!(%new_leader, "transferred leadership before stopping"),
-            // The remaining nodes will hold an election.
-            result => tracing::debug!(?result, "stopping without transferring leadership"),
-        }
+    join_and_unseal(node, join_token).await?;
+    // A node that is still sealed may be unsealed by its peers.
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while !node.started.is_cancelled() && node.check_ready().is_err() && Instant::now() < deadline {
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
-    node.stop.cancel();
-}
-
-/// Serves until the node stops, whether on request or after a failure, then waits briefly for in-flight requests.
-async fn serve_until_stopped(
-    node: &Arc<Node>,
-    mut serving: std::pin::Pin<&mut impl Future<Output = Result<(), RunError>>>,
-) -> Result<(), RunError> {
-    tokio::select! {
-        served = &mut serving => return served,
-        () = node.stop.cancelled() => {}
-    }
-    // Streams end when the node stops. The timeout keeps a client with an open connection from delaying shutdown.
-    match tokio::time::timeout(DRAIN_TIMEOUT, serving).await {
-        Ok(served) => served,
-        Err(_) => Ok(()),
-    }
+    node.started.cancel();
+    Ok(())
 }
 
 /// Loads the node's identity key. It is generated on first start and never replaced.
@@ -199,8 +187,7 @@ fn identity(data_dir: &DataDir) -> Result<(P256Signer, Identity), RunError> {
     let signer = match data_dir.read_private(IDENTITY_FILE)? {
         Some(pkcs8) => {
             let pkcs8 = crypto::SecretBytes::from_vec(pkcs8);
-            P256Signer::from_pkcs8(pkcs8.expose())
-                .map_err(|_| setup(&format!("`{}` is damaged", data_dir.join(IDENTITY_FILE).display())))?
+            P256Signer::from_pkcs8(pkcs8.expose()).map_err(|_| setup(&Damage::of_file(IDENTITY_FILE)))?
         }
         None => {
             let signer = P256Signer::generate();
@@ -208,7 +195,7 @@ fn identity(data_dir: &DataDir) -> Result<(P256Signer, Identity), RunError> {
             signer
         }
     };
-    let identity = Identity::self_signed(&signer, "chancery node", clock::now()).map_err(|error| setup(&error))?;
+    let identity = Identity::self_signed(&signer, "chancery node", clock::wall()).map_err(|error| setup(&error))?;
     Ok((signer, identity))
 }
 
@@ -273,28 +260,26 @@ async fn serve(
     console_listener: Option<TcpListener>,
     pki_listener: Option<TcpListener>,
 ) -> Result<(), RunError> {
-    let health = async { Ok(health::serve(health_listener, Arc::clone(&node), node.stop.clone()).await?) };
+    let health = async { Ok(health::serve(health_listener, Arc::clone(&node), node.drain.closing.clone()).await?) };
     let web = async {
         match web_listener {
-            Some(listener) => web::serve(listener, Arc::clone(&node)).await.map_err(RunError::from),
+            Some(listener) => web::serve(listener, &node).await.map_err(RunError::from),
             None => Ok(()),
         }
     };
-    let console = async {
-        match console_listener {
-            Some(listener) => frontend::console::serve_loopback(listener, &node).await.map_err(RunError::from),
-            None => Ok(()),
-        }
-    };
-    let pki = async {
-        match pki_listener {
-            Some(listener) => web::serve_pki(listener, &node).await.map_err(RunError::from),
-            None => Ok(()),
-        }
-    };
+    let console =
+        OptionFuture::from(console_listener.map(|listener| frontend::console::serve_loopback(listener, &node)));
+    let pki = OptionFuture::from(pki_listener.map(|listener| web::serve_pki(listener, &node)));
     // Any listener failure stops the node. Otherwise it would go unnoticed until that listener was needed.
-    tokio::try_join!(serve_api(Arc::clone(&node), api), serve_admin(Arc::clone(&node)), health, web, console, pki)
-        .map(drop)
+    tokio::try_join!(
+        serve_api(Arc::clone(&node), api),
+        serve_admin(Arc::clone(&node)),
+        health,
+        web,
+        console.map(Ok),
+        pki.map(Ok)
+    )
+    .map(drop)
 }
 
 async fn serve_api(node: Arc<Node>, listeners: ApiListeners) -> Result<(), RunError> {
@@ -339,7 +324,8 @@ mod tests {
         for port in [&mut settings.api, &mut settings.peer, &mut settings.health] {
             port.listen = Some(([127, 0, 0, 1], 0).into());
         }
-        let running = run(Config::resolve(settings).expect("valid"), None, CancellationToken::new());
+        let running =
+            run(Config::resolve(settings).expect("valid"), None, CancellationToken::new(), CancellationToken::new());
         let error = tokio::time::timeout(Duration::from_secs(60), running).await.expect("stops").expect_err("fails");
         assert_eq!(error.to_string(), "the node has stopped: background task `injected` panicked");
     }

@@ -1,5 +1,8 @@
 //! Asks every node for its status, and decides which nodes are healthy.
 
+use std::collections::BTreeMap;
+use std::time::Instant;
+
 use futures::future::join_all;
 use kernel::node::Node;
 use kernel::node::unsealed::{StateView, UnsealedNode};
@@ -8,6 +11,7 @@ use raft::Members;
 use state::{Comparison, State, rows};
 use types::NodeId;
 
+use crate::clones::{self, CloneDetector};
 use crate::peers::hello;
 use crate::survival::{ClusterFacts, NodeFacts, Survival};
 
@@ -25,6 +29,14 @@ pub(crate) struct NodeProbe<'a> {
 pub(crate) async fn probe_nodes<'a>(node: &Node, unsealed: &UnsealedNode, state: &'a StateView) -> Vec<NodeProbe<'a>> {
     let ids: Vec<NodeId> = state.nodes().map(|(id, _)| id).collect();
     let hellos = join_all(ids.into_iter().map(|id| hello(node, unsealed, id))).await;
+    let mut cloned = BTreeMap::new();
+    for hello in hellos.iter().flatten() {
+        let detector = unsealed.local::<CloneDetector>();
+        detector.observe(NodeId(hello.node), hello.instance, &hello.peer_address, Instant::now());
+        for other in &hello.clones {
+            cloned.insert(NodeId(other.node), clones::describe(NodeId(other.node), &other.peer_addresses));
+        }
+    }
     let signing = hellos.iter().flatten().filter(|hello| hello.signers.contains(&hello.node));
     let signing: Vec<u64> = signing.map(|hello| hello.node).collect();
     let probes = state.nodes().zip(hellos).map(|((id, row), hello)| {
@@ -34,7 +46,7 @@ pub(crate) async fn probe_nodes<'a>(node: &Node, unsealed: &UnsealedNode, state:
             }
             _ => check_health(hello.as_ref(), &signing),
         };
-        let unhealthy_reason = health.err().map(str::to_owned);
+        let unhealthy_reason = cloned.remove(&id).or_else(|| health.err().map(str::to_owned));
         NodeProbe { id, row, hello, unhealthy_reason }
     });
     probes.collect()
@@ -42,6 +54,11 @@ pub(crate) async fn probe_nodes<'a>(node: &Node, unsealed: &UnsealedNode, state:
 
 /// Returns which losses the cluster survives with the nodes that `probes` found healthy.
 pub(crate) fn survival(state: &State, members: &Members, probes: &[NodeProbe<'_>]) -> Survival {
+    facts(state, members, probes).survival()
+}
+
+/// Returns what the cluster's survival depends on.
+pub(crate) fn facts<'a>(state: &State, members: &Members, probes: &'a [NodeProbe<'_>]) -> ClusterFacts<'a> {
     let nodes = probes.iter().map(|probe| {
         let failure = probe.hello.as_ref().and_then(|hello| hello.destination_failure.as_ref());
         NodeFacts {
@@ -52,13 +69,12 @@ pub(crate) fn survival(state: &State, members: &Members, probes: &[NodeProbe<'_>
             destination_failure: failure.map(|failure| failure.reason.as_str()),
         }
     });
-    let facts = ClusterFacts {
+    ClusterFacts {
         nodes: nodes.collect(),
         majority: members.voters.len() / 2 + 1,
         has_backup_log: state.protection().head.is_some(),
         is_stalled: probes.iter().filter_map(|probe| probe.hello.as_ref()).any(|hello| hello.protection_stalled),
-    };
-    facts.survival()
+    }
 }
 
 /// Checks that a node can serve requests now, or returns the reason why not. `signing` lists the reachable nodes that

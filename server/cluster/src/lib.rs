@@ -6,9 +6,11 @@
 //! - `backup` is the file format, and `prepared_backup` takes one on a running node.
 //! - `peers` dials other nodes, and `peer_discovery` learns of those that this node's log does not have yet.
 //! - `health` asks every node for its status, and `survival` derives from that which losses the cluster survives.
+//!   `clones` notices a node that runs twice.
 
 mod audit_handover;
 pub mod backup;
+pub mod clones;
 mod controllers;
 mod handlers;
 mod health;

@@ -36,6 +36,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     custom::<_, cluster::AddSealRequest>().http("POST /v1/seal/slots").forwards::<_, cluster::AddSealRequest>(),
     custom::<_, cluster::DeleteSealRequest>().http("DELETE /v1/seal/slots/{slot}").forwards::<_, cluster::DeleteSealRequest>(),
     custom::<_, cluster::RecoverOperatorRequest>(),
+    custom::<_, cluster::RecoverTimeRequest>(),
     mutation::<_, cluster::SetPeerUnsealRequest>().http("POST /v1/cluster:setPeerUnseal"),
     mutation::<_, cluster::ApproveUnsealRequest>().http("POST /v1/nodes/{node}:approveUnseal"),
     mutation::<_, cluster::CancelUnsealGrantRequest>().http("POST /v1/nodes/{node}:cancelUnsealGrant"),

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use config::is_host_and_port;
 use futures::future::join_all;
@@ -25,6 +25,7 @@ use tonic::Response;
 use types::limits::NODES_MAX;
 use types::{NodeId, Reason, Refusal, SpkiHash};
 
+use crate::clones::CloneDetector;
 use crate::peers::dial;
 
 /// How often a node without a leader or lease queries one of its known peers.
@@ -183,7 +184,9 @@ impl PeerDiscovery {
         let interceptor = PeerAuthInterceptor::new(names, &self.unsealed.keyring);
         let mut service = MemberServiceClient::with_interceptor(dial(&self.node.identity, member)?, interceptor)
             .max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let response = service.list_members(ListMembersRequest { peer_address: self.node.peer_address.clone() }).await;
+        let instance = self.unsealed.local::<CloneDetector>().own_instance;
+        let request = ListMembersRequest { peer_address: self.node.peer_address.clone(), instance };
+        let response = service.list_members(request).await;
         let response = response.map_err(|error| grpc_status::refusal(&error).unwrap_or_else(no_leader))?;
         let response_names = PeerHeaders { from: id, to: self.unsealed.node, ..names };
         if !has_root_key_proof(response.metadata(), response_names, &self.unsealed.keyring) {
@@ -199,6 +202,10 @@ pub fn update_peer_address(unsealed: &UnsealedNode, id: NodeId, address: &str) {
     if !is_host_and_port(address) {
         return;
     }
+    // A node and its clone would take turns, so keep to the address that the cluster has recorded.
+    let (state, is_cloned) =
+        (unsealed.state(), unsealed.local::<CloneDetector>().clones(Instant::now()).contains_key(&id));
+    let address = state.node(id).filter(|_| is_cloned).map_or(address, |row| row.info.peer_address.as_str());
     if let Some(old) = unsealed.raft.peer_addresses().set(id, address.to_owned()).filter(|old| old != address) {
         tracing::info!(node = %id, %old, new = %address, "a node announced a new peer address");
     }

@@ -9,7 +9,6 @@ use audit_store::ReadError;
 use crypto::LockedSecret;
 use crypto::recipients::Recipient;
 use crypto::sign::P256Signer;
-use kernel::common::clock;
 use kernel::common::errors::internal;
 use kernel::node::Node;
 use kernel::node::unsealed::{StateView, UnsealedNode};
@@ -56,7 +55,7 @@ impl PreparedBackup {
         let permit = Arc::clone(&node.local::<RunningBackups>().0).try_lock_owned().map_err(|_| {
             Refusal::new(Reason::PreconditionFailed, "another backup is in progress on this node: try again later")
         })?;
-        let state = match unsealed.fresh_state().await {
+        let state = match unsealed.latest_state().await {
             Ok(state) => state,
             Err(refusal) => {
                 tracing::warn!(%refusal, "cannot confirm the latest state with the cluster; backing up this node's local state");
@@ -118,7 +117,7 @@ impl PreparedBackup {
         let key = LockedSecret::new(root.dangerous_bytes()).map_err(internal)?;
         let roots = vec![RootKey { epoch: root.epoch, key }];
         let probes = probe::create_all(&state, &unsealed.keyring)?;
-        let origin = BackupOrigin { node: unsealed.node, term: unsealed.raft.status().term, now: clock::now() };
+        let origin = BackupOrigin { node: unsealed.node, term: unsealed.raft.status().term, now: unsealed.now() };
         let manifest = Manifest::from_state(&state, origin, vec![root.epoch], &recipients);
         let manifest = manifest.ok_or_else(|| internal("the cluster is not initialized"))?;
         Ok(Self { unsealed, state, manifest, recipients, signer, roots, probes, _permit: permit })

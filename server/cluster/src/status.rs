@@ -1,13 +1,16 @@
 //! What a node says about itself: its `Hello` response, and the report that it commits to the log.
 
-use kernel::common::clock;
+use std::time::Instant;
+
 use kernel::common::clock::ClockReading;
 use kernel::node::authority::signing_nodes;
 use kernel::node::unsealed::UnsealedNode;
 use kernel::node::{Node, Phase};
 use proto::member::v1 as wire;
 use raft::Role;
-use state::NodeReport;
+use state::{ClockSample, NodeReport};
+
+use crate::clones::CloneDetector;
 
 /// Builds this node's status for a `Hello` response.
 pub fn hello_response(node: &Node) -> wire::HelloResponse {
@@ -28,7 +31,10 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 Role::Candidate => wire::NodeRole::Candidate,
                 Role::Stopped => wire::NodeRole::Unspecified,
             };
+            let certificates = node.metrics.health.supplied_certificates.lock().clone();
             let failure = unsealed.protection.destination_status().failure;
+            let detector = unsealed.local::<CloneDetector>();
+            let clones = detector.clones(Instant::now()).into_iter();
             wire::HelloResponse {
                 node: unsealed.node.0,
                 cluster_id: unsealed.cluster.0.to_vec(),
@@ -37,19 +43,28 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 role: role.into(),
                 leader: leader.map_or(0, |leader| leader.0),
                 term: status.term,
-                draining: node.is_draining(),
+                draining: node.drain.is_active(),
                 destination_failure: failure
                     .map(|failure| wire::DestinationFailure { start_ms: failure.since.0, reason: failure.reason }),
                 protection_stalled: unsealed.protection.is_stalled(),
                 ready,
                 not_ready_reason,
                 signers: signers(&unsealed),
+                damaged: false,
+                instance: detector.own_instance,
+                peer_address: node.peer_address.clone(),
+                clones: clones.map(|(id, peer_addresses)| wire::ClonedNode { node: id.0, peer_addresses }).collect(),
+                certificate_expiries: certificates
+                    .into_iter()
+                    .map(|(setting, at)| (setting.to_owned(), at.0))
+                    .collect(),
             }
         }
         Phase::Sealed(membership) | Phase::Admitted(membership) => wire::HelloResponse {
             node: membership.node().0,
             cluster_id: membership.cluster().0.to_vec(),
             sealed: true,
+            damaged: node.is_damaged(),
             not_ready_reason,
             ..Default::default()
         },
@@ -60,19 +75,21 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
 }
 
 /// Builds this node's report: its clock, audit log head, API address and supported features.
-pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> NodeReport {
+pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> (NodeReport, ClockSample) {
     // Read the clock first, so that the audit log head covers every request served up to that time.
-    let (clock, head) = (clock::now(), unsealed.audit_head());
-    NodeReport {
+    let ((sample, steady), head) = (unsealed.clocks_to_report(), unsealed.audit_head());
+    let report = NodeReport {
         node: unsealed.node,
-        clock,
+        clock: sample.wall,
+        steady,
         audit_size: head.size,
         audit_root: head.root.0,
         api_address: node.api_address.clone(),
         max_version: node.config.versions.newest,
         serves_bundle: node.config.web.listen.is_some(),
         state_hash: unsealed.state().hash_checkpoint(),
-    }
+    };
+    (report, sample)
 }
 
 /// Returns the nodes that can sign certificates for this node. Empty if this node cannot serve.

@@ -68,6 +68,13 @@ impl ClusterFacts<'_> {
         }
     }
 
+    /// Returns which losses the cluster's layout is meant to survive, that is, with every node and the destination
+    /// working.
+    pub(crate) fn planned_survival(&self) -> Survival {
+        let nodes = self.nodes.iter().map(|node| NodeFacts { is_healthy: true, destination_failure: None, ..*node });
+        Self { nodes: nodes.collect(), majority: self.majority, has_backup_log: true, is_stalled: false }.survival()
+    }
+
     fn recovery_without(&self, site: &str) -> SiteRecovery {
         // A node cannot restart or be promoted without its seal.
         let is_outside = |placement: &Placement| placement.site != site && placement.seal_site.as_deref() != Some(site);
@@ -153,6 +160,10 @@ mod tests {
     /// Assesses nodes that are separated by commas. Each has its site (`?` if unknown), then any of `learner`, `down`,
     /// `failing`, `backup=SITE` and `seal=SITE`. `all` is added to every node, and may have `new` and `stalled`.
     fn assess(nodes: &str, all: &str) -> Survival {
+        assess_with(nodes, all, |facts| facts.survival())
+    }
+
+    fn assess_with(nodes: &str, all: &str, judge: fn(&ClusterFacts<'_>) -> Survival) -> Survival {
         let specs: Vec<Vec<&str>> =
             nodes.split(", ").map(|node| node.split(' ').chain(all.split(' ')).collect()).collect();
         let placement = |words: &Vec<&str>| {
@@ -169,8 +180,12 @@ mod tests {
         });
         let nodes: Vec<_> = nodes.collect();
         let majority = nodes.iter().filter(|node| node.is_voter).count() / 2 + 1;
-        ClusterFacts { nodes, majority, has_backup_log: !all.contains("new"), is_stalled: all.contains("stalled") }
-            .survival()
+        judge(&ClusterFacts {
+            nodes,
+            majority,
+            has_backup_log: !all.contains("new"),
+            is_stalled: all.contains("stalled"),
+        })
     }
 
     #[test]
@@ -200,6 +215,19 @@ mod tests {
         ] {
             let survival = assess(nodes, all);
             assert_eq!((survival.failures_tolerated, survival.site), (failures_tolerated, site), "{nodes}; {all}");
+        }
+    }
+
+    #[test]
+    fn planned_survival_depends_only_on_the_layout() {
+        for (nodes, all, failures_tolerated, site) in [
+            ("a", "", 0, LOST),
+            ("a, a, a down", "", 1, LOST),
+            ("a, a, a failing", "backup=s3 new", 1, Restore),
+            ("a, b, c down", "", 1, Automatic),
+        ] {
+            let planned = assess_with(nodes, all, |facts| facts.planned_survival());
+            assert_eq!((planned.failures_tolerated, planned.site), (failures_tolerated, site), "{nodes}; {all}");
         }
     }
 

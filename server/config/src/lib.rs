@@ -66,6 +66,12 @@ const BACKUP_KEEP_DEFAULT: usize = 7;
 /// Default interval between scheduled backups.
 const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_hours(6);
 
+/// Longer than HAProxy (6 s) and the Helm chart's probe (9 s) take to notice that a node is not ready.
+const DRAIN_PERIOD_DEFAULT: Millis = Millis::from_secs(10);
+
+/// The systemd unit and the Helm chart allow a node this long, and 30 seconds more, to stop.
+const DRAIN_PERIOD_MAX: Millis = Millis::from_secs(60);
+
 /// The site of a node that names none.
 const SITE_DEFAULT: &str = "default";
 
@@ -83,6 +89,8 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// The data center or availability zone that the node is in.
     pub site: Option<String>,
+    /// How long the node keeps serving after SIGTERM, for example `10s`.
+    pub drain_period: Option<String>,
     /// The gRPC API for workloads, admins and apps.
     pub api: Listener,
     /// The connection limits of the API port.
@@ -210,6 +218,8 @@ pub struct Config {
     pub site: String,
     /// The site of the service that the seal needs, if any.
     pub seal_site: Option<String>,
+    /// How long the node keeps serving after SIGTERM.
+    pub drain_period: Duration,
     /// The gRPC API.
     pub api: Port,
     /// The connection limits of the API port.
@@ -367,6 +377,9 @@ pub enum ConfigError {
     /// The name of the site is invalid.
     #[error("{0}")]
     Site(String),
+    /// The drain period is not a duration, or is too long.
+    #[error("`drain_period` must be a duration from 0s to {DRAIN_PERIOD_MAX}, not `{0}`")]
+    DrainPeriod(String),
     /// Only one of the API's certificate and key is set.
     #[error("set both `tls.certificate` and `tls.key` (--tls-certificate, --tls-key), or neither")]
     IncompleteTls,
@@ -455,6 +468,11 @@ fn parse_site(name: String) -> Result<String, String> {
     Err(format!("`site` must be 1 to {SITE_NAME_BYTES_MAX} letters, digits and `-_.`, not `{name}`"))
 }
 
+fn parse_drain_period(text: String) -> Result<Millis, ConfigError> {
+    let period = text.parse::<Millis>().ok().filter(|period| *period <= DRAIN_PERIOD_MAX);
+    period.ok_or(ConfigError::DrainPeriod(text))
+}
+
 /// Parses the interval between scheduled backups.
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let interval: Millis = text.parse().map_err(|error| format!("`every`: {error}"))?;
@@ -537,6 +555,7 @@ impl Config {
             backup: settings.backup.resolve(&data_dir).map_err(in_section("[backup]"))?,
             audit: settings.audit.resolve(&data_dir).map_err(in_section("[audit]"))?,
             data_dir,
+            drain_period: settings.drain_period.map_or(Ok(DRAIN_PERIOD_DEFAULT), parse_drain_period)?.to_std(),
             api: api.resolve(SocketAddr::from(([0, 0, 0, 0], 7443))),
             connections: settings.connections.resolve().map_err(in_section("[connections]"))?,
             api_certificate: settings.tls.resolve()?,
@@ -639,6 +658,7 @@ mod tests {
         let Settings {
             data_dir,
             site,
+            drain_period,
             api,
             connections,
             tls,
@@ -695,6 +715,8 @@ mod tests {
             assert!(port.listen.is_some() && port.advertise.is_some());
         }
         assert!(health.listen.is_some());
+        assert_eq!(drain_period.and_then(|text| parse_drain_period(text).ok()), Some(DRAIN_PERIOD_DEFAULT));
+        assert!(parse_drain_period("0s".to_owned()).is_ok() && parse_drain_period("61s".to_owned()).is_err());
     }
 
     #[test]

@@ -14,6 +14,7 @@ impl Settings {
         let env = Environment(lookup);
         env.read("CHANCERY_DATA_DIR", &mut self.data_dir)?;
         env.read("CHANCERY_SITE", &mut self.site)?;
+        env.read("CHANCERY_DRAIN_PERIOD", &mut self.drain_period)?;
         env.read("CHANCERY_API_LISTEN", &mut self.api.listen)?;
         env.read("CHANCERY_API_ADVERTISE", &mut self.api.advertise)?;
         env.parse("CHANCERY_CONNECTIONS_MAX", &mut self.connections.max, NUMBER)?;

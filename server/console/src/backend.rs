@@ -13,7 +13,7 @@ pub trait Backend: Send + Sync {
     /// Describes the cluster. The console makes no other call for a request unless this one succeeds.
     ///
     /// # Errors
-    /// Fails if the node is sealed, draining or without a quorum, or with [`Reason::PreconditionFailed`] if the cluster
+    /// Fails if the node is sealed or without a quorum, or with [`Reason::PreconditionFailed`] if the cluster
     /// version is too old for the console.
     fn cluster(&self) -> Result<ClusterInfo, Refusal>;
 

@@ -86,6 +86,7 @@ pub(crate) async fn guard(State(console): State<Console>, request: Request, next
 /// Returns the page for a refusal that keeps the console from working, or the user from being identified.
 pub(crate) fn unavailable(refusal: &Refusal) -> Response {
     let title = match refusal.reason {
+        _ if refusal.cause() == Some(types::Cause::NodeDamaged) => "This node is damaged",
         Reason::Sealed => "This node is sealed",
         Reason::NotInitialized => "This node is not initialized",
         Reason::PreconditionFailed => "The cluster needs an upgrade",

@@ -45,7 +45,8 @@
 //!
 //! - **A command:** add the variant to its file in `model`. Then add an arm to `describe`, an arm to `apply` and the
 //!   handler to its file in `areas`.
-//! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`.
+//! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`. Say in
+//!   `areas/cluster/rewind/rows.rs` what the times in its rows mean.
 //! - **A new enum of commands:** add one line each to `model/command.rs` and `areas/mod.rs`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -62,6 +63,7 @@ pub use areas::acme::orders::AcmeValidation;
 pub use areas::backup::access::PendingReview;
 pub use areas::compromise::exposure::ManualRotation;
 pub use areas::creators::{RemainingAccess, RemainingItem};
+pub use areas::expiries::{Expiry, ExpiryKind};
 pub use areas::identity::affected_agents::AffectedAgents;
 pub use areas::identity::deliveries::{DeliveryDiff, DeliverySnapshot};
 pub use areas::keys::activity::IdlePeriod;
@@ -71,6 +73,7 @@ pub use areas::keys::rotation::{RotationDue, RotationForecast};
 pub use areas::protection::Copies;
 pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
+pub use engine::steady_clock::SteadyClock;
 pub use engine::versions::{SupportedVersions, UnsupportedVersion};
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
@@ -85,6 +88,7 @@ pub use model::{
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
+pub use model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
 pub use model::{Durability, MaterialId, Placement, ProtectionCommand, StoredSegment};

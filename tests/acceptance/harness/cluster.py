@@ -45,6 +45,8 @@ class Cluster:
         self.aws_api = aws_api
         # The configuration file (TOML) that nodes read from their next start.
         self.config = ""
+        # Whether nodes keep serving for the default drain period when they are stopped.
+        self.drains = False
         # The seal type of new nodes.
         self.seal = "file"
         # The program that nodes run from their next start.
@@ -59,13 +61,7 @@ class Cluster:
         self._cleanup = contextlib.ExitStack()
         if clock_offset is not None:
             self.set_clock_offset(clock_offset)
-            self.env = {
-                "LD_PRELOAD": tools.libfaketime(),
-                "FAKETIME_TIMESTAMP_FILE": self.directory / "clock",
-                "FAKETIME_NO_CACHE": 1,
-                # Leases use the time since boot, which a real clock change does not affect either.
-                "FAKETIME_DONT_FAKE_MONOTONIC": 1,
-            }
+            self.env = tools.faketime_environment(self.directory / "clock")
 
     def __enter__(self):
         return self
@@ -205,9 +201,19 @@ class Cluster:
         raise AssertionError(f"no CA in the bundle signed this certificate:\n{certificate}")
 
     def set_clock_offset(self, seconds):
-        """Moves the clock of every process, running or not."""
+        """Moves the wall clock of every process, running or not. Running nodes do not adopt it by themselves."""
         (self.directory / "clock.new").write_text(f"{seconds:+}")
         (self.directory / "clock.new").rename(self.directory / "clock")
+
+    def confirm_time(self):
+        """Makes running nodes adopt wall clocks that `set_clock_offset` has moved ahead."""
+
+        def is_adopted():
+            # This does nothing until a majority of the nodes has reported the new time.
+            self.cli("cluster", "confirm-time")
+            return all(abs(node.metric("clock_skew_seconds")) < 5 for node in self.nodes)
+
+        wait_for("the cluster to adopt its clocks", is_adopted)
 
     def write(self, name, text):
         """Writes a file in the cluster's directory and returns its path."""
@@ -275,6 +281,7 @@ class Node:
     def start(self, *flags):
         command = [self._cluster.server_program, "server", *self.flags(), *flags]
         env = self._cluster.env | ({} if self._cluster.disk_size else {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20})
+        env |= {} if self._cluster.drains else {"CHANCERY_DRAIN_PERIOD": "0s"}
         self.process = self._cluster.spawn(str(self), command, env=env | self.env)
 
     def restart(self):

@@ -463,6 +463,17 @@ def libfaketime():
     return _installed(pattern) or next(_unpack_debian("libfaketime", ["libfaketime"]).glob(pattern))
 
 
+def faketime_environment(file):
+    """The variables with which a process reads the offset of its wall clock, such as `+60`, from a file."""
+    return {
+        "LD_PRELOAD": libfaketime(),
+        "FAKETIME_TIMESTAMP_FILE": file,
+        "FAKETIME_NO_CACHE": 1,
+        # A real clock change does not affect the time since boot either.
+        "FAKETIME_DONT_FAKE_MONOTONIC": 1,
+    }
+
+
 @functools.cache
 def postgresql():
     """The root under which PostgreSQL is installed (`/` for the system's), and its `bin` directory below that root."""

@@ -64,9 +64,12 @@ class CaFile(unittest.TestCase):
                 with self.assertRaisesRegex(CommandFailed, "expired"):
                     verify_with_openssl(node, ca_file)
 
-            step("move the clock by 400 days")
+            step("stop the cluster for 400 days")
+            for node in cluster.nodes:
+                node.process.stop()
             cluster.set_clock_offset(0)
-            # Until the next clock reports arrive, a node assumes that only its own clock has jumped.
+            for node in cluster.nodes:
+                node.start()
             for node in cluster.nodes:
                 wait_for(f"{node} to renew its certificate", lambda: verify_node(node, ca_file) or True, timeout=30)
             cluster.on_ready = lambda node: verify_node(node, ca_file)

@@ -283,9 +283,9 @@ class Certificates(ConsoleTest):
         for node in cluster.nodes:
             wait_for("the expiring certificate", lambda: node.metric("certificates_expiring") == 1)
             wait_for("the valid certificates", lambda: (node.metric('certificates{state="valid"}') or 0) >= 3)
-            due = lambda name: node.metric(f'certificate_issuer_renewal_timestamp_seconds{{issuer="{name}"}}')
-            self.assertTrue(due("legacy") < time.time() < due("corp"))
-        self.assertIn("warning: certificate issuer legacy", cluster.cli("cluster", "status"))
+            end = lambda name: node.metric(f'expiry_timestamp_seconds{{kind="certificate_issuer",name="{name}"}}')
+            self.assertTrue(time.time() < end("legacy") < end("corp"))
+        self.assertIn("warning: certificate issuer `legacy`", cluster.cli("cluster", "status"))
 
 
 class Changes(ConsoleTest):

@@ -2,7 +2,9 @@
 
 import base64
 import functools
+import itertools
 import json
+import os
 import re
 import secrets
 import shutil
@@ -11,7 +13,8 @@ import time
 import unittest
 
 from harness import audit, tools
-from harness.cluster import ClusterCase
+from harness.balancer import BalancedCluster
+from harness.cluster import ClusterCase, Node
 from harness.curl import Curl
 from harness.faults import Load, SlowLink, corrupt_memory, frozen, slow_syncs, unusable
 from harness.file_server import FileServer
@@ -268,10 +271,11 @@ class Destination(IncidentCase):
         cluster.config = cluster.backup_config(every="1m", site="offsite")
         super().prepare()
 
-    @proves("ProtectionStalled", "BackupDestinationFailing", "CannotSurviveLoss")
+    @proves("ProtectionStalled", "BackupDestinationFailing", "CannotSurviveLoss", "KeyRotationOverdue")
     def test_keys_keep_working_if_the_destination_hangs(self):
         cluster = self.cluster
         cluster.cli("key", "create", "leaked")
+        cluster.cli("key", "create", "busy", "--rotate-after-uses", 20)
         with frozen(self.disk):
             for change in (["disable", "leaked"], ["create", "refused"]):
                 self.assertIn("PROTECTION_PENDING", self.output("key", *change, "--timeout", "10s"))
@@ -283,6 +287,10 @@ class Destination(IncidentCase):
                 cluster.cli("encrypt", "orders", "-o", "json", input="an order", node=node)
                 self.assertIn("KEY_DISABLED", self.output("encrypt", "leaked", input="an order", node=node))
             runbook.says("The node retries by itself")
+            with self.encryptions(cluster.leader(), "busy"):
+                values = {"NAMESPACE": "default"}
+                runbook = self.alert("KeyRotationOverdue", None, "nothing can be protected", values=values)
+            runbook.says("The leader then rotates the keys by itself")
         cluster.cli("key", "create", "accepted")
 
     @proves("BackupOld")
@@ -291,6 +299,7 @@ class Destination(IncidentCase):
         with unusable(self.cluster.backups):
             runbook = self.alert("BackupOld", None, "destination is failing", node=leader)
             self.assertRegex(self.doctor(leader), "FAIL +backups")
+            self.assertRegex(self.output("backup", "list"), "cannot read the backup destination.*PRECONDITION_FAILED")
             runbook.fix("chancery backup create --out cluster.chybackup")
 
 
@@ -350,8 +359,7 @@ class Nodes(IncidentCase):
     @proves("ClockSkew")
     def test_wrong_clock(self):
         node, clock = self.followers()[0], self.cluster.write("skew", "+20")
-        faketime = {"FAKETIME_TIMESTAMP_FILE": clock, "FAKETIME_NO_CACHE": 1, "FAKETIME_DONT_FAKE_MONOTONIC": 1}
-        node.env = {"LD_PRELOAD": tools.libfaketime()} | faketime
+        node.env = tools.faketime_environment(clock)
         node.restart()
         node.env = {}
         self.alert("ClockSkew", node, r"WARN +clock +\d+s from").says("It needs no restart")
@@ -559,7 +567,7 @@ class Restarts(IncidentCase):
         super().prepare()
         cls.cluster.cli("entry", "create", "web", "--parent", "agents/-", "--selector", "unix:uid:0", "--ttl", "1m")
 
-    @proves("AgentDisconnected", "AgentNotServing", "NoNodeReady", "AuditRecordsMissing")
+    @proves("AgentDisconnected", "AgentNotServing", "RenewalStuck", "NoNodeReady", "AuditRecordsMissing")
     def test_all_nodes_stop_and_two_lose_audit_files(self):
         files = [{"directory": self.cluster.directory / "web", "user": "0"}]
         host, host_options = self.add_agent("host", files=files)
@@ -576,7 +584,7 @@ class Restarts(IncidentCase):
         self.alert("NoNodeReady", None, "failed on 3 of 3 nodes").says("If they do not respond")
         self.alert("AgentDisconnected", host, "no node responded", **host_options).says("reconnects by itself")
         self.alert("AgentNotServing", proxy, "mesh_policy_current 0", **proxy_options)
-        self.alert("AgentNotServing", host, "renewal_overdue 1", **host_options).says("If the agent is disconnected")
+        self.alert("RenewalStuck", host, "renewal_overdue 1", **host_options).says("If the agent is disconnected")
 
         for node in others:
             shutil.rmtree(node.data / "audit" / str(author))
@@ -601,6 +609,90 @@ class Restarts(IncidentCase):
         self.alert("BackupOld", None, "has no backup destination").says("If none are scheduled")
         cluster.config = 'audit.max_size = "64MiB"\n' + cluster.backup_config()
         self.restart_all()
+
+
+class RollingRestart(unittest.TestCase):
+    """Clients that do not retry, and know only one address."""
+
+    def setUp(self):
+        self.cluster = cluster = BalancedCluster()
+        self.failure = "the test failed"
+        self.addCleanup(lambda: cluster.__exit__(None, self.failure, None))
+        # A second signal stops a node at once.
+        self.addCleanup(lambda: [node.process.child.send_signal(signal.SIGINT) for node in cluster.nodes])
+        cluster.form()
+        cluster.cli("key", "create", "orders")
+        cluster.cli("cluster", "mount", "create", "transit")
+        cluster.cli("pki", "issuer", "create", "apps", "--subject", "CN=Apps Root", "--self-signed")
+
+    def assert_no_failures(self, results):
+        for name, result in sorted(results.items()):
+            step(f"{name}: {result['calls']}, {len(result['failures'])} failed")
+        failures = [failure for result in results.values() for failure in result["failures"][:3]]
+        if failures:
+            self.fail("calls failed, among them:\n" + "\n".join(sorted(failures)))
+        self.assertTrue(all(result["calls"]["change"] > 1 for name, result in results.items() if "pki" not in name))
+        self.failure = None
+
+    def restart(self, node):
+        step(f"restart {node}")
+        node.process.stop()
+        self.assertEqual(node.process.child.returncode, 0)
+        # As during an upgrade. Revocations must not wait for the node's lease.
+        time.sleep(3)
+        node.start()
+        node.wait_until_ready()
+        wait_for("a healthy cluster", self.cluster.members)
+
+    def test_no_call_fails_behind_haproxy(self):
+        cluster = self.cluster
+        targets = [
+            cluster.start_haproxy("tcp", "tcp"),
+            cluster.start_haproxy("http", "http"),
+            cluster.start_haproxy("port-checks", "tcp", remove="option httpchk.*"),
+            cluster.start_haproxy("http1", "http", remove=r"(?<=kms.example.org) alpn \S+"),
+        ]
+        # gRPC needs HTTP/2.
+        del targets[-1]["grpc"]
+        with cluster.clients(*targets) as results:
+
+            def count():
+                counted = [result for name, result in results().items() if name.endswith(("-vault", "-aws", "-grpc"))]
+                return sum(sum(result["calls"].values()) for result in counted)
+
+            # This drain lasts longer than the period.
+            cluster.cli("cluster", "drain", cluster.nodes[1])
+            time.sleep(15)
+            self.restart(cluster.nodes[1])
+            for number, node in enumerate(itertools.cycle(cluster.nodes)):
+                if number >= len(cluster.nodes) and count() >= 5000:
+                    break
+                self.assertLess(number, 30, "the clients make too few calls")
+                if number % 2 == 0:
+                    cluster.cli("cluster", "transfer-leader", node)
+                self.restart(node)
+            self.assert_no_failures(results(stop=True))
+
+    def test_node_waits_for_an_election(self):
+        cluster, leader = self.cluster, self.cluster.leader()
+        node = next(node for node in cluster.nodes if node is not leader)
+        with cluster.clients({"name": "direct", "grpc": node.address, "vault": node.vault}) as results:
+            # Unlike a process that was killed, this leader does not reset its connections.
+            leader.process.child.send_signal(signal.SIGSTOP)
+            time.sleep(12)
+            leader.process.kill()
+            self.assert_no_failures(results(stop=True))
+
+    def test_backup_needs_no_quorum(self):
+        cluster, (node, *others) = self.cluster, self.cluster.nodes
+        cluster.config, cluster.drains = cluster.backup_config(), False
+        node.restart()
+        for other in others:
+            other.process.kill()
+        # With the default timeout.
+        env = {name: value for name, value in cluster.cli_environment().items() if name != "CHANCERY_TIMEOUT"}
+        run(tools.chancery(), "backup", "create", "--out", cluster.directory / "cluster.chybackup", env=env)
+        self.failure = None
 
 
 class SlowNetwork(IncidentCase):
@@ -642,6 +734,72 @@ class Corruption(IncidentCase):
         self.cluster.cli("cluster", "replace", faulty, "--out", token)
         self.cluster._new_node().start("--join", token)
         self.scrape()
+
+
+class Files(IncidentCase):
+    """A node's data directory is damaged or copied, and the node is replaced."""
+
+    @proves("NodeDamaged")
+    def test_flipped_bit_in_the_raft_log(self):
+        node, reason = self.followers()[0], "damaged: its Raft log is corrupt"
+        self.cluster.cli("seal", "seal", "--socket", node.data / "admin.sock")
+        wait_for("the node to be sealed", lambda: node.metric("sealed"))
+        with open(min((node.data / "raft/log").glob("*.wal")), "r+b") as log:
+            os.pwrite(log.fileno(), bytes([os.pread(log.fileno(), 1, 20)[0] ^ 1]), 20)
+        self.assertRegex(self.output("seal", "unseal", "--socket", node.data / "admin.sock"), reason)
+        doctor, status = f"FAIL +files[^\n]*{reason}", f"\n{node} [^\n]* damaged +[^\n]*{reason}"
+        runbook = self.alert("NodeDamaged", node, f"(?s){doctor}.*{status}")
+        self.assertRegex(node.readiness(), f"{reason}.*cluster replace")
+        self.wait_until_silent({"ChanceryNodeSealed"})
+        step("a node that unseals itself exits, and `doctor` says why")
+        node.process.stop()
+        node.start()
+        wait_for("the node to exit", lambda: node.process.child.poll() is not None)
+        self.assertRegex(self.doctor(node), doctor)
+        self.replace(node, runbook)
+
+    @proves("NodeCloned")
+    def test_running_copy_of_a_node(self):
+        cluster, leader, node = self.cluster, self.cluster.leader(), self.followers()[0]
+        clone = Node(cluster, node.id, cluster.directory / "copy")
+        clone.data.parent.mkdir()
+        node.process.stop()
+        run("cp", "--archive", node.data, clone.data)
+        node.start()
+        node.wait_until_ready()
+        process = cluster.spawn("clone", [tools.chancery(), "server", *clone.flags()])
+        runbook = self.alert("NodeCloned", None, f"two processes claim to be {node}, at [^\n]*{clone.peer}")
+        self.assert_logged(leader, f"ERROR[^\n]*two processes claim to be {node}")
+        process.stop()
+        self.wait_until_silent({"ChanceryNodeCloned"})
+        self.assertLess(self.log(leader).count("announced a new peer address"), 20)
+        self.replace(node, runbook)
+
+    def replace(self, node, runbook):
+        runbook.says("chancery cluster replace node-2")
+        self.cluster.add_node(replaces=node)
+        self.scrape()
+
+
+class Clocks(IncidentCase):
+    @proves("ClocksDisagree", "ClockJumpUnconfirmed")
+    def test_all_nodes_start_two_hours_ahead(self):
+        nodes, clock = self.cluster.nodes, self.cluster.write("skew", "+7200")
+        for node in nodes:
+            node.process.stop()
+        for node in nodes:
+            node.env = tools.faketime_environment(clock)
+            node.start()
+        self.alert("ClockJumpUnconfirmed", None, "confirm-time").says("Otherwise correct the clocks")
+        runbook = self.alert("ClocksDisagree", None, "reset-time")
+        self.cluster.write("skew.new", "+0").rename(clock)
+        wait_for("the nodes to notice", lambda: all(node.metric("clock_skew_seconds") < -7000 for node in nodes))
+
+        def is_reset():
+            runbook.fix("chancery cluster reset-time")
+            return all(abs(node.metric("time_seconds") - time.time()) < 30 for node in nodes)
+
+        wait_for("the reset", is_reset)
 
 
 class Compromise(IncidentCase):

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import secrets
+import tempfile
 import time
 import unittest
 
@@ -38,6 +39,43 @@ def dashboard_queries():
 class Rules(unittest.TestCase):
     def test_promtool_accepts_the_rules(self):
         run(tools.prometheus("promtool"), "check", "rules", "--lint-fatal", MONITORING / "alerts.yaml")
+
+    def test_alerts_about_clocks_renewal_and_survival(self):
+        """Each case changes some series of three healthy nodes, and lists every alert that fires 40 minutes later."""
+        healthy = {"ready": "1x40", "sealed": "0x40", "clock_skew_seconds": "0x40", "time_seconds": "0+60x40"}
+        skew, ahead = "clock_skew_seconds", {"time_seconds": "7200+60x40"}
+        expiry = lambda kind, left: {f'expiry_timestamp_seconds,kind="{kind}",name=""': f"{left}+60x40"}
+        survives = lambda now, planned: {'survives,loss="site"': f"{now}x40", 'survives_planned,loss="site"': planned}
+        cases = [
+            ([{skew: "7200x40"}], ["ClockSkew"]),
+            ([{skew: "7200x40"}] * 2, ["ClockSkew", "ClocksDisagree"]),
+            ([{skew: "-7200x40"}] * 2, ["ClockSkew", "ClocksDisagree"]),
+            ([ahead], []),
+            ([ahead | expiry("node_svid", 7200 + 1800)] * 3, ["ClocksDisagree"]),
+            ([ahead | expiry("node_svid", 7200 + 600)] * 3, ["ClocksDisagree", "RenewalStuck"]),
+            ([expiry("node_certificate", 12 * 3600) | expiry("ca", 48 * 3600)], []),
+            ([expiry("node_certificate", 5 * 3600)], ["RenewalStuck"]),
+            ([expiry("ca", 35 * 3600)], ["RenewalStuck"]),
+            ([survives(0, "0x40")], []),
+            ([survives(2, "3x40")], ["CannotSurviveLoss"]),
+            ([{"sealed": "1x40", "damaged": "1x40"}], ["NodeDamaged"]),
+        ]
+        tests = []
+        for changes, alerts in cases:
+            series = []
+            for instance, changed in enumerate((changes + [{}] * 3)[:3]):
+                for key, values in (healthy | changed).items():
+                    name, _, labels = key.partition(",")
+                    labels = f'job="chancery",instance="{instance}",{labels}'.rstrip(",")
+                    series.append({"series": f"chancery_{name}{{{labels}}}", "values": values})
+            firing = [{"labels": f'{{alertname="Chancery{alert}"}}', "value": 1} for alert in alerts]
+            query = {"expr": 'group by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "40m"}
+            checks = [query | {"exp_samples": firing}]
+            tests.append({"name": str(changes), "interval": "1m", "input_series": series, "promql_expr_test": checks})
+        with tempfile.NamedTemporaryFile("w") as file:
+            json.dump({"rule_files": [str(MONITORING / "alerts.yaml")], "tests": tests}, file)
+            file.flush()
+            run(tools.prometheus("promtool"), "test", "rules", file.name)
 
     def test_each_alert_has_a_complete_runbook(self):
         index = (tools.REPOSITORY / "docs/runbooks/README.md").read_text()
@@ -108,7 +146,7 @@ class Metrics(ClusterCase):
     def test_expiry_and_backup_times_survive_a_restart(self):
         leader = self.cluster.leader()
         node = next(node for node in self.cluster.nodes if node is not leader)
-        lifetimes = {"api_root": 3653, "ca": 7, "node_certificate": 1, "last_admin": 365, "operator": 365, "agent": 365}
+        lifetimes = {"ca": 7, "node_certificate": 1, "last_admin": 365, "operator": 365}
         last_backup = "backup_last_success_timestamp_seconds"
         wait_for("a new backup", lambda: leader.metric(last_backup) > time.time() - 20)
         node.process.stop()

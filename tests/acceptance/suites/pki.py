@@ -138,12 +138,12 @@ class Chains(PkiCase):
         state = issuer["status"].removeprefix("CERTIFICATE_ISSUER_STATUS_")
         self.assertEqual((state, bool(issuer["warning"])), ("EXPIRING" if expected else "ACTIVE", expected))
         status = wait_for("a healthy cluster", lambda: self.cluster.cli("cluster", "status", "-o", "json"))
-        self.assertEqual(f"certificate issuer {name}:" in status, expected, status)
-        metric = f'certificate_issuer_renewal_timestamp_seconds{{issuer="{name}"}}'
+        warning = f"certificate issuer `{name}` expires at"
+        self.assertEqual(warning in status, expected, status)
+        metric = f'expiry_timestamp_seconds{{kind="certificate_issuer",name="{name}"}}'
         for node in self.cluster.nodes:
-            wait_for(f"the metric of {node}", lambda: (due := node.metric(metric)) and (due < time.time()) == expected)
+            wait_for(f"the metric of {node}", lambda: node.metric(metric))
         if expected:
-            warning = f"certificate issuer `{name}` is due for renewal"
             wait_for("the warning in the log", lambda: warning in self.cluster.leader().process.log.read_text())
 
 

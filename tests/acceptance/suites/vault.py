@@ -344,6 +344,14 @@ class Logins(VaultTest):
         for token in (parent.token, child):
             self.assert_encrypt(token, "logins", 403)
 
+    def test_periodic_token(self):
+        self.login_role("periodic")
+        client = admin.using(cluster.cli("auth", "login-role", "create-token", "periodic", "--period", "1h").strip())
+        client.run("vault", "token", "renew", "-increment=24h")
+        token = client.read("auth/token/lookup-self")
+        self.assertEqual((token["period"], token["renewable"]), (3600, True))
+        self.assertAlmostEqual(token["ttl"], 3600, delta=TIMEOUT)
+
     def test_fixed_token(self):
         principal = self.login_role("fixed")
         token = cluster.cli("auth", "login-role", "create-token", "fixed", "--ttl", "365d").strip()

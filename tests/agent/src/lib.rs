@@ -13,6 +13,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use access::mesh::MeshChange;
@@ -67,6 +68,8 @@ pub struct Cluster {
     /// Overrides the reported SVID lifetime. It can be shorter than the real minimum, so that tests can observe
     /// renewal.
     ttl: Option<Millis>,
+    /// How many days the cluster's clock is ahead of this host's.
+    days_ahead: Arc<AtomicI64>,
 }
 
 impl Cluster {
@@ -94,6 +97,7 @@ impl Cluster {
             })),
             changed: Arc::new(watch::channel(0).0),
             ttl,
+            days_ahead: Arc::default(),
         };
         cluster.new_authority();
         cluster
@@ -107,19 +111,35 @@ impl Cluster {
         result
     }
 
+    pub fn now(&self) -> Time {
+        Time(now().0.saturating_add_signed(self.days_ahead.load(Ordering::Relaxed) * 86_400_000))
+    }
+
+    /// Sets the cluster's clock, and replaces the authorities. Only the fake node sends the time to an agent.
+    pub fn set_days_ahead(&self, days: i64) {
+        self.days_ahead.store(days, Ordering::Relaxed);
+        self.new_authority();
+        self.drop_old_authorities();
+    }
+
     /// Adds a new authority that signs from now on. The old authorities stay in the bundle.
     pub fn new_authority(&self) {
         let (signer, jwt_signer) = (P256Signer::generate(), P256Signer::generate());
         let serial = Serial::from_random(crypto::entropy::array());
-        let linted = ca::generate_authority(NodeId(1), &self.trust_domain, &signer, serial, now())
+        let linted = ca::generate_authority(NodeId(1), &self.trust_domain, &signer, serial, self.now())
             .expect("failed to generate authority");
-        let mut authority =
-            Authority::generated(NodeId(1), linted.into_der(), jwt_signer.public_point(), &self.trust_domain, now())
-                .expect("lints");
+        let mut authority = Authority::generated(
+            NodeId(1),
+            linted.into_der(),
+            jwt_signer.public_point(),
+            &self.trust_domain,
+            self.now(),
+        )
+        .expect("lints");
         self.change(|cluster| {
             cluster.state.sequence += 1;
-            authority.advance(Step::Publish, now(), cluster.state.sequence).expect("published");
-            authority.advance(Step::Activate, now(), cluster.state.sequence).expect("active");
+            authority.advance(Step::Publish, self.now(), cluster.state.sequence).expect("published");
+            authority.advance(Step::Activate, self.now(), cluster.state.sequence).expect("active");
             cluster.state.authorities.push((authority, signer, jwt_signer));
         });
     }
@@ -142,7 +162,7 @@ impl Cluster {
             cluster.state.sequence += 1;
             let sequence = cluster.state.sequence;
             let (oldest, _, _) = cluster.state.authorities.first_mut().expect("cluster should have an authority");
-            oldest.advance(Step::Taint, now(), sequence).expect("tainted");
+            oldest.advance(Step::Taint, self.now(), sequence).expect("tainted");
         });
     }
 
@@ -324,7 +344,7 @@ impl Cluster {
             key = RequestedKey::from_csr(&other).expect("invalid CSR");
         }
         let (authority, signer, _) = state.authorities.last().expect("cluster should have an authority");
-        let issuer = Issuer::new(authority, signer, now()).map_err(|error| to_error(&error))?;
+        let issuer = Issuer::new(authority, signer, self.now()).map_err(|error| to_error(&error))?;
         let namespace = NamespaceName::parse("default").expect("invalid namespace name");
         let suffixes = suffixes();
         let grant = NamespaceGrant {
@@ -335,10 +355,10 @@ impl Cluster {
         };
         let serial = Serial::from_random(crypto::entropy::array());
         let signing_request =
-            SvidSigningRequest { identity: &identity, agent: None, grant, key: &key, serial, now: now() };
+            SvidSigningRequest { identity: &identity, agent: None, grant, key: &key, serial, now: self.now() };
         let issued = issuer.issue_svid(&signing_request).map_err(|error| to_error(&error))?;
         // Only the reported expiry is shortened, because the CA does not sign lifetimes under a minute.
-        let expires = self.ttl.map_or(issued.not_after, |ttl| now().after(ttl));
+        let expires = self.ttl.map_or(issued.not_after, |ttl| self.now().after(ttl));
         Ok(IssuedCertificate { chain: vec![issued.certificate.into_der()], expires })
     }
 }
@@ -368,10 +388,10 @@ impl Cluster {
             audience,
             issuer: None,
             serial,
-            now: now(),
+            now: self.now(),
         };
         let issued = ca::jwt::issue(authority, signer, &signing_request).map_err(|error| to_error(&error))?;
-        let expires = self.ttl.map_or(issued.expires, |ttl| now().after(ttl));
+        let expires = self.ttl.map_or(issued.expires, |ttl| self.now().after(ttl));
         Ok(IssuedJwt { token: issued.token, expires })
     }
 }

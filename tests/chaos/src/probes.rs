@@ -3,7 +3,7 @@
 //! The probes use raw channels without retries, so that every error is attributed to the node that returned it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Error;
@@ -33,8 +33,6 @@ const PLAINTEXT: &[u8] = b"attack at dawn";
 pub(crate) struct Probes {
     results: Arc<Mutex<Vec<ProbeResult>>>,
     stop: Arc<AtomicBool>,
-    /// Clock offset of the majority of nodes, in milliseconds.
-    majority_offset_ms: Arc<AtomicI64>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -74,9 +72,8 @@ impl Probes {
         let ciphertext = clients.all.crypto().encrypt(encrypt).await?.ciphertext;
         let (agent, entry) = (enroll_agent(clients, "probe").await?, create_entry(clients, "probe").await?);
         let csr = chancery_client::certificate_request(&P256Signer::generate())?;
-        let issuer_expiry = earliest_authority_expiry(clients).await?;
-        let (results, stop, majority_offset_ms) = (Arc::default(), Arc::new(AtomicBool::new(false)), Arc::default());
-        let mut probes = Self { results, stop, majority_offset_ms, tasks: Vec::new() };
+        let expiry_check = ExpiryCheck { issuer_expiry: earliest_authority_expiry(clients).await? };
+        let mut probes = Self { results: Arc::default(), stop: Arc::default(), tasks: Vec::new() };
         for node in 0..clients.per_node.len() {
             let decrypt = kms::DecryptRequest {
                 parent: "namespaces/default".into(),
@@ -94,11 +91,8 @@ impl Probes {
             let issue = ca::IssueX509SvidRequest { entry: entry.clone(), csr: csr.clone(), ..Default::default() };
             let client = clients.raw_channel(&agent, node)?;
             let agents = clients.raw_channel(&agent, node)?;
-            let majority_offset_ms = Arc::clone(&probes.majority_offset_ms);
             probes.spawn_probe(node, ProbeKind::Issue, move || {
                 let (client, agents, request) = (client.clone(), agents.clone(), with_timeout(issue.clone()));
-                let expiry_check =
-                    ExpiryCheck { issuer_expiry, majority_offset_ms: majority_offset_ms.load(Ordering::Relaxed) };
                 async move {
                     match client.unary(request).await {
                         Ok(response) => check_svid_expiry(response.get_ref(), expiry_check),
@@ -138,9 +132,11 @@ impl Probes {
         .map_err(|error| format!("node {}: {error} {kinds:?}: {:?}", node + 1, self.last_error(node)).into())
     }
 
-    /// Makes subsequent probes also accept SVIDs dated by a clock that is `seconds` ahead.
-    pub(crate) fn set_majority_offset(&self, seconds: i64) {
-        self.majority_offset_ms.store(seconds.saturating_mul(1_000), Ordering::Relaxed);
+    /// Whether the newest probe of `node` failed with an error that contains `text`.
+    pub(crate) fn is_refusing(&self, node: usize, text: &str) -> bool {
+        let results = self.results.lock();
+        let newest = results.iter().rev().find(|result| result.node == node);
+        newest.and_then(|result| result.error.as_ref()).is_some_and(|error| error.contains(text))
     }
 
     /// Stops the probes and returns all results.
@@ -217,7 +213,8 @@ async fn earliest_authority_expiry(clients: &ClusterClients) -> Result<Time, Box
     expiries.min().ok_or_else(|| "cluster has no authority".into())
 }
 
-fn timestamp_to_time(stamp: Option<&prost_types::Timestamp>) -> Time {
+/// Converts a timestamp to whole seconds. A missing one becomes the epoch.
+pub(crate) fn timestamp_to_time(stamp: Option<&prost_types::Timestamp>) -> Time {
     let seconds = stamp.and_then(|stamp| u64::try_from(stamp.seconds).ok()).unwrap_or_default();
     Time(seconds.saturating_mul(1_000))
 }

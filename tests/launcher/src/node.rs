@@ -66,7 +66,9 @@ impl NodeConfig {
             seal: Some("file"),
             passphrase: None,
             flags: Vec::new(),
-            env: [("CHANCERY_AUDIT_RESERVE_BYTES".to_owned(), "1048576".to_owned())].into(),
+            env: [("CHANCERY_AUDIT_RESERVE_BYTES", "1048576"), ("CHANCERY_DRAIN_PERIOD", "0s")]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
         })
     }
 

@@ -145,6 +145,7 @@ impl SimNode {
             let report = NodeReport {
                 node: self.node,
                 clock: self.clock.now(),
+                steady: None,
                 audit_size: 0,
                 audit_root: [0; 32],
                 api_address: info(self.node).api_address,

@@ -38,7 +38,7 @@ pub(crate) struct CheckContext<'a> {
     /// The later of cluster time and the leader's clock.
     pub(crate) leader_time: Time,
     pub(crate) after: &'a State,
-    /// Cluster time after the last clock jump in a cluster with more than one node.
+    /// Cluster time after the last clock jump in a cluster with more than one voter.
     pub(crate) last_jump: Option<Time>,
     /// True if no admin has confirmed that clock jump.
     pub(crate) jump_unconfirmed: bool,
@@ -59,6 +59,9 @@ impl KeysModel {
     /// Versions strictly increase and are never reused (invariant 4). A scheduled rotation runs once, when it is due. A
     /// scheduled destruction never runs early and can be canceled until it runs (invariant 9).
     pub(crate) fn apply(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
+        if matches!(command, Command::Cluster(state::ClusterCommand::ConfirmTime { .. })) {
+            self.follow_namespace_schedules(context.after);
+        }
         match command {
             Command::Namespace(NamespaceCommand::Create { name, settings, .. })
             | Command::Namespace(NamespaceCommand::Update { name, settings }) => {
@@ -253,6 +256,24 @@ impl KeysModel {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Follows a reset, which may make a rotation or a destruction earlier by at most `by`.
+    pub(crate) fn set_back(&mut self, by: Millis, after: &State) {
+        for model in self.keys.values_mut() {
+            model.primary_since = model.primary_since.before(by);
+            model.scheduled.values_mut().for_each(|due| *due = due.before(by));
+        }
+        self.follow_namespace_schedules(after);
+    }
+
+    /// Takes the due times of closed namespaces from the state, after a command that reschedules them.
+    fn follow_namespace_schedules(&mut self, after: &State) {
+        for (name, row) in after.namespaces() {
+            if let state::rows::NamespaceLifecycle::DestroyScheduled(scheduled) = row.lifecycle {
+                self.closed.insert(name.clone(), Some(scheduled.due));
+            }
+        }
     }
 
     /// Checks that no key or version was lost or modified, and that destroyed ones stay destroyed.

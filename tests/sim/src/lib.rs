@@ -5,7 +5,8 @@
 //! or built from a stale state. An independent reference model, which does not share the state's tables, checks every
 //! entry.
 //!
-//! [`sites`] is a separate scenario, in which a cluster loses a site.
+//! There are two separate scenarios. In [`sites`], a cluster loses a site. In [`years`], it runs for ten years with wrong
+//! clocks and downtime.
 //!
 //! All randomness comes from the seed, so a seed always produces the same run.
 
@@ -23,6 +24,7 @@ mod activity;
 mod aliases;
 mod audit_logs;
 pub mod certificates;
+mod clock;
 mod data_subjects;
 mod keys;
 pub mod model;
@@ -36,6 +38,7 @@ pub mod sites;
 mod unseal;
 mod usage;
 pub mod world;
+pub mod years;
 
 pub use root_keys::wrapped_under;
 

@@ -10,15 +10,16 @@ use state::{
     JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NewCluster, NodeCommand, NodeInfo, OperatorCommand,
     Outcome, PolicyCommand, PostureCommand, Reply, RoleCommand, RootKeyCommand, State, UsageCommand,
 };
-use types::limits::{EXPIRED_ENTRY_RETENTION, REQUEST_ID_PAST_MAX};
+use types::limits::{EXPIRED_ENTRY_RETENTION, IDEMPOTENCY_RETENTION};
 use types::{
-    AgentName, Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, Role,
-    Scope, SpkiHash, Time, TokenId,
+    AgentName, Binding, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, Role, Scope,
+    SpkiHash, Time, TokenId,
 };
 
 use crate::access;
 use crate::activity::ActivityModel;
 use crate::aliases::AliasModel;
+use crate::clock::{ClockModel, sets_time};
 use crate::data_subjects;
 use crate::keys::{CheckContext, KeysModel};
 use crate::pki;
@@ -32,8 +33,8 @@ use crate::world::RunStats;
 /// Result of a check. The error describes the violation.
 type CheckResult = Result<(), String>;
 
-/// Hash of a request body and the response to that request.
-type StoredResponse = ([u8; 32], Result<Reply, Refusal>);
+/// Hash of a request body, the response to that request, and the cluster time of the response.
+type StoredResponse = ([u8; 32], Result<Reply, Refusal>, Time);
 
 /// Reference model of the state machine.
 #[derive(Debug, Default)]
@@ -55,14 +56,9 @@ pub struct Model {
     aliases: AliasModel,
     usage: UsageModel,
     activity: ActivityModel,
-    /// Cluster time after the last jump of more than an hour in a cluster with more than one node.
-    last_jump: Option<Time>,
-    /// True if no admin has confirmed that clock jump.
-    jump_unconfirmed: bool,
+    clock: ClockModel,
     /// True if the last admin's enrollment has expired.
     admins_expired: bool,
-    /// Highest cluster time seen so far.
-    max_time: Time,
 }
 
 impl Model {
@@ -77,19 +73,26 @@ impl Model {
     /// # Errors
     /// Returns a description of the violated invariant.
     pub fn check_entry(&mut self, before: &State, entry: &Entry, outcome: &Outcome, after: &State) -> CheckResult {
-        self.max_time = self.max_time.max(before.time());
-        let is_repeat = self.check_idempotency(entry, outcome)?;
+        let is_repeat = self.check_idempotency(entry, outcome, after)?;
         let unchanged = before.content_hash() == after.content_hash();
         if outcome.reply.is_err() || is_repeat {
             ensure!(unchanged, "a refused or repeated entry changed the state");
             ensure!(outcome.effects.is_empty(), "a refused or repeated entry has effects");
         }
-        self.check_monotonicity(before, entry, outcome, after)?;
+        self.check_monotonicity(before, entry, after)?;
         self.check_audit_record(before, entry, outcome, after)?;
+        // Setting time back changes the times in rows of every kind.
+        let is_set_back = after.time() < before.time();
+        if is_set_back {
+            self.keys.set_back(before.time().since(after.time()), after);
+            self.trust.set_back(after);
+        }
         if outcome.reply.is_ok() && !is_repeat {
             self.check_preconditions(before, entry)?;
-            data_subjects::check(&entry.proposal.command, before, after)?;
-            pki::check(&entry.proposal.command, before, after)?;
+            if !is_set_back {
+                data_subjects::check(&entry.proposal.command, before, after)?;
+                pki::check(&entry.proposal.command, before, after)?;
+            }
             if access::is_access_command(&entry.proposal.command) {
                 access::check(&entry.proposal.command, before, after)?;
                 // Whether these commands change a revision depends on rows that the model does not track.
@@ -105,10 +108,10 @@ impl Model {
             }
             self.activity.apply(&entry.proposal.command, before, after)?;
         }
-        if outcome.reply.is_ok() && !entry.proposal.command.requires_fence() {
+        if outcome.reply.is_ok() && !entry.proposal.command.requires_fence() && !is_set_back {
             check_no_access_removed(before, after, &entry.proposal.command)?;
         }
-        self.check_principals(after, matches!(entry.proposal.command, Command::Node(NodeCommand::Report(_))))
+        self.check_principals(after, after.time() != before.time())
     }
 
     /// Checks the entire state: nothing that was created is lost or modified.
@@ -155,20 +158,16 @@ impl Model {
         *counter += u64::from(outcome.reply.is_ok());
     }
 
-    /// Checks idempotency: a repeated request ID gets the same response for the same body and is refused for a
-    /// different body. Returns true if the entry repeats an ID.
-    fn check_idempotency(&mut self, entry: &Entry, outcome: &Outcome) -> Result<bool, String> {
+    /// Checks idempotency: for a day, a repeated request ID gets the same response for the same body and is refused for a
+    /// different body. The time in the ID does not matter. Returns true if the entry repeats an ID.
+    fn check_idempotency(&mut self, entry: &Entry, outcome: &Outcome, after: &State) -> Result<bool, String> {
+        self.responses.values_mut().for_each(|(_, _, stored)| *stored = after.time().min(*stored));
         let Some(request) = entry.proposal.request else { return Ok(false) };
         let key = (entry.proposal.actor.clone(), request.id);
-        if let Some((body, reply)) = self.responses.get(&key) {
-            let reason = outcome.reply.as_ref().err().map(|refusal| refusal.reason);
-            // The idempotency record may have been pruned if the request ID is a day older than the highest cluster
-            // time so far. The request is then refused and never executed again.
-            if reason == Some(Reason::RequestIdExpired) {
-                let outdated = request.id.time().after(REQUEST_ID_PAST_MAX) <= self.max_time;
-                ensure!(outdated, "idempotency record expired too early");
-                return Ok(true);
-            }
+        let reason = outcome.reply.as_ref().err().map(|refusal| refusal.reason);
+        // The table is never full, so no record is evicted.
+        ensure!(reason != Some(Reason::RequestIdExpired), "request ID was refused as expired");
+        if let Some((body, reply, _)) = self.responses.get(&key) {
             if *body == request.body_hash {
                 ensure!(*reply == outcome.reply, "retry got a different response, the first was {reply:?}");
             } else {
@@ -179,25 +178,19 @@ impl Model {
             }
             return Ok(true);
         }
-        let reason = outcome.reply.as_ref().err().map(|refusal| refusal.reason);
-        // No idempotency record is stored for failed preconditions, an out-of-range request ID, or a refused join
-        // attempt.
+        // No idempotency record is stored for failed preconditions, or for a refused join attempt.
         let is_refused_join = entry.proposal.actor == Principal::JoinToken && reason.is_some();
-        if !is_refused_join && !matches!(reason, Some(Reason::Conflict | Reason::RequestIdExpired)) {
-            self.responses.insert(key, (request.body_hash, outcome.reply.clone()));
+        if !is_refused_join && reason != Some(Reason::Conflict) {
+            self.responses.insert(key, (request.body_hash, outcome.reply.clone(), after.time()));
         }
+        self.responses.retain(|(actor, id), (_, _, stored)| {
+            after.time().since(*stored) < IDEMPOTENCY_RETENTION || after.idempotency_record(actor, *id).is_some()
+        });
         Ok(false)
     }
 
-    fn check_monotonicity(&mut self, before: &State, entry: &Entry, outcome: &Outcome, after: &State) -> CheckResult {
-        let reset = entry.proposal.command == Command::Cluster(ClusterCommand::ResetTime) && outcome.reply.is_ok();
-        ensure!(after.time() >= before.time() || reset, "cluster time went backward");
-        let single_node = after.nodes().count() == 1;
-        if single_node && !reset {
-            self.last_jump = None;
-        } else if self.initialized && after.time().since(before.time()) > Millis::from_hours(1) {
-            (self.last_jump, self.jump_unconfirmed) = (Some(after.time()), true);
-        }
+    fn check_monotonicity(&self, before: &State, entry: &Entry, after: &State) -> CheckResult {
+        ensure!(after.time() >= before.time() || sets_time(&entry.proposal.command), "cluster time went backward");
         ensure!(after.index() > before.index(), "index did not increase");
         ensure!(after.global_revision() >= before.global_revision(), "global revision decreased");
         ensure!(after.bundle_sequence() >= before.bundle_sequence(), "bundle sequence decreased");
@@ -260,9 +253,13 @@ impl Model {
                     | Principal::JoinToken
                     | Principal::LocalAdmin
             );
-            // A seal may only recover an operator.
+            // A seal may only recover an operator or the time.
             let by_seal = entry.proposal.actor == Principal::Seal
-                && matches!(entry.proposal.command, Command::Operator(OperatorCommand::Recover { .. }));
+                && matches!(
+                    entry.proposal.command,
+                    Command::Operator(OperatorCommand::Recover { .. })
+                        | Command::Cluster(ClusterCommand::RecoverTime(_))
+                );
             return if is_exempt || by_seal {
                 Ok(())
             } else {
@@ -291,7 +288,8 @@ impl Model {
         let (index, now) = (entry.index, before.time());
         self.trust.apply(before, &entry.proposal, after)?;
         self.aliases.apply(&entry.proposal.command, after)?;
-        let (last_jump, jump_unconfirmed) = (self.last_jump, self.jump_unconfirmed);
+        self.clock.apply(&entry.proposal.command, before, after)?;
+        let ClockModel { last_jump, jump_unconfirmed } = self.clock;
         let leader_time = now.max(entry.proposal.at);
         self.keys.apply(
             &entry.proposal.command,
@@ -371,39 +369,13 @@ impl Model {
             | Command::RootKey(RootKeyCommand::Activate { .. })) => {
                 self.apply_root_key_change(command, before, index)?
             }
-            command @ (Command::Cluster(ClusterCommand::ResetTime)
-            | Command::Cluster(ClusterCommand::ConfirmTime { .. })) => {
-                self.global_revision = index;
-                self.apply_time_change(command, before, after)?;
-            }
+            // Proposals in flight may have been authorized at a wrong time.
+            command if sets_time(command) => self.global_revision = index,
             command @ (Command::Authority(AuthorityCommand::Taint { .. }) | Command::Node(NodeCommand::Report(_))) => {
                 check_taint_or_report(command, before, after)?
             }
             _ => {}
         }
-        Ok(())
-    }
-
-    /// Checks `ConfirmTime` and `ResetTime`. Both invalidate the preconditions of in-flight proposals, which may have
-    /// been authorized at a wrong time.
-    fn apply_time_change(&mut self, command: &Command, before: &State, after: &State) -> CheckResult {
-        if let Command::Cluster(ClusterCommand::ConfirmTime { to }) = command {
-            let matches_jump = before.unconfirmed_clock_jump().is_some_and(|jump| jump.to == *to);
-            ensure!(
-                std::mem::take(&mut self.jump_unconfirmed) && matches_jump,
-                "confirmed a clock jump that was not awaiting confirmation"
-            );
-            return Ok(());
-        }
-        ensure!(after.time() < before.time(), "cluster time did not go back after a reset");
-        // If more than an hour of the jump remains after the reset, it is still a clock jump.
-        let from = before.unconfirmed_clock_jump().map(|jump| jump.from);
-        let jump_remains = from.is_some_and(|from| after.time().since(from) > Millis::from_hours(1));
-        ensure!(
-            after.pending_clock_jump().is_some() == jump_remains,
-            "clock jump must be pending if and only if more than an hour of it remains"
-        );
-        (self.last_jump, self.jump_unconfirmed) = (jump_remains.then(|| after.time()), jump_remains);
         Ok(())
     }
 
@@ -602,7 +574,7 @@ impl Model {
     }
 
     /// Checks that revoked keys stay revoked (invariant 9) and that the cluster still has an admin.
-    fn check_principals(&mut self, after: &State, is_node_report: bool) -> CheckResult {
+    fn check_principals(&mut self, after: &State, has_time_changed: bool) -> CheckResult {
         for spki in &self.revoked_keys {
             let lookup = after.principal_by_spki(spki, Time::EPOCH);
             ensure!(lookup.is_err(), "key {spki} was revoked or replaced but resolves to {lookup:?}");
@@ -611,7 +583,7 @@ impl Model {
         let active = admins.filter(|binding| after.check_credential(&binding.principal, after.time()).is_ok()).count();
         // The last admin's enrollment may expire, but no command may remove the last admin.
         let admins_expired = active == 0 && self.initialized;
-        ensure!(!admins_expired || self.admins_expired || is_node_report, "the cluster has no admin left");
+        ensure!(!admins_expired || self.admins_expired || has_time_changed, "the cluster has no admin left");
         self.admins_expired = admins_expired;
         self.root_keys.check(after)
     }

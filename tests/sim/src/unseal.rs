@@ -66,7 +66,8 @@ impl UnsealModel {
             Command::Node(NodeCommand::Report(report)) => {
                 self.grants.remove(&report.node);
                 let at = after.time();
-                let clock = at.max(report.clock.min(now.max(proposal.at)));
+                let own = report.steady.map_or(report.clock, |steady| steady.time);
+                let clock = at.max(own.min(now.max(proposal.at)));
                 self.last_reports.insert(report.node, LastReport { at, clock });
             }
             Command::Role(RoleCommand::Revoke(Binding { principal, role: Role::Admin, .. })) => {
@@ -99,6 +100,21 @@ impl UnsealModel {
             _ => return Ok(()),
         }
         self.compare(after)
+    }
+
+    /// Takes the times from the state after a reset has corrected them.
+    pub(crate) fn set_back(&mut self, after: &State) {
+        let row = after.peer_unseal().cloned().unwrap_or_default();
+        let grants = row.grants.into_iter().map(|(node, grant)| {
+            (
+                node,
+                UnsealGrant { at: grant.expires.before(HOUR), clock: grant.granted_at, granted_by: grant.granted_by },
+            )
+        });
+        let reports =
+            after.reports().map(|(node, report)| (node, LastReport { at: report.at, clock: report.last_seen }));
+        (self.grants, self.last_reports, self.last_transfers) =
+            (grants.collect(), reports.collect(), row.last_transfers);
     }
 
     fn apply_enrollment(&mut self, before: &State, actor: &Principal, name: &OperatorName, spki: types::SpkiHash) {

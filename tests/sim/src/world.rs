@@ -67,7 +67,7 @@ pub struct World {
     model: Model,
     stats: RunStats,
     /// True time. Simulated nodes only see it through their skewed clocks.
-    now: Time,
+    pub(crate) now: Time,
     /// Offset of each node's clock from true time, in milliseconds.
     pub(crate) skews: [i64; 8],
     /// Size and root hash of each node's local audit log, which may be ahead of any replica's state.

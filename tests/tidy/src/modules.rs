@@ -26,7 +26,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
             &["input", "process"],
             &["output"],
             &["context"],
-            &["admin_socket", "enrollment", "lists"],
+            &["admin_socket", "cluster_time", "enrollment", "lists"],
             &["apply"],
         ],
     ),

@@ -13,7 +13,6 @@ use ca::TrustSource;
 use ca::attest::TokenIssuer;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kernel::common::clock;
 use kernel::controllers::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use kernel::node::Node;
 use kernel::node::https_fetch::{ProviderFetcher, fetch_error, store_fetch_error};
@@ -133,7 +132,7 @@ async fn refresh(
         },
         Err(reason) if is_scheduled || is_new_status => {
             tracing::warn!(%resource, %reason, "failed to fetch an identity provider's keys");
-            let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), action);
+            let mut event = Event::allowed(unsealed.now(), Principal::Node(unsealed.node), action);
             event.resource = Text::sanitize(&resource);
             event.outcome = Outcome::Fail(Reason::NotFound);
             event.detail = Detail::new().text("issuer", source.url).text("error", &reason);

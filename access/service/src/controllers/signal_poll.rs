@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use config::{PollConfig, PollCredentials};
 use http::HeaderMap;
-use kernel::common::clock;
 use kernel::controllers::leader_tick::next_leader_tick;
 use kernel::node::Node;
 use kernel::node::https_fetch::fetch_error;
@@ -68,7 +67,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, config: Po
                 }
             }
             None => {
-                metrics.last_success.set(i64::try_from(clock::now().as_unix_seconds()).unwrap_or(i64::MAX));
+                metrics.last_success.set(i64::try_from(unsealed.now().as_unix_seconds()).unwrap_or(i64::MAX));
                 if last_error.is_some() {
                     tracing::info!(provider = %config.provider, "polling for security events works again");
                 }

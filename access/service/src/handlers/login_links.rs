@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crypto::hash::sha256;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::unsealed::{StateView, expiry_time};
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::bearer::{encode_link_code, parse_link_code};
 use kernel::pipeline::context::{RequestContext, Response};
@@ -95,7 +95,7 @@ impl Mutation<AccessFeature> for wire::RedeemLoginLinkRequest {
     /// Rejects an invalid or used code early, so that it causes no log entry and no audit record in the creator's name.
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         let (id, code_hash) = parse_link_code(&self.code).ok_or_else(rejected)?;
-        let row = state.linked_access_token(&id, &code_hash, effective_time(state)).ok_or_else(rejected)?;
+        let row = state.linked_access_token(&id, &code_hash, expiry_time(state)).ok_or_else(rejected)?;
         let is_retry = self.retry_secret.len() >= RETRY_SECRET_BYTES_MIN
             && RequestId::parse(&self.request_id)
                 .is_some_and(|request_id| state.idempotency_record(&row.grant.principal, request_id).is_some());

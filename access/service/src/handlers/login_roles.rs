@@ -9,7 +9,7 @@ use kernel::common::resource_name;
 use kernel::keystore::key_sets::ClusterKeys;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::{StateView, effective_time};
-use kernel::pipeline::authn::{Caller, Credentials};
+use kernel::pipeline::authn::{Caller, Credentials, check_unexpired};
 use kernel::pipeline::mutation::{Mutation, MutationContext};
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
@@ -23,7 +23,7 @@ use types::limits::{
     LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
     LOGIN_TTL_DEFAULT, SECRET_ID_BYTES_MIN,
 };
-use types::{Authentication, LoginRoleName, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId};
+use types::{Authentication, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
 
 use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
@@ -111,7 +111,19 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (state, name, is_imported) = (context.state, parse_name(&self.name)?, !self.secret_id.is_empty());
         let (role, principal) = find(state, &name)?;
-        let ttl = parse_ttl(self.ttl.as_ref(), LOGIN_SECRET_TTL_DEFAULT, LOGIN_ROLE_TTL_MAX)?;
+        let period = self.period.as_ref().map(|period| time::parse_duration("period", period)).transpose()?;
+        if period
+            .is_some_and(|period| self.ttl.is_some() || !(Millis::from_secs(1)..=LOGIN_ROLE_TTL_MAX).contains(&period))
+        {
+            return Err(Refusal::invalid(format!(
+                "`period` must be between 1s and {LOGIN_ROLE_TTL_MAX}, without `ttl`"
+            )));
+        }
+        let ttl = parse_ttl(self.ttl.as_ref(), period.unwrap_or(LOGIN_SECRET_TTL_DEFAULT), LOGIN_ROLE_TTL_MAX)?;
+        let create = |id, token| match period {
+            Some(ttl) => AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires: Time::NEVER },
+            None => AccessTokenCommand::Create { id, token },
+        };
         let (expires, authentication) = (effective_time(state).after(ttl), Authentication::login_role());
         if self.fixed_token && is_imported {
             return Err(Refusal::invalid("a token cannot be imported: give the program a new one"));
@@ -119,7 +131,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         if self.fixed_token {
             let id = derive_id(context);
             let token = new_grant(context, id, principal, authentication, TokenOrigin::FixedToken, expires)?;
-            return Ok(AccessTokenCommand::Create { id, token }.into());
+            return Ok(create(id, token).into());
         }
         if !role.settings.is_approle() {
             let text = format!("login role `{name}` has no role ID, so it cannot use a secret ID: set one first");
@@ -134,7 +146,7 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
         let (id, secret_hash) = hash_secret_id(context.keyring, state, &principal, &secret)?;
         let origin = TokenOrigin::SecretId { is_imported };
         let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
-        Ok(AccessTokenCommand::Create { id, token }.into())
+        Ok(create(id, token).into())
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -166,7 +178,7 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
         state: &StateView,
         credentials: &Credentials,
     ) -> Result<Caller, Refusal> {
-        let login = verify(self, keyring, state, credentials).map_err(rejected)?;
+        let login = verify(self, keyring, state, credentials)?;
         Ok(Caller::for_login_role(login.principal, Text::sanitize(&login.credential), credentials))
     }
 
@@ -181,14 +193,9 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The role, the identity provider or the secret ID may have changed since the caller was authenticated.
         let VerifiedLogin { settings, principal, origin, .. } =
-            verify(self, context.keyring, context.state, &context.caller.credentials()).map_err(rejected)?;
-        // A login that outlasted its secret ID would escape `auth operator revoke`, which finds it through that.
-        let secret = match &origin {
-            TokenOrigin::SecretIdLogin(id) => context.state.access_token(id),
-            _ => None,
-        };
-        let max_expires = effective_time(context.state).after(settings.token_max_ttl);
-        let max_expires = secret.map_or(max_expires, |secret| max_expires.min(secret.expires()));
+            verify(self, context.keyring, context.state, &context.caller.credentials())?;
+        // `apply` keeps a login from outlasting its secret ID.
+        let max_expires = settings.token_max_ttl.map_or(Time::NEVER, |max| effective_time(context.state).after(max));
         renewable_command(context, principal, Authentication::login_role(), origin, settings.token_ttl, max_expires)
     }
 
@@ -206,8 +213,18 @@ fn verify<'a>(
     keyring: &Keyring,
     state: &'a State,
     credentials: &Credentials,
+) -> Result<VerifiedLogin<'a>, Refusal> {
+    check_unexpired(state, |now| verify_at(request, keyring, state, credentials, now).map_err(rejected))
+}
+
+fn verify_at<'a>(
+    request: &wire::LoginWithRoleRequest,
+    keyring: &Keyring,
+    state: &'a State,
+    credentials: &Credentials,
+    now: Time,
 ) -> Result<VerifiedLogin<'a>, String> {
-    let (now, has_jwt) = (effective_time(state), !request.jwt.is_empty());
+    let has_jwt = !request.jwt.is_empty();
     if [&request.auth_path, &request.role, &request.secret_id].iter().any(|text| text.len() > LOGIN_ROLE_TEXT_BYTES_MAX)
     {
         return Err("a field is too long".to_owned());
@@ -339,11 +356,15 @@ fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSet
     let ttl = role.token_ttl.as_ref().map(|ttl| time::parse_duration("token_ttl", ttl)).transpose()?;
     let max_ttl = role.token_max_ttl.as_ref().map(|ttl| time::parse_duration("token_max_ttl", ttl)).transpose()?;
     let token_ttl = ttl.unwrap_or(max_ttl.map_or(LOGIN_TTL_DEFAULT, |max| max.min(LOGIN_TTL_DEFAULT)));
+    let period = role.token_period.as_ref().map(|period| time::parse_duration("token_period", period)).transpose()?;
+    if period.is_some() && ttl.or(max_ttl).is_some() {
+        return Err(Refusal::invalid("`token_period` replaces `token_ttl` and `token_max_ttl`: set it or them"));
+    }
     Ok(LoginRoleSettings {
         namespace: resource_name::namespace(&role.namespace)?,
         method,
-        token_ttl,
-        token_max_ttl: max_ttl.unwrap_or(token_ttl.max(LOGIN_ROLE_MAX_TTL_DEFAULT)),
+        token_ttl: period.unwrap_or(token_ttl),
+        token_max_ttl: period.is_none().then(|| max_ttl.unwrap_or(token_ttl.max(LOGIN_ROLE_MAX_TTL_DEFAULT))),
         allowed_ip_ranges: role.allowed_ip_ranges.iter().map(|text| IpRange::parse(text)).collect::<Result<_, _>>()?,
     })
 }
@@ -366,8 +387,9 @@ fn to_wire(state: &State, name: &LoginRoleName, row: &LoginRole) -> wire::LoginR
         required_claims: conditions.required_claims,
         service_accounts: conditions.service_accounts,
         allow_long_lived_tokens: conditions.allows_long_lived,
-        token_ttl: Some(time::duration(settings.token_ttl)),
-        token_max_ttl: Some(time::duration(settings.token_max_ttl)),
+        token_ttl: settings.token_max_ttl.is_some().then(|| time::duration(settings.token_ttl)),
+        token_max_ttl: settings.token_max_ttl.map(time::duration),
+        token_period: settings.token_max_ttl.is_none().then(|| time::duration(settings.token_ttl)),
         allowed_ip_ranges: settings.allowed_ip_ranges.iter().map(ToString::to_string).collect(),
         update_time: time::timestamp(row.updated),
         etag: etag(state, row.revision),

@@ -1,8 +1,8 @@
 //! `OperatorService`: manages operators. Its role bindings are in `roles.rs`.
 
 use audit::Detail;
-use kernel::common::{clock, resource_name};
-use kernel::node::unsealed::StateView;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
@@ -44,7 +44,7 @@ impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
         Ok(Command::Operator(OperatorCommand::Enroll {
             name: check_may_change(context, parse_operator_name(&self.operator_id)?)?,
             spki: ca::spki_hash(&self.spki),
-            expires: context.state.time().max(clock::now()).after(ttl),
+            expires: effective_time(context.state).after(ttl),
         }))
     }
 
@@ -143,8 +143,7 @@ impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        let expires =
-            context.state.time().max(clock::now()).after(principals::parse_enrollment_ttl(self.ttl.as_ref())?);
+        let expires = effective_time(context.state).after(principals::parse_enrollment_ttl(self.ttl.as_ref())?);
         context.require_etag(
             &self.etag,
             Command::Operator(OperatorCommand::Renew {

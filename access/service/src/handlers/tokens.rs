@@ -38,6 +38,8 @@ use crate::AccessFeature;
 
 /// The scope that makes an OAuth 2.0 request an OpenID Connect request.
 const OPENID_SCOPE: &str = "openid";
+/// A renewal that extends a periodic token by this much is always stored.
+const RENEWAL_INTERVAL_MAX: Millis = Millis::from_secs(60);
 
 /// Unauthenticated, because a client needs the response to obtain a credential. It contains nothing secret.
 impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
@@ -127,9 +129,9 @@ impl Mutation<AccessFeature> for wire::LogoutRequest {
         Ok(Target::Cluster)
     }
 
-    /// Revoking a renewable token invalidates no other caller's proposal.
+    /// Revoking an evictable token invalidates no other caller's proposal.
     fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool {
-        caller.token.and_then(|id| state.access_token(&id)).is_none_or(|row| row.renewal.is_none())
+        caller.token.and_then(|id| state.access_token(&id)).is_none_or(|row| !row.is_evictable())
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -240,6 +242,15 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
         Ok(Target::Cluster)
     }
 
+    /// Some programs renew before every call. A periodic token gets at most 100 log entries in a period, or one a
+    /// minute if that is more.
+    fn redundant_response(&self, state: &State, caller: &Caller) -> Option<wire::AccessToken> {
+        let (id, now) = (caller.token?, effective_time(state));
+        let row = state.access_token(&id)?;
+        let gain = now.after(row.period()?).since(row.expires());
+        (gain < Millis(row.period()?.0 / 100).min(RENEWAL_INTERVAL_MAX)).then(|| to_wire(id, row, now))
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (id, _) = renewable_token(context)?;
         let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
@@ -247,7 +258,7 @@ impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::AccessToken, Refusal> {
-        renewable_token(context).map(|(id, row)| to_wire(id, row))
+        renewable_token(context).map(|(id, row)| to_wire(id, row, effective_time(context.state)))
     }
 }
 
@@ -300,7 +311,7 @@ impl Query<AccessFeature> for wire::ListAccessTokensRequest {
         let size = page::size(self.page_size)?;
         let now = effective_time(&context.state);
         let page = list_page(&self.filter, "chancery.access.v1.AccessToken", size, after, |after, size| {
-            context.state.active_access_tokens(now, after, size).map(|(id, row)| to_wire(*id, row))
+            context.state.listed_access_tokens(now, after, size).map(|(id, row)| to_wire(*id, row, now))
         })?;
         let detail = Detail::new().count("items", page.items.len() as u64);
         let next_page_token = page::token(page.next);
@@ -490,7 +501,9 @@ fn aws_credentials_ttl(request: &wire::CreateAwsCredentialsRequest) -> Result<Mi
 fn renewable_token<'a>(context: &MutationContext<'a>) -> Result<(TokenId, &'a rows::AccessToken), Refusal> {
     let token = context.caller.token.and_then(|id| Some((id, context.state.access_token(&id)?)));
     token.filter(|(_, row)| row.is_renewable()).ok_or_else(|| {
-        Refusal::new(Reason::PreconditionFailed, "lease is not renewable: get a new token before this one expires")
+        let text = "lease is not renewable: get a new token before this one expires, such as a periodic one from \
+                    `chancery auth login-role create-token --period`";
+        Refusal::new(Reason::PreconditionFailed, text)
     })
 }
 
@@ -562,7 +575,7 @@ pub(super) fn token_name(id: TokenId) -> String {
     format!("accessTokens/{id}")
 }
 
-fn to_wire(id: TokenId, row: &rows::AccessToken) -> wire::AccessToken {
+fn to_wire(id: TokenId, row: &rows::AccessToken, now: Time) -> wire::AccessToken {
     let (grant, kind) = (&row.grant, row.grant.kind());
     let credential = if kind == AccessTokenKind::Created { grant.authentication.kind.as_str() } else { "" };
     wire::AccessToken {
@@ -573,5 +586,7 @@ fn to_wire(id: TokenId, row: &rows::AccessToken) -> wire::AccessToken {
         mfa: grant.authentication.mfa,
         create_time: time::timestamp(row.created),
         expire_time: time::timestamp(row.expires()),
+        period: row.period().map(time::duration),
+        expired: row.expires() <= now,
     }
 }

@@ -26,7 +26,6 @@ use types::limits::{MESH_LOG_BURST, MESH_LOGS_PER_SECOND};
 use self::decision::{Caches, Check, Denial, Verdict, decide};
 use self::policy_time::PolicyTime;
 use crate::attest::peer::Peer;
-use crate::common::clock;
 use crate::endpoints::context::{WorkloadContext, require_snapshot};
 use crate::endpoints::proxy::{Destination, ProxyAttestation};
 use crate::manager::mesh::TrafficRecord;
@@ -104,8 +103,9 @@ impl Enforcer {
         let view = Arc::clone(&self.context.view.borrow());
         let snapshot = require_snapshot(&view)?;
         let destinations = attestation.destinations(&self.context, process, snapshot).await;
-        let destination = Destination::select(&destinations, check.destination, clock::now())?;
-        let decide = || decide(check, destination, snapshot, mesh.current(), &self.caches, clock::now());
+        let destination = Destination::select(&destinations, check.destination, snapshot.clock().expiry_time())?;
+        let decide =
+            || decide(check, destination, snapshot, mesh.current(), &self.caches, snapshot.clock().expiry_time());
         let Verdict { record, denial } = self.policy_time.run(&destination.namespace, decide).await;
         if let Some(denial) = &denial {
             self.log_denial(&record, denial);

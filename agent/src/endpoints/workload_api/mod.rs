@@ -5,7 +5,7 @@ pub(super) mod responses;
 
 use std::sync::Arc;
 
-use ca::jwt::AGENT_CLAIM;
+use ca::jwt::{AGENT_CLAIM, JwtRefusal};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost_types::value::Kind;
@@ -18,7 +18,6 @@ use types::SpiffeId;
 
 use self::responses::{JwtBundlesBuilder, X509BundlesBuilder, X509SvidBuilder};
 use crate::attest::peer::Peer;
-use crate::common::clock;
 use crate::endpoints::context::{WorkloadContext, require_snapshot};
 use crate::endpoints::matching::{MatchedEntry, federated_bundles, with_unique_hints};
 use crate::endpoints::response_builder::ResponseBuilder;
@@ -120,9 +119,12 @@ impl<U: Upstream> WorkloadApi<U> {
         let matched = self.context.attest_and_match_any(peer, snapshot).await?;
         let mut bundles = federated_bundles(&matched, snapshot);
         bundles.push(snapshot.bundle());
-        let now = clock::now();
+        let now = snapshot.clock().expiry_time();
         let verified = ca::jwt::verify(&request.svid, &request.audience, &bundles, now);
-        let svid = verified.map_err(|reason| Status::invalid_argument(reason.to_string()))?;
+        let svid = verified.map_err(|reason| match (&reason, snapshot.clock().skew_warning()) {
+            (JwtRefusal::Time, Some(skew)) => Status::invalid_argument(format!("{reason}; {skew}")),
+            _ => Status::invalid_argument(reason.to_string()),
+        })?;
         let is_local = svid.spiffe_id.trust_domain() == &snapshot.bundle().trust_domain;
         let external = snapshot.trust().external();
         let is_external = !external.jwt_keys.is_empty()

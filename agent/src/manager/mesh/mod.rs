@@ -97,7 +97,7 @@ impl MeshHandle {
     /// Removes and returns the recorded decisions with their counts.
     pub(crate) fn take_records(&self) -> Vec<(TrafficRecord, u64)> {
         let mut counts = self.0.traffic.lock();
-        counts.tick(clock::now(), false);
+        counts.tick(clock::steady(), false);
         counts.take(true).into_iter().map(|(record, tally)| (record, tally.count)).collect()
     }
 }

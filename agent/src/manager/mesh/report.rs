@@ -29,7 +29,7 @@ pub(crate) async fn report_traffic<U: Upstream>(upstream: Arc<U>, mesh: MeshHand
     let tick = async {
         loop {
             tokio::time::sleep(TICK.to_std()).await;
-            mesh.0.traffic.lock().tick(clock::now(), true);
+            mesh.0.traffic.lock().tick(clock::steady(), true);
             has_ticked.store(true, Ordering::Relaxed);
         }
     };
@@ -42,7 +42,7 @@ pub(crate) async fn report_remaining<U: Upstream>(upstream: &U, mesh: &MeshHandl
         let mut counts = mesh.0.traffic.lock();
         let interrupted = std::mem::take(&mut counts.in_flight);
         counts.add_due(interrupted);
-        counts.tick(clock::now(), false);
+        counts.tick(clock::steady(), false);
     }
     if !matches!(tokio::time::timeout(LAST_REPORT_TIMEOUT, send_records(upstream, mesh, true)).await, Ok(Ok(()))) {
         tracing::warn!("cannot report the remaining traffic before stopping");

@@ -18,7 +18,7 @@ use types::{Millis, SpiffeId, Time, TrustDomain};
 
 use super::{MeshHandle, MeshPolicy, NO_POLICY, TrafficRecord};
 use crate::common::cache_file::{Cache, CacheFile};
-use crate::common::clock;
+use crate::common::clock::{self, Moment};
 use crate::manager::cached_state::WRITE_BACKOFF_FACTOR;
 use crate::manager::svid_manager::CACHE_FALLBACK_TIMEOUT;
 
@@ -40,14 +40,6 @@ struct StoredPolicy {
     confirmed: Moment,
     trust_domain: TrustDomain,
     changes: Vec<MeshChange>,
-}
-
-/// A time on both of the host's clocks.
-#[derive(Clone, Serialize, Deserialize)]
-struct Moment {
-    boot_id: Option<String>,
-    uptime: Duration,
-    wall: Time,
 }
 
 /// Restores what an earlier run saved, and keeps the files current. Writes them a last time at `stop`.
@@ -176,40 +168,9 @@ fn encode(content: &impl Serialize) -> Result<SecretBytes, String> {
     serde_json::to_vec(content).map(SecretBytes::from_vec).map_err(|error| error.to_string())
 }
 
-impl Moment {
-    fn now() -> Self {
-        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
-        Self { boot_id, uptime: clock::uptime(), wall: clock::now() }
-    }
-
-    /// Returns how long before `now` this moment was, or `None` if a clock has gone backward. Only the wall clock spans
-    /// a reboot.
-    fn age_at(&self, now: &Self) -> Option<Duration> {
-        if self.boot_id.is_some() && self.boot_id == now.boot_id {
-            return now.uptime.checked_sub(self.uptime);
-        }
-        let age = (self.wall <= now.wall).then(|| now.wall.since(self.wall).to_std())?;
-        Some(age.max(now.uptime.saturating_sub(clock::BOOT)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn age_follows_the_uptime_and_after_a_reboot_the_wall_clock() {
-        let moment = |boot: &str, uptime: u64, wall: u64| Moment {
-            boot_id: Some(boot.to_owned()),
-            uptime: clock::BOOT + Duration::from_secs(uptime),
-            wall: Time(wall * 1_000),
-        };
-        let age = |now| moment("a", 100, 5_000).age_at(&now).map(|age| age.as_secs());
-        assert_eq!(age(moment("a", 130, 1)), Some(30), "setting the wall clock changes nothing");
-        assert_eq!(age(moment("b", 130, 5_600)), Some(600));
-        assert_eq!(age(moment("b", 130, 5_001)), Some(130), "the policy is older than the boot");
-        assert_eq!(age(moment("b", 130, 4_999)), None);
-    }
 
     #[tokio::test]
     async fn withdrawn_policy_leaves_the_disk_and_the_last_one_is_saved() {

@@ -281,7 +281,7 @@ fn summary_keeps_more_peers_than_one_tick() {
     let mesh = MeshHandle::new(Millis::from_hours(1));
     for peer in 0..200 {
         mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", peer) });
-        mesh.0.traffic.lock().tick(clock::now(), true);
+        mesh.0.traffic.lock().tick(clock::steady(), true);
     }
     assert_eq!(mesh.take_records().iter().filter(|(record, _)| record.peer_address.is_some()).count(), 200);
 }

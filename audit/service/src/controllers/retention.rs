@@ -13,7 +13,6 @@ use audit::{Frontier, LogName, Tenant};
 use audit_store::SegmentInfo;
 use config::{AuditConfig, WhenFull};
 use futures::future::join_all;
-use kernel::common::clock;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::rate_limits::AuditPressure;
 use kernel::node::unsealed::UnsealedNode;
@@ -97,18 +96,14 @@ impl Retention {
         self.node.rate_limits.set_audit_pressure(pressure);
     }
 
-    /// Returns the time against which the age of records is measured. Cluster time does not follow a clock that jumps
-    /// ahead, so such a jump prunes nothing.
-    fn now(&self) -> Time {
-        self.unsealed.state().time().min(clock::now())
-    }
-
     /// Deletes pruned segments, and closes and compresses the others. Returns a description of a failure.
     async fn maintain_files(&self, is_slow_pass: bool) -> Result<(), String> {
         let store = &self.unsealed.audit;
         let deleted = self.delete_pruned().await;
         let segment_age = SEGMENT_AGE_MAX.min(Millis(self.node.config.audit.max_age.0 / 2));
-        let closed = store.close_segments(is_slow_pass.then(|| self.now().before(segment_age))).await;
+        let now = self.unsealed.now();
+        let closed =
+            store.close_segments(is_slow_pass.then(|| now.before(segment_age)..now.after(SEGMENT_AGE_MAX))).await;
         let compressed = store.compress_closed().await;
         if is_slow_pass {
             store.forget_deleted_files().await.map_err(|error| error.to_string())?;
@@ -166,19 +161,17 @@ impl Retention {
 
     /// Returns the oldest segments of `log` that end at or before `until`, and that may be pruned for `cause`.
     async fn candidates(&self, log: LogName, cause: PruneCause, until: u64) -> Result<Vec<SegmentInfo>, Refusal> {
-        let (state, now) = (self.unsealed.state(), self.now());
+        let (state, now) = (self.unsealed.state(), self.unsealed.now());
         let row = state.audit_log(log);
         let (archived, prunable) = (row.archive_end, state.audit_prunable(log).max(row.pruned.size()).min(until));
-        let policy = PrunePolicy::new(&self.node.config.audit, cause, now);
+        // An unconfirmed clock jump prunes nothing by age. Pruning by size cannot wait, or calls would fail.
+        let cluster_time = if cause == PruneCause::Age { state.earliest_time() } else { state.time() };
+        let policy = PrunePolicy::new(&self.node.config.audit, cause, cluster_time.min(now));
         let is_allowed = move |segment: &SegmentInfo| {
             let end = segment.end.size();
             end <= prunable && policy.allows(segment.last_record, end <= archived)
         };
-        Ok(self
-            .unsealed
-            .audit
-            .oldest_segments(log, PRUNE_SEGMENTS_MAX, kernel::common::clock::now(), is_allowed)
-            .await?)
+        Ok(self.unsealed.audit.oldest_segments(log, PRUNE_SEGMENTS_MAX, now, is_allowed).await?)
     }
 
     async fn propose(&self, log: LogName, start: Frontier, cause: PruneCause) -> Result<(), Refusal> {

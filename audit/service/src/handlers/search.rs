@@ -7,7 +7,7 @@ use std::time::Duration;
 use ::audit::{Detail, GapCause, Record, Tenant};
 use audit_store::OutcomeKind;
 use kernel::common::fair_semaphore::FairSemaphore;
-use kernel::common::{clock, resource_name};
+use kernel::common::resource_name;
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::node::{audit_logs, audit_placement};
 use kernel::pipeline::authn::Caller;
@@ -56,7 +56,8 @@ impl Query<AuditFeature> for wire::SearchRequest {
             // Use the state from before the catch-up. Records committed since may not be copied yet, and would look
             // missing.
             let mut gaps = audit_logs::gaps(context.unsealed, &context.state);
-            let is_recent = filter.query.until.is_none_or(|until| until.0.saturating_add(RECENT_MS) > clock::now().0);
+            let is_recent =
+                filter.query.until.is_none_or(|until| until.0.saturating_add(RECENT_MS) > context.unsealed.now().0);
             if is_recent || gaps.iter().any(|gap| gap.cause == GapCause::Missing) {
                 let unreachable = audit_logs::catch_up(context.unsealed).await;
                 response.unreachable_nodes = unreachable.iter().map(|node| node.0).collect();
@@ -245,7 +246,7 @@ fn search_context_pseudonym(
     let may_encrypt_in = |name: &NamespaceName| may(Action::Encrypt, &Target::Ciphertext(name.clone(), None));
     let (may_encrypt, place) = if may(action, &Target::Cluster) {
         let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
-        let bindings = state.active_bindings(&caller.principal, &groups, clock::now());
+        let bindings = state.active_bindings(&caller.principal, &groups, unsealed.now());
         let default = NamespaceName::default_namespace();
         (bindings.iter().any(|binding| may_encrypt_in(binding.scope.namespace().unwrap_or(&default))), "any")
     } else {

@@ -74,7 +74,12 @@ impl Query<AuditFeature, ServerStreaming> for wire::TailRequest {
         // A slot is reserved for the error, so that a slow client cannot mistake an interrupted stream for a complete
         // one, and cannot block shutdown.
         let error_slot = sender.clone().try_reserve_owned().map_err(|_| interrupted())?;
-        let (stop, draining) = (context.unsealed.stop.clone(), context.node.drain_token());
+        // A stream that ends by itself may finish while the node drains.
+        let draining = if follow { context.node.drain.token() } else { context.node.drain.closing.clone() };
+        if draining.is_cancelled() {
+            return Err(interrupted());
+        }
+        let stop = context.unsealed.stop.clone();
         let client = sender.clone();
         let mut tail = Tail {
             unsealed: context.node.unsealed()?,

@@ -35,6 +35,18 @@ async fn compressed_store(dir: &Path) -> AuditStore {
 }
 
 #[tokio::test]
+async fn segment_is_closed_if_its_first_record_is_old_or_in_the_future() {
+    for (recent, segments) in [(0..2_000, 1), (1_500..2_000, 2), (0..500, 2)] {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let store = open(dir.path(), &[]).expect("opens");
+        fill(&store, 0, 1).await;
+        store.close_segments(Some(Time(recent.start)..Time(recent.end))).await.expect("closes");
+        fill(&store, 1, 1).await;
+        assert_eq!(files(dir.path()).len(), segments, "{recent:?}");
+    }
+}
+
+#[tokio::test]
 async fn compressed_segments_are_smaller_and_read_the_same() {
     let dir = tempfile::tempdir().expect("temp dir");
     drop(compressed_store(dir.path()).await);

@@ -4,36 +4,37 @@ use crypto::sign::P256Signer;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyIdMethod, KeyUsagePurpose, SerialNumber,
 };
-use types::limits::API_ROOT_LIFETIME;
-use types::{Millis, Reason, Refusal, Time};
+use types::{Reason, Refusal, Time};
 
-use super::{IssueError, IssuedCertificate, Issuer, NodeSigningRequest, truncate_to_seconds};
+use super::{IssueError, IssuedCertificate, Issuer, NodeSigningRequest};
 use crate::keys::RcgenKey;
 use crate::parsed::ParsedCertificate;
 use crate::{CaError, Serial, profile};
 
-/// A root is valid from a day before it is generated, so that clients with a slow clock accept it.
-const BACKDATE: Millis = Millis::from_days(1);
+/// The end of every API root's validity: 9999-12-31T23:59:59Z, which means no expiry (RFC 5280 §4.1.2.5).
+/// Clients keep a copy of the root, so the cluster could not renew it for them.
+pub const API_ROOT_NOT_AFTER: Time = Time(253_402_300_799_000);
+/// The start of every API root's validity: 2000-01-01T00:00:00Z. A wrong clock therefore cannot affect a root.
+const NOT_BEFORE: Time = Time(946_684_800_000);
 
 /// The API root with its private key. Unlike [`Issuer`], it can sign only node certificates.
 #[derive(Debug)]
 pub struct ApiRootIssuer<'a>(Issuer<&'a P256Signer>);
 
-/// Generates the self-signed certificate of an API root. Returns it as DER, with its expiry time.
+/// Generates the self-signed certificate of an API root, and returns it as DER.
 ///
 /// # Errors
 /// Returns an error if the certificate cannot be encoded.
-pub fn generate_api_root(signer: &P256Signer, serial: Serial, now: Time) -> Result<(Vec<u8>, Time), CaError> {
+pub fn generate_api_root(signer: &P256Signer, serial: Serial) -> Result<Vec<u8>, CaError> {
     let key = RcgenKey::new(signer);
-    let not_after = truncate_to_seconds(now.after(API_ROOT_LIFETIME));
     let mut params = root_params(&key);
     params.serial_number = Some(SerialNumber::from_slice(serial.as_bytes()));
-    params.not_before = profile::x509_time(now.before(BACKDATE));
-    params.not_after = profile::x509_time(not_after);
+    params.not_before = profile::x509_time(NOT_BEFORE);
+    params.not_after = profile::x509_time(API_ROOT_NOT_AFTER);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.use_authority_key_identifier_extension = true;
-    Ok((params.self_signed(&key)?.der().to_vec(), not_after))
+    Ok(params.self_signed(&key)?.der().to_vec())
 }
 
 impl<'a> ApiRootIssuer<'a> {
@@ -86,16 +87,16 @@ fn root_params(key: &RcgenKey<&P256Signer>) -> CertificateParams {
 
 #[cfg(test)]
 mod tests {
-    use types::NodeId;
     use types::limits::API_CERTIFICATE_TTL;
+    use types::{Millis, NodeId};
 
     use super::*;
     use crate::testkit::{NOW, requested_key, serial};
 
     #[test]
-    fn root_lasts_ten_years_and_caps_leaf_expiry() {
+    fn root_does_not_expire_or_depend_on_the_clock() {
         let (signer, key) = (P256Signer::generate(), requested_key(&P256Signer::generate()));
-        let (root, expires) = generate_api_root(&signer, serial(), NOW).expect("generates");
+        let root = generate_api_root(&signer, serial()).expect("generates");
         let issuer = ApiRootIssuer::new(&root, &signer).expect("key matches the root");
         let issue = |now| {
             issuer.issue_node(&NodeSigningRequest {
@@ -109,13 +110,11 @@ mod tests {
                 now,
             })
         };
-        assert!(issue(NOW.after(Millis::from_days(3_650))).is_ok());
-        assert_eq!(issue(expires.before(Millis::from_hours(1))).expect("issues").not_after, expires);
-        for invalid in [expires, NOW.before(Millis::from_days(2))] {
-            assert!(
-                issue(invalid).expect_err("root is not valid at that time").to_string().contains("ca root prepare")
-            );
+        assert_eq!(crate::keys::validity(&root).expect("parses"), NOT_BEFORE..API_ROOT_NOT_AFTER);
+        for now in [NOW.before(Millis::from_days(3_650)), NOW.after(Millis::from_days(36_500))] {
+            assert_eq!(issue(now).expect("issues").not_after, now.after(API_CERTIFICATE_TTL));
         }
+        assert!(issue(Time::EPOCH).expect_err("root is not valid yet").to_string().contains("check the clock"));
         assert!(ApiRootIssuer::new(&root, &P256Signer::generate()).is_err());
     }
 }

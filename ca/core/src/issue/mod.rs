@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub use crate::profile::Purpose;
-pub use api_root::{ApiRootIssuer, generate_api_root};
+pub use api_root::{API_ROOT_NOT_AFTER, ApiRootIssuer, generate_api_root};
 
 /// One in this many SVID signatures, chosen at random, is verified after signing to detect faulty hardware.
 const SIGNATURES_PER_CHECK: u8 = 32;

@@ -9,7 +9,7 @@ use crypto::sign::P256Signer;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use types::limits::{
-    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL,
+    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL, SVID_BACKDATE,
 };
 use types::{AgentName, Reason, Refusal, SpiffeId, Time};
 
@@ -190,6 +190,10 @@ pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Re
     let bundle = bundles.iter().find(|bundle| bundle.trust_domain == *spiffe_id.trust_domain());
     let bundle = bundle.ok_or_else(|| R::UnknownTrustDomain(spiffe_id.clone()))?;
     let (claims, expires) = token.verify(&bundle.jwt_keys, audience, now)?;
+    // A token that was dated by a clock that ran ahead would otherwise last until that time.
+    if parse_numeric_date(claims.get("iat")).is_some_and(|issued| now.after(SVID_BACKDATE) < issued) {
+        return Err(R::Time);
+    }
     Ok(JwtSvid { spiffe_id, expires, claims })
 }
 

@@ -140,7 +140,9 @@ fn p31_p32_p33_invalid_headers_are_rejected() {
 #[test]
 fn p34_p35_p36_invalid_claims_are_rejected() {
     let (forger, now) = (TokenForger::new(), NOW.as_unix_seconds());
-    for (name, value) in [("aud", json!(DB)), ("exp", json!(f64::from(u32::MAX))), ("nbf", json!(now + 9))] {
+    for (name, value) in
+        [("aud", json!(DB)), ("exp", json!(f64::from(u32::MAX))), ("nbf", json!(now + 9)), ("iat", json!(now + 59))]
+    {
         assert_eq!(forger.verify_with("claims", name, value), Ok(()), "{name}");
     }
     let malformed = |name, value| matches!(forger.verify_with("claims", name, value), Err(JwtRefusal::Malformed(_)));
@@ -149,7 +151,9 @@ fn p34_p35_p36_invalid_claims_are_rejected() {
     for value in [Value::Null, json!([]), json!(["db"]), json!(""), json!({"a": DB})] {
         assert_eq!(forger.verify_with("claims", "aud", value.clone()), Err(JwtRefusal::Audience), "{value}");
     }
-    for (name, value) in [("exp", json!(now - 10)), ("exp", json!(-1)), ("nbf", json!(now + 11))] {
+    for (name, value) in
+        [("exp", json!(now - 10)), ("exp", json!(-1)), ("nbf", json!(now + 11)), ("iat", json!(now + 61))]
+    {
         assert_eq!(forger.verify_with("claims", name, value.clone()), Err(JwtRefusal::Time), "{name} {value}");
     }
 }

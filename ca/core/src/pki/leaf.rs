@@ -93,7 +93,10 @@ pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<
              lifetime, or ask an admin to renew the issuer"
         )
     } else if not_after <= not_before {
-        format!("the certificate issuer's chain is not valid until {chain_start}: check the node's clock")
+        format!(
+            "the certificate issuer's chain is not valid until {chain_start}: check the node's clock, or ask an admin \
+             to renew the issuer"
+        )
     } else {
         return Ok(not_before..not_after.min(chain_end));
     };

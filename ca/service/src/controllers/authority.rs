@@ -18,11 +18,28 @@ use types::{Reason, Refusal, Time, limits};
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let publish = async {
         loop {
+            abandon_lost_authority(&unsealed, &unsealed.state()).await;
             publish_authority_if_due(&node, &unsealed, &unsealed.state()).await;
             tokio::time::sleep(TICK_INTERVAL).await;
         }
     };
     unsealed.stop.run_until_cancelled(publish).await;
+}
+
+/// Gives up one of this node's authorities whose private key is not on its disk, so that a new one becomes due.
+async fn abandon_lost_authority(unsealed: &UnsealedNode, state: &State) {
+    let is_lost = |authority: &&Authority| {
+        authority.node == unsealed.node
+            && matches!(authority.state, AuthorityState::Published | AuthorityState::Active)
+            && unsealed.ca_keys.signer(&authority.key).is_none()
+    };
+    // Without a lease, the state may be too old to judge.
+    let Some(lost) = state.authorities().find(is_lost).filter(|_| unsealed.has_leader_and_lease()) else { return };
+    let command = Command::Authority(AuthorityCommand::Abandon { node: unsealed.node, authority: lost.key });
+    match unsealed.propose_own(command).await {
+        Ok(_) => tracing::warn!(authority = %lost.key, "gave up an authority whose private key was lost"),
+        Err(refusal) => tracing::debug!(%refusal, "failed to give up an authority"),
+    }
 }
 
 /// Generates and publishes this node's next authority when the state calls for one.
@@ -70,7 +87,7 @@ async fn publish_authority(node: &Node, unsealed: &UnsealedNode, state: &State) 
     let jwt_key = jwt_signer.public_point();
     let serial = Serial::from_random(crypto::entropy::array());
     // Truncate to whole seconds, as X.509 does, because `apply` compares the proposed times with the certificate.
-    let generated_at = Time(unsealed.clock_monitor.corrected_now().as_unix_seconds().saturating_mul(1_000));
+    let generated_at = Time(unsealed.now().as_unix_seconds().saturating_mul(1_000));
     let certificate =
         ca::generate_authority(unsealed.node, trust_domain, &signer, serial, generated_at).map_err(internal)?;
     // Keep only the keys of authorities that can still sign.

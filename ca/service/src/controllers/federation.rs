@@ -13,7 +13,6 @@ use ca::Endpoint;
 use ca::federation::{is_newer, parse_bundle};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kernel::common::clock;
 use kernel::controllers::leader_tick::next_leader_tick;
 use kernel::node::Node;
 use kernel::node::https_fetch::{fetch, fetch_error, store_fetch_error};
@@ -59,7 +58,7 @@ async fn refresh_bundle(node: &Node, unsealed: &UnsealedNode, state: StateView, 
         let bundle = parse_bundle(&due.name, &document).map_err(|refusal| refusal.message)?;
         Ok((document, bundle))
     });
-    let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), Action::LearnBundle);
+    let mut event = Event::allowed(unsealed.now(), Principal::Node(unsealed.node), Action::LearnBundle);
     event.resource = Text::sanitize(&format!("trust-domains/{}", due.name));
     let detail = Detail::new().text("url", &due.endpoint.url);
     event.detail = match &parsed {

@@ -11,7 +11,7 @@ use kernel::node::serving::{Certificate, SubjectAltNames, validity};
 use kernel::node::unsealed::UnsealedNode;
 use proto::member::v1::SignNodeSvidRequest;
 use state::{ApiTlsCommand, Command, State};
-use types::limits::API_CERTIFICATE_TTL;
+use types::limits::{API_CERTIFICATE_TTL, SVID_BACKDATE};
 use types::{Refusal, SpkiHash};
 
 use crate::node_svid;
@@ -63,11 +63,7 @@ impl CertificateRenewer {
             && self.unsealed.state().is_initialized()
             && self.unsealed.state().api_tls().is_none()
         {
-            let root = api_root::generate(
-                &self.unsealed.keyring,
-                &self.unsealed.state(),
-                self.unsealed.clock_monitor.corrected_now(),
-            )?;
+            let root = api_root::generate(&self.unsealed.keyring, &self.unsealed.state())?;
             self.unsealed.propose_own(Command::ApiTls(ApiTlsCommand::Initialize(root))).await?;
         }
         let state = self.unsealed.state();
@@ -83,7 +79,7 @@ impl CertificateRenewer {
 
     fn renew_under_api_root(&self, state: &State, names: &SubjectAltNames) -> Result<(), Refusal> {
         let Some(root) = state.api_tls().map(|tls| &tls.active) else { return Ok(()) };
-        let now = self.unsealed.clock_monitor.corrected_now();
+        let now = self.unsealed.now();
         let existing = self.node.certificates.current().under_api_root;
         if existing.is_some_and(|existing| existing.issuer == root.id && existing.is_fresh(names, now)) {
             return Ok(());
@@ -105,18 +101,19 @@ impl CertificateRenewer {
     }
 
     async fn renew_svids(&mut self, state: &State, names: &SubjectAltNames) -> Result<(), Refusal> {
-        let now = self.unsealed.clock_monitor.corrected_now();
+        let now = self.unsealed.now();
         let is_active = |issuer| state.authority(&issuer).is_some_and(|ca| ca.state == AuthorityState::Active);
         let is_current = |existing: &Arc<Certificate>| is_active(existing.issuer) && existing.is_fresh(names, now);
-        if !self.node.certificates.current().svid.as_ref().is_some_and(is_current) {
-            let svid = self.obtain_svid(names, false).await?;
-            self.node.certificates.update(|current| current.svid = Some(svid));
-        }
         let web = &self.node.config.web;
         if web.listen.is_some() && web.certificate.is_none() && !self.bundle_endpoint.as_ref().is_some_and(is_current) {
             let svid = self.obtain_svid(names, true).await?;
             self.node.web_certificate.replace(Arc::clone(&svid.certified));
             self.bundle_endpoint = Some(svid);
+        }
+        // This one comes last, because the node is ready once it has it.
+        if !self.node.certificates.current().svid.as_ref().is_some_and(is_current) {
+            let svid = self.obtain_svid(names, false).await?;
+            self.node.certificates.update(|current| current.svid = Some(svid));
         }
         Ok(())
     }
@@ -140,7 +137,9 @@ impl CertificateRenewer {
         names: &SubjectAltNames,
     ) -> Result<Arc<Certificate>, Refusal> {
         let certified = self.node.identity.with_chain(vec![der]).map_err(internal)?;
-        let (issued, not_after) = (self.unsealed.clock_monitor.corrected_now(), validity(&certified)?.end);
+        // Use the certificate's own dates, because the signer may not have applied a time reset yet.
+        let valid = validity(&certified)?;
+        let (issued, not_after) = (valid.start.after(SVID_BACKDATE), valid.end);
         Ok(Arc::new(Certificate { certified, issuer, names: names.clone(), issued, not_after }))
     }
 }

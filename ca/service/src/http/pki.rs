@@ -102,8 +102,7 @@ async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<
     (headers, body).into_response()
 }
 
-/// Returns the size and the content of a file. A draining node still serves it, because clients have only one URL for a
-/// CRL.
+/// Returns the size and the content of a file.
 async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<(usize, Body), Refusal> {
     let unsealed = node.unsealed()?;
     unsealed.check_alive()?;

@@ -177,6 +177,7 @@ pub(crate) fn agent(state: &State, name: &AgentName, row: &rows::Agent) -> wire:
         expire_time: timestamp(row.expires),
         revoked: row.revoked.is_some(),
         banned: row.banned,
+        expired: row.expires <= state.time(),
         acknowledged_sequence: row.acknowledged,
         acknowledge_time: timestamp(row.last_seen),
         attestor: row

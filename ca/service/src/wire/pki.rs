@@ -2,8 +2,8 @@
 
 use ca::pki::{Chain, IpRange, IssuerKeyType, IssuerUrls, LeafKeyType, Profile, Usage};
 use ca::{DnsName, Serial};
-use kernel::common::clock;
 use kernel::common::etag::etag;
+use kernel::node::unsealed::effective_time;
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use state::State;
@@ -22,7 +22,8 @@ pub(crate) fn issuer_summary(
     let expiry = row.active_chain().map(Chain::not_after);
     let renewal = state.certificate_issuer_renewal_time(name);
     let is_root = row.active_chain().is_some_and(|chain| chain.certificates().len() == 1);
-    let (status, warning) = issuer_status(name, expiry.zip(renewal), row.pending().is_some(), is_root, clock::now());
+    let (status, warning) =
+        issuer_status(name, expiry.zip(renewal), row.pending().is_some(), is_root, effective_time(state));
     let versions: Vec<_> =
         row.versions.iter().map(|(number, version)| issuer_version(name, row, *number, version)).collect();
     wire::CertificateIssuer {
@@ -57,15 +58,6 @@ pub(crate) fn issuer_with_chains(
         converted.chain = version.chain.as_ref().map(|chain| chain.certificates().to_vec()).unwrap_or_default();
     }
     issuer
-}
-
-/// Returns the warning of each issuer that is due for renewal.
-pub fn renewal_warnings(state: &State) -> Vec<String> {
-    let now = clock::now();
-    let is_due =
-        |name: &CertificateIssuerName| state.certificate_issuer_renewal_time(name).is_some_and(|due| now >= due);
-    let due = state.certificate_issuers().filter(|(name, _)| is_due(name));
-    due.map(|(name, row)| format!("certificate issuer {name}: {}", issuer_summary(state, name, row).warning)).collect()
 }
 
 /// Parses an `IssuerKeyType`. Returns `None` if it is unspecified.

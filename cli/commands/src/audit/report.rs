@@ -176,8 +176,9 @@ impl Show for Report {
             0 => String::new(),
             nodes => format!("INCOMPLETE, {} unreachable: ", counted(nodes as u64, "node")),
         };
+        let gaps = counted(gaps as u64, "gap");
         let mut lines =
-            vec![format!("{incomplete}{records} records, {verified} of {logs} {copies}logs verified, {gaps} gaps")];
+            vec![format!("{incomplete}{records} records, {verified} of {logs} {copies}logs verified, {gaps}")];
         let matched = self.logs.iter().filter(|log| log.checkpoints_matched > 0 && log.verified).count();
         if matched > 0 {
             lines.push(format!("{matched} logs are consistent with earlier checkpoints"));

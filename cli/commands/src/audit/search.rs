@@ -5,9 +5,9 @@ use chancery_client::envelope::EncryptionContext;
 use chancery_client::proto::audit::v1::SearchRequest;
 use clap::{Args, ValueEnum};
 use cli_common::input::pagination::PAGE_SIZE;
-use cli_common::input::values::{now, parse_past_time, to_wire_time};
+use cli_common::input::values::parse_past_time;
 use cli_common::output::{Format, note};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, cluster_time};
 use serde::Serialize;
 use serde_json::{Value, json};
 use types::{NamespaceName, NodeId};
@@ -74,7 +74,7 @@ struct SearchView {
 
 pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) -> Result<(), Failure> {
     let lacks_kind = args.filter.resource.as_ref().is_some_and(|resource| !resource.contains('/'));
-    let mut request = args.filter.into_request(context.explicit_namespace(), &context.parent())?;
+    let mut request = args.filter.resolve(client, context).await?;
     let (mut view, mut gaps, mut unreachable) = (SearchView::default(), Vec::new(), Vec::new());
     let mut remaining = args.limit;
     // More pages may follow a short or empty page, because each call scans a limited number of records.
@@ -117,14 +117,22 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
 }
 
 impl FilterArgs {
-    /// Builds a request that is limited to `scope`, and resolves short resource names in `parent`.
+    /// Builds the request, with times by the cluster's clock.
+    pub(super) async fn resolve(self, client: &Client, context: &Context) -> Result<SearchRequest, Failure> {
+        let parse = |text: Option<&str>| {
+            text.map(parse_past_time).transpose().map_err(|reason| Failure::new(Exit::Invalid, reason))
+        };
+        let (since, until) = (parse(self.since.as_deref())?, parse(self.until.as_deref())?);
+        let mut request = self.into_request(context.explicit_namespace(), &context.parent())?;
+        request.start_time = cluster_time::resolve_field(client, since).await?;
+        request.end_time = cluster_time::resolve_field(client, until).await?;
+        Ok(request)
+    }
+
+    /// Builds a request without times that is limited to `scope`, and resolves short resource names in `parent`.
     ///
     /// Only an explicit `--namespace` is a scope. A default would hide records without the user noticing.
-    pub(super) fn into_request(self, scope: Option<&NamespaceName>, parent: &str) -> Result<SearchRequest, Failure> {
-        let time = |text: Option<String>| match text {
-            Some(text) => parse_past_time(&text, now()).map(|time| Some(to_wire_time(time))),
-            None => Ok(None),
-        };
+    fn into_request(self, scope: Option<&NamespaceName>, parent: &str) -> Result<SearchRequest, Failure> {
         let invalid = |reason| Failure::new(Exit::Invalid, reason);
         if let Some((kind, _)) = self.resource.as_deref().and_then(|resource| resource.split_once('/'))
             && ["key", "alias", "entry", "namespace", "operator", "agent"].contains(&kind)
@@ -142,8 +150,6 @@ impl FilterArgs {
             principal: self.principal.unwrap_or_default(),
             action: self.action.unwrap_or_default(),
             resource: self.resource.map(|resource| qualify_resource(resource, parent)).unwrap_or_default(),
-            start_time: time(self.since).map_err(invalid)?,
-            end_time: time(self.until).map_err(invalid)?,
             outcome: outcome.to_owned(),
             context: context.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
             ..Default::default()

@@ -35,7 +35,7 @@ pub(crate) struct TailArgs {
 }
 
 pub(super) async fn run(args: TailArgs, client: &Client, context: &Context) -> Result<(), Failure> {
-    let filter = args.filter.into_request(context.explicit_namespace(), &context.parent())?;
+    let filter = args.filter.resolve(client, context).await?;
     let mut position = Position::load(args.cursor_file)?;
     let mut request = TailRequest {
         limit: args.limit,

@@ -62,6 +62,9 @@ pub(crate) struct SecretArgs {
     /// Lifetime, at most 730d [default: 365d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
+    /// Expire only after this long without a renewal, at most 730d; each login renews a secret ID
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "ttl")]
+    period: Option<Millis>,
 }
 
 /// Arguments of `auth login-role create` and `update`.
@@ -106,6 +109,10 @@ pub(crate) struct SettingsArgs {
     /// Lifetime beyond which a login cannot be renewed, at most 730d [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     token_max_ttl: Option<Millis>,
+    /// Let a login be renewed without limit, each time for this long
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(conflicts_with_all = ["token_ttl", "token_max_ttl"])]
+    token_period: Option<Millis>,
     /// Accept the role's logins and tokens only from this range, such as 10.1.0.0/16; may be repeated
     #[arg(long = "allow-ip", value_name = "CIDR")]
     allowed_ip_ranges: Option<Vec<String>>,
@@ -117,6 +124,8 @@ impl SettingsArgs {
         let list = |new: Option<Vec<String>>, old: Vec<String>| {
             new.map_or(old, |items| items.into_iter().filter(|item| !item.is_empty()).collect())
         };
+        // A period replaces the two lifetimes, and the reverse.
+        let (keeps_ttls, keeps_period) = (self.token_period.is_none(), self.token_ttl.or(self.token_max_ttl).is_none());
         LoginRole {
             name: self.role.name,
             auth_path: self.auth_path.map_or(old.auth_path, |path| path.trim_matches('/').to_owned()),
@@ -128,8 +137,9 @@ impl SettingsArgs {
             required_claims: list(self.required_claims, old.required_claims),
             service_accounts: list(self.service_accounts, old.service_accounts),
             allow_long_lived_tokens: self.allow_long_lived_tokens.unwrap_or(old.allow_long_lived_tokens),
-            token_ttl: self.token_ttl.map(to_wire_duration).or(old.token_ttl),
-            token_max_ttl: self.token_max_ttl.map(to_wire_duration).or(old.token_max_ttl),
+            token_ttl: self.token_ttl.map(to_wire_duration).or(old.token_ttl.filter(|_| keeps_ttls)),
+            token_max_ttl: self.token_max_ttl.map(to_wire_duration).or(old.token_max_ttl.filter(|_| keeps_ttls)),
+            token_period: self.token_period.map(to_wire_duration).or(old.token_period.filter(|_| keeps_period)),
             allowed_ip_ranges: list(self.allowed_ip_ranges, old.allowed_ip_ranges),
             ..old
         }
@@ -147,6 +157,7 @@ const LOGIN_ROLE_COLUMNS: Columns<LoginRole> = &[
 
 fn login_role_text(role: &LoginRole) -> String {
     let flag = |is_on: bool| if is_on { "yes".to_owned() } else { String::new() };
+    let duration = |value: Option<_>| value.map(|value| table_duration(Some(value))).unwrap_or_default();
     let mut fields = vec![
         ("name", role.name.clone()),
         ("spiffe id", role.spiffe_id.clone()),
@@ -159,8 +170,9 @@ fn login_role_text(role: &LoginRole) -> String {
         ("required claims", role.required_claims.join(", ")),
         ("service accounts", role.service_accounts.join(", ")),
         ("long-lived tokens", flag(role.allow_long_lived_tokens)),
-        ("token ttl", table_duration(role.token_ttl.as_ref())),
-        ("token max ttl", table_duration(role.token_max_ttl.as_ref())),
+        ("token ttl", duration(role.token_ttl.as_ref())),
+        ("token max ttl", duration(role.token_max_ttl.as_ref())),
+        ("token period", duration(role.token_period.as_ref())),
         ("allowed ips", role.allowed_ip_ranges.join(", ")),
         ("updated", table_time(role.update_time.as_ref())),
     ];
@@ -227,6 +239,7 @@ async fn create_secret(
         fixed_token,
         secret_id: String::new(),
         ttl: args.ttl.map(to_wire_duration),
+        period: args.period.map(to_wire_duration),
         request_id: String::new(),
         validate_only: context.dry_run(),
     };

@@ -6,7 +6,7 @@ use chancery_client::proto::access::v1::{
 use clap::Subcommand;
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
-use cli_common::output::fields::{or_dash, rfc3339, table_time, yes_no};
+use cli_common::output::fields::{or_dash, rfc3339, table_duration, table_time, yes_no};
 use cli_common::output::{Columns, Format, counted, note};
 use cli_common::{Context, Failure, ResultExt as _};
 use prost_types::Timestamp;
@@ -27,6 +27,8 @@ pub(crate) enum TokenCommand {
         ttl: Option<Millis>,
     },
     /// List the current logins, access tokens, SCIM tokens and the secrets of login roles
+    ///
+    /// An expired SCIM token, secret ID or fixed token is listed until it is revoked or replaced.
     List(FilterArgs),
     /// Revoke a login or token, or all those of a principal
     Revoke {
@@ -45,7 +47,11 @@ const TOKEN_COLUMNS: Columns<AccessToken> = &[
     ("PRINCIPAL", |token| token.principal.clone()),
     ("CREATED WITH", |token| or_dash(&token.credential)),
     ("MFA", |token| yes_no(token.mfa)),
-    ("EXPIRES", |token| table_time(token.expire_time.as_ref())),
+    ("PERIOD", |token| table_duration(token.period.as_ref())),
+    ("EXPIRES", |token| {
+        let time = table_time(token.expire_time.as_ref());
+        if token.expired { format!("{time} (expired)") } else { time }
+    }),
 ];
 
 /// Runs a `token` subcommand.

@@ -5,7 +5,7 @@ use chancery_client::proto::cluster::v1::{Binding, WhoAmIRequest, WhoAmIResponse
 use cli_common::input::values::{format_date, format_minute, from_wire_time, short_name};
 use cli_common::output::fields::cluster_key_hash;
 use cli_common::output::{Show, api_json, printable};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, cluster_time};
 use serde::Serialize;
 
 use crate::shared::roles::restrictions;
@@ -57,6 +57,7 @@ impl Show for WhoAmIView {
 pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let caller = client.cluster().who_am_i(WhoAmIRequest {}).await?;
+    caller.current_time.iter().for_each(cluster_time::warn_if_skewed);
     let trust = client.trust_document();
     context.print(&WhoAmIView {
         caller,

@@ -16,12 +16,12 @@ use chancery_client::proto::ca::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::mesh_setting::MeshSetting;
 use cli_common::input::pagination::FilterArgs;
-use cli_common::input::values::{parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time};
+use cli_common::input::values::{TimeArg, parse_duration, parse_future_time, short_name, to_wire_duration};
 use cli_common::lists::fetch_entries_of;
 use cli_common::output::{Show, api_json, note, print_item};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, cluster_time};
 use serde::Serialize;
-use types::{Cause, EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
+use types::{Cause, EntryName, Millis, NamespaceName, Reason, TrustDomain};
 
 use crate::shared::encryption_context::parse_key_value;
 
@@ -93,7 +93,7 @@ pub(crate) struct EntryFieldArgs {
     hint: Option<String>,
     /// When the entry expires: a duration, for example 30d, or an RFC 3339 time
     #[arg(long, value_name = "WHEN", value_parser = parse_future_time)]
-    expires: Option<Time>,
+    expires: Option<TimeArg>,
     /// Label that filters, role bindings and policies can match; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
@@ -208,14 +208,15 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         None => EntryName::parse(short_name(&path))
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()).hint("--name NAME"))?,
     };
+    let (parent_agent, client) = (Context::parent_agent_name(&args.parent)?, context.client().await?);
     let entry = Entry {
         path,
-        parent_agent: Context::parent_agent_name(&args.parent)?,
+        parent_agent,
         selectors: args.fields.selectors,
         svid_ttl: args.fields.ttl.map(to_wire_duration),
         dns_names: args.fields.dns_names,
         hint: args.fields.hint.unwrap_or_default(),
-        expire_time: args.fields.expires.map(to_wire_time),
+        expire_time: cluster_time::resolve_field(&client, args.fields.expires).await?,
         labels: args.fields.labels.into_iter().collect(),
         federates_with: args.fields.federates_with.iter().map(ToString::to_string).collect(),
         mesh: args.fields.mesh.unwrap_or_default().to_wire(),
@@ -228,7 +229,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let created = context.client().await?.entries().create(request).await?;
+    let created = client.entries().create(request).await?;
     print_result(context, "created", created)
 }
 
@@ -317,7 +318,8 @@ async fn describe(entry: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
-    let (name, entries) = (context.entry_name(&args.entry)?, context.client().await?.entries());
+    let (name, client) = (context.entry_name(&args.entry)?, context.client().await?);
+    let entries = client.entries();
     // The fetched entry includes its etag, so the update fails if the entry changes concurrently.
     let mut entry = entries.get(GetEntryRequest { name }).await?;
     let mut paths = Vec::new();
@@ -337,7 +339,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         entry.labels.extend(labels);
     }
     if changes("expire_time", expires.is_some() || no_expiry) {
-        entry.expire_time = expires.map(to_wire_time);
+        entry.expire_time = cluster_time::resolve_field(&client, expires).await?;
     }
     if changes("selectors", !selectors.is_empty()) {
         entry.selectors = selectors;

@@ -4,13 +4,12 @@ use chancery_client::proto::ca::v1::{Entry, EntryState};
 use clap::Args;
 use cli_common::apply::entries::validate_and_apply;
 use cli_common::input::manifest::entries::Step;
-use cli_common::input::pagination::FilterArgs;
-use cli_common::input::values::{from_wire_time, now, parse_duration};
+use cli_common::input::values::{from_wire_time, parse_duration};
+use cli_common::lists::fetch_entries_of;
 use cli_common::output::note;
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, cluster_time};
 use types::{Millis, Time};
 
-use super::fetch_entries;
 use super::views::ENTRY_COLUMNS;
 
 /// Arguments of `entry prune`.
@@ -26,9 +25,11 @@ pub(crate) struct PruneArgs {
 /// Each delete includes the entry's etag, so the delete fails if the entry changed after it was listed, for example by
 /// moving to another agent. An agent that joins concurrently is treated as if it had joined after the prune.
 pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failure> {
-    let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
+    let client = context.client().await?;
+    let cutoff = cluster_time::fetch(&client).await?.before(args.older_than);
+    let orphans = orphans(fetch_entries_of(&client, context.namespace(), "").await?, cutoff);
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
-    validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
+    validate_and_apply(&client, context.namespace(), &steps, context.dry_run()).await?;
     context.print_messages(orphans, ENTRY_COLUMNS)?;
     let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
     note(&format!("{label}: {}", steps.len()));

@@ -3,8 +3,8 @@
 use chancery_client::proto::kms::v1::GetKeyRequest;
 use clap::Args;
 use cli_common::input::pagination::KeyFilterArgs;
-use cli_common::input::values::{now, parse_duration};
-use cli_common::{Context, Exit, Failure};
+use cli_common::input::values::parse_duration;
+use cli_common::{Context, Exit, Failure, cluster_time};
 use types::{Millis, Time};
 
 use super::fetch_keys;
@@ -31,7 +31,10 @@ pub(super) async fn run(args: ForecastArgs, context: &Context) -> Result<(), Fai
         }
         None => fetch_keys(&(&args.filtered).into(), context).await?,
     };
-    let cutoff = args.within.map_or(Time::NEVER, |within| now().after(within));
+    let cutoff = match args.within {
+        Some(within) => cluster_time::fetch(&context.client().await?).await?.after(within),
+        None => Time::NEVER,
+    };
     let mut rotating: Vec<_> = keys.iter().filter_map(ForecastView::from_key).collect();
     if let ([], Some(key)) = (rotating.as_slice(), &args.key) {
         let message = format!("automatic rotation is off for `{key}`");

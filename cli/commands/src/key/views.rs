@@ -85,6 +85,7 @@ fn state(key: &kms::Key) -> String {
         (None, None) if key.enabled && key.primary_state() == kms::VersionState::Disabled => {
             "primary disabled".to_owned()
         }
+        (None, None) if key.enabled && key.protection_pending => "waiting for backup".to_owned(),
         (None, None) => if key.enabled { "enabled" } else { "disabled" }.to_owned(),
     }
 }

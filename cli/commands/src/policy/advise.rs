@@ -7,9 +7,9 @@ use chancery_client::proto::access::v1::Policy;
 use chancery_client::proto::cluster::v1::ListBindingsRequest;
 use clap::Args;
 use cli_common::input::pagination::fetch_all;
-use cli_common::input::values::{format_date, from_wire_time, namespace_of, now, parse_rfc3339};
+use cli_common::input::values::{format_date, from_wire_time, namespace_of, parse_rfc3339};
 use cli_common::output::{Show, printable};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, cluster_time};
 use policy::{Resource, hypothetical};
 use serde::Serialize;
 use types::shell::shell_quote;
@@ -84,10 +84,11 @@ pub(super) async fn run(args: AdviseArgs, context: &Context) -> Result<(), Failu
     let policies = stored::fetch(&client, &parent).await?.policies;
     let grants = list_grants(&client, &parent).await?;
     let mut history = History::read(&client, &parent, &args.since, &args.limit).await?;
+    let now = cluster_time::fetch(&client).await?;
     if history.is_truncated {
         history.calls.clear();
     } else if !history.has_older_records(&client, &parent).await? {
-        let start = history.oldest.unwrap_or_else(now);
+        let start = history.oldest.unwrap_or(now);
         history.warnings.push(format!("the audit log is younger than the window: its first record is from {start}"));
     }
     // The cluster's policies apply in a namespace, and a namespace's policies apply to cluster-wide bindings.
@@ -101,7 +102,7 @@ pub(super) async fn run(args: AdviseArgs, context: &Context) -> Result<(), Failu
         }
     }
     let replayed = replay(&client, &parent, &history, None).await?;
-    let evidence = Evidence { history: &history, replayed: &replayed, named_roles, now: now() };
+    let evidence = Evidence { history: &history, replayed: &replayed, named_roles, now };
     context.print(&evidence.advise(&grants, &policies))
 }
 

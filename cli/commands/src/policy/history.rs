@@ -7,8 +7,8 @@ use chancery_client::Client;
 use chancery_client::proto::audit::v1::{Gap, ListRecordsRequest, Record, SearchRequest};
 use clap::Args;
 use cli_common::input::pagination::PAGE_SIZE;
-use cli_common::input::values::{from_wire_time, now, parse_past_time, to_wire_time};
-use cli_common::{Exit, Failure, ResultExt as _};
+use cli_common::input::values::{from_wire_time, parse_past_time, to_wire_time};
+use cli_common::{Exit, Failure, ResultExt as _, cluster_time};
 use policy::RecordedContext;
 use policy::hypothetical::{self, Attribute};
 use types::action::ActionKind;
@@ -66,7 +66,8 @@ pub(super) struct History {
 impl History {
     /// Reads the records of `parent` since `since`, which is a time or an age.
     pub(super) async fn read(client: &Client, parent: &Scope, since: &str, args: &LimitArgs) -> Result<Self, Failure> {
-        let since = parse_past_time(since, now()).map_err(|reason| Failure::new(Exit::Invalid, reason))?;
+        let since = parse_past_time(since).map_err(|reason| Failure::new(Exit::Invalid, reason))?;
+        let since = cluster_time::resolve(client, since).await?;
         let mut history = Self { since, ..Self::default() };
         let mut request = SearchRequest { start_time: Some(to_wire_time(since)), ..search(parent, PAGE_SIZE) };
         let mut remaining = args.limit;

@@ -102,6 +102,10 @@ const SEAL_COLUMNS: Columns<NodeSealView> = &[
 ];
 
 fn state_text(status: &SealStatus) -> String {
+    // Shares are still counted, because the node may have been repaired.
+    if !status.failure.is_empty() && status.progress == 0 {
+        return status.failure.clone();
+    }
     let state = match (status.initialized, status.sealed, status.threshold) {
         (false, ..) => "not initialized".to_owned(),
         (true, false, _) => "unsealed".to_owned(),

@@ -6,10 +6,10 @@ use chancery_client::proto::security::v1::{
 };
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
+use cli_common::input::values::{from_wire_time, parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
 use cli_common::output::{Columns, printable};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, cluster_time};
 use serde_json::json;
 use types::{Millis, Time};
 
@@ -78,7 +78,7 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
             let responses = client.responses();
             let parent = context.explicit_parent();
             let request = ListResponsesRequest { parent, filter: filter.clone(), ..Default::default() };
-            let (rows, now) = (fetch_all(request, &responses).await?, now());
+            let (rows, now) = (fetch_all(request, &responses).await?, cluster_time::fetch(&client).await?);
             let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
             context.print_messages(shown.collect(), RESPONSE_COLUMNS)
         }

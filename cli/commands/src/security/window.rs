@@ -4,13 +4,13 @@ use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequ
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{
-    parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
+    TimeArg, parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration,
 };
 use cli_common::output::Columns;
 use cli_common::output::fields::{full_time, or_dash};
-use cli_common::{Context, Failure};
+use cli_common::{Context, Failure, cluster_time};
 use types::detection::WindowKind;
-use types::{Millis, Reason, ResourceKind, Time, WindowName};
+use types::{Millis, Reason, ResourceKind, WindowName};
 
 use super::{parse_rule_name, short_names};
 
@@ -46,7 +46,7 @@ pub(crate) struct CreateArgs {
     rules: Vec<String>,
     /// When it starts: an RFC 3339 time, or a duration from now [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
-    start: Option<Time>,
+    start: Option<TimeArg>,
     /// Label the findings as a drill and respond as usual, instead of dropping the alerts
     #[arg(long)]
     drill: bool,
@@ -77,18 +77,19 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     let kind = if args.drill { WindowKind::Drill } else { WindowKind::Maintenance };
+    let client = context.client().await?;
     let request = CreateWindowRequest {
         name: args.name,
         kind: kind.to_string(),
         subject: args.subject,
         rules: args.rules,
-        start_time: args.start.map(to_wire_time),
+        start_time: cluster_time::resolve_field(&client, args.start).await?,
         duration: Some(to_wire_duration(args.duration)),
         reason: args.reason.unwrap_or_default(),
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let window = context.client().await?.detection().create_window(request).await?;
+    let window = client.detection().create_window(request).await?;
     let text = format!("created {} ({kind}), which ends at {}", window.name, full_time(window.end_time.as_ref()));
     context.print_message_as(&window, &text)
 }

@@ -103,14 +103,38 @@ pub fn format_date(time: Time) -> String {
     text.get(..10).map_or_else(|| text.clone(), str::to_owned)
 }
 
-/// Parses an RFC 3339 time, or a duration before `now`: `1h` means an hour ago.
+/// A time on the command line. `cluster_time::resolve` applies a duration to the cluster's time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimeArg {
+    /// An absolute time.
+    At(Time),
+    /// This long before now.
+    Ago(Millis),
+    /// This long after now.
+    In(Millis),
+}
+
+impl TimeArg {
+    /// Returns the time that the argument means at `now`.
+    pub const fn at(self, now: Time) -> Time {
+        match self {
+            Self::At(time) => time,
+            Self::Ago(duration) => now.before(duration),
+            Self::In(duration) => now.after(duration),
+        }
+    }
+}
+
+/// Parses an RFC 3339 time, or a duration before now: `1h` means an hour ago.
 ///
 /// # Errors
 /// Fails if the text is neither a time nor a duration.
-pub fn parse_past_time(text: &str, now: Time) -> Result<Time, String> {
+pub fn parse_past_time(text: &str) -> Result<TimeArg, String> {
     match parse_duration(text) {
-        Ok(ago) => Ok(now.before(ago)),
-        Err(_) => parse_rfc3339(text).map_err(|error| format!("{error}, or a duration before now, for example 1h")),
+        Ok(ago) => Ok(TimeArg::Ago(ago)),
+        Err(_) => parse_rfc3339(text)
+            .map(TimeArg::At)
+            .map_err(|error| format!("{error}, or a duration before now, for example 1h")),
     }
 }
 
@@ -118,10 +142,12 @@ pub fn parse_past_time(text: &str, now: Time) -> Result<Time, String> {
 ///
 /// # Errors
 /// Fails if the text is neither a time nor a duration.
-pub fn parse_future_time(text: &str) -> Result<Time, String> {
+pub fn parse_future_time(text: &str) -> Result<TimeArg, String> {
     match parse_duration(text) {
-        Ok(ahead) => Ok(now().after(ahead)),
-        Err(_) => parse_rfc3339(text).map_err(|error| format!("{error}, or a duration from now, for example 30d")),
+        Ok(ahead) => Ok(TimeArg::In(ahead)),
+        Err(_) => parse_rfc3339(text)
+            .map(TimeArg::At)
+            .map_err(|error| format!("{error}, or a duration from now, for example 30d")),
     }
 }
 
@@ -137,7 +163,8 @@ pub fn parse_rfc3339(text: &str) -> Result<Time, String> {
     millis.map(Time).ok_or_else(|| format!("`{text}` is not a time: use RFC 3339, for example 2026-11-22T14:00:00Z"))
 }
 
-/// Returns the current time from the local system clock.
+/// Returns the time on the local clock, which may be wrong. Use `cluster_time::fetch` for a time that is sent to the
+/// cluster or decides what a command does.
 pub fn now() -> Time {
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
@@ -344,12 +371,12 @@ mod tests {
         let now = Time(1_795_358_000_000);
         assert_eq!(format_minute(now), "2026-11-22T14:33Z");
         assert_eq!(format_date(now), "2026-11-22");
-        assert_eq!(parse_past_time("1h", now), Ok(now.before(Millis::from_hours(1))));
-        assert_eq!(parse_past_time("2026-11-22T14:33:20Z", now), Ok(now));
-        assert_eq!(parse_past_time("2026-11-22T15:33:20+01:00", now), Ok(now));
-        assert!(parse_past_time("yesterday", now).is_err());
-        assert_eq!(parse_future_time("2026-11-22T14:33:20Z"), Ok(now));
-        assert!(parse_future_time("1h").is_ok_and(|time| time > super::now()));
+        assert_eq!(parse_past_time("1h").map(|time| time.at(now)), Ok(now.before(Millis::from_hours(1))));
+        assert_eq!(parse_past_time("2026-11-22T14:33:20Z"), Ok(TimeArg::At(now)));
+        assert_eq!(parse_past_time("2026-11-22T15:33:20+01:00"), Ok(TimeArg::At(now)));
+        assert!(parse_past_time("yesterday").is_err());
+        assert_eq!(parse_future_time("2026-11-22T14:33:20Z"), Ok(TimeArg::At(now)));
+        assert_eq!(parse_future_time("1h").map(|time| time.at(now)), Ok(now.after(Millis::from_hours(1))));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use audit::{Hash, Head, LogName, Report};
 use chancery_client::Client;
 use chancery_client::proto::audit::v1 as wire;
 use chancery_client::proto::audit::v1::GetHeadsRequest;
+use cli_common::output::counted;
 
 use super::super::dev_cluster::DevCluster;
 use super::super::records;
@@ -37,7 +38,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         format!("expected one log per node plus the cluster log, found {logs}")
     })?;
     rotations.check()?;
-    Ok(StepOutcome::Passed(format!("{} records, {logs} logs verified, {gaps} gaps", format_thousands(count))))
+    let gaps = counted(gaps, "gap");
+    Ok(StepOutcome::Passed(format!("{} records, {logs} logs verified, {gaps}", format_thousands(count))))
 }
 
 /// Waits until each node's audit log has a tree head committed to Raft, then returns the local and committed tree heads

@@ -78,7 +78,8 @@ pub(super) async fn plan(plan: &mut Plan<'_>) -> Result<(), Failure> {
                 continue;
             }
             "token" => {
-                "Vault's tokens do not work here: replace a fixed one with `chancery auth login-role create-token`"
+                "Vault's tokens do not work here: replace a fixed one with `chancery auth login-role create-token`, \
+                 with `--period` if it is periodic"
                     .into()
             }
             "cert" => {
@@ -251,13 +252,15 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
     let mut item = Item::new("login-role", &path, action_for(current, &role), grants::describe(&grants));
     (item.target, item.warnings) = (role.name.clone(), warnings);
     if current.is_none() && role.identity_provider.is_empty() {
-        let (ttl, expiry) = match source.number("secret_id_ttl") {
-            seconds @ 1..=TOKEN_SECONDS_MAX => (format!("{seconds}s"), ""),
-            _ => ("730d".to_owned(), ", and replace it within that time"),
+        // Zero means that they never expire.
+        let lifetime = match source.number("secret_id_ttl") {
+            seconds @ 1..=TOKEN_SECONDS_MAX => format!("--ttl {seconds}s"),
+            0 => "--period 730d".to_owned(),
+            _ => "--ttl 730d".to_owned(),
         };
         item.warnings.push(format!(
             "Vault does not reveal secret IDs: import each with \
-             `chancery auth login-role create-secret-id {id} --import FILE --ttl {ttl}`{expiry}"
+             `chancery auth login-role create-secret-id {id} --import FILE {lifetime}`"
         ));
     }
     if current.is_none() && !role.service_accounts.is_empty() {
@@ -341,8 +344,12 @@ fn to_login_role(method: &Method, name: &str, source: &Data) -> Result<LoginRole
     let longest = limits(&[max, explicit_max, method.tuning.number("max_lease_ttl")]);
     let ttl = [period, ttl].into_iter().find(|value| *value > 0).unwrap_or(method.tuning.number("default_lease_ttl"));
     let duration = |seconds: u64| Some(Duration { seconds: seconds.cast_signed(), nanos: 0 });
-    role.token_ttl = duration(limits(&[ttl, longest]));
-    role.token_max_ttl = duration(if period > 0 { limits(&[explicit_max]) } else { longest });
+    if period > 0 && explicit_max == 0 {
+        role.token_period = duration(limits(&[ttl, longest]));
+    } else {
+        role.token_ttl = duration(limits(&[ttl, longest]));
+        role.token_max_ttl = duration(if period > 0 { limits(&[explicit_max]) } else { longest });
+    }
     if role.identity_provider.is_empty() {
         return if source.flag("bind_secret_id") { Ok(role) } else { Err("it logs in without a secret ID".to_owned()) };
     }
@@ -411,14 +418,15 @@ mod tests {
     #[test]
     fn lifetimes_follow_the_role_and_its_auth_method() {
         for (mut source, expected) in [
-            (json!({}), [600, 900]),
-            (json!({"token_ttl": 5_000, "token_max_ttl": 700}), [700, 700]),
-            (json!({"token_period": 60}), [60, 730 * 86_400]),
-            (json!({"token_period": 60, "token_explicit_max_ttl": 3_000}), [60, 3_000]),
+            (json!({}), [600, 900, 0]),
+            (json!({"token_ttl": 5_000, "token_max_ttl": 700}), [700, 700, 0]),
+            (json!({"token_period": 60}), [0, 0, 60]),
+            (json!({"token_period": 60, "token_explicit_max_ttl": 3_000}), [60, 3_000, 0]),
         ] {
             source["bind_secret_id"] = true.into();
             let role = convert("", source).expect("moves");
-            assert_eq!([role.token_ttl, role.token_max_ttl].map(|ttl| ttl.expect("set").seconds), expected);
+            let lifetimes = [role.token_ttl, role.token_max_ttl, role.token_period];
+            assert_eq!(lifetimes.map(|ttl| ttl.unwrap_or_default().seconds), expected);
         }
     }
 

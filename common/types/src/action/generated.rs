@@ -289,4 +289,5 @@ actions! {
     DeleteExternalAuthorities = "BundleService"."DeleteExternalAuthorities", Mutate;
     CreateAwsCredentials = "TokenService"."CreateAwsCredentials", Use;
     GetBudgetSuggestion = "SecurityService"."GetBudgetSuggestion", Read;
+    RecoverTime = "SealService"."RecoverTime", Mutate;
 }

@@ -18,7 +18,7 @@ const POLICIES: [&str; 1] = ["default"];
 const SAME_ACCESS: &str =
     "a child token has all the access of its parent. For less, create a `chancery auth login-role`";
 const ENDS_WITH_PARENT: &str =
-    "a child token ends with its parent. For a long-lived token, run `chancery auth login-role create-token`";
+    "a child token ends with its parent. For a periodic token, run `chancery auth login-role create-token --period`";
 
 /// A token that a native call has just accepted or created. It may also be a bearer JWT.
 pub(super) struct Token {
@@ -29,6 +29,7 @@ pub(super) struct Token {
     created: Time,
     creation_ttl: Millis,
     expires: Time,
+    period: Option<Millis>,
     is_renewable: bool,
     is_child: bool,
 }
@@ -52,6 +53,7 @@ impl Token {
             created,
             creation_ttl,
             expires,
+            period: details.and_then(|details| details.period),
             is_renewable: details.is_some_and(|details| details.is_renewable),
             is_child: details.is_some_and(|details| details.is_child),
         })
@@ -76,7 +78,7 @@ impl Token {
     }
 
     fn into_lookup(self) -> Value {
-        json!({
+        let mut lookup = json!({
             "id": self.text,
             "accessor": self.accessor,
             "policies": POLICIES,
@@ -94,7 +96,11 @@ impl Token {
             "orphan": !self.is_child,
             "path": "auth/token/create",
             "num_uses": 0,
-        })
+        });
+        if let (Some(fields), Some(period)) = (lookup.as_object_mut(), self.period) {
+            fields.insert("period".to_owned(), seconds(period).into());
+        }
+        lookup
     }
 
     /// Returns the remaining seconds. Zero would mean that the token never expires.
@@ -103,8 +109,9 @@ impl Token {
     }
 
     fn warn_if_capped(&self, call: &mut Call<'_>, requested: Option<Millis>) {
-        // The margin covers the time that the call took.
-        if requested.is_some_and(|requested| self.ttl().saturating_add(5) < seconds(requested)) {
+        // The margin covers the time that the call took. As in Vault, a periodic token ignores the request.
+        if self.period.is_none() && requested.is_some_and(|requested| self.ttl().saturating_add(5) < seconds(requested))
+        {
             call.warn(format!("the TTL exceeded the effective max_ttl, and is capped to {}s", self.ttl()));
         }
     }

@@ -3,11 +3,10 @@
 use ca::pki::{CertificateName, CertificateRequest, LeafKeyType, Profile};
 use gateway::Failure;
 use gateway::vault::{PkiRole, RoleProfile};
-use kernel::common::clock;
 use kernel::wire::time;
 use proto::ca::v1 as wire;
 use serde_json::{Map, Value};
-use types::{Cause, Millis, Refusal};
+use types::{Cause, Millis, Refusal, Time};
 use vault_role::Role;
 
 use super::{Engine, to_pem, with_colons};
@@ -62,7 +61,8 @@ enum Format {
 }
 
 async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -> Result<Reply, Error> {
-    let (parameters, encoding) = (Parameters::take(&mut call.fields, engine, key)?, Encoding::take(&mut call.fields)?);
+    let parameters = Parameters::take(&mut call.fields, engine, key, call.client.node_time())?;
+    let encoding = Encoding::take(&mut call.fields)?;
     let prepare = |found: RoleProfile, request: &mut wire::CreateCertificateRequest| {
         let profile = found.spec.as_ref().ok_or_else(|| Error::invalid(format!("unknown role: {role}")))?;
         let mut warnings = Vec::new();
@@ -84,7 +84,7 @@ fn to_error(refusal: Refusal) -> Error {
 }
 
 impl Parameters {
-    fn take(fields: &mut Fields, engine: Engine<'_>, key: Key) -> Result<Self, Error> {
+    fn take(fields: &mut Fields, engine: Engine<'_>, key: Key, now: Time) -> Result<Self, Error> {
         fields.refuse("uri_sans", "certificates have only DNS names and IP addresses; for a SPIFFE ID, use an SVID")?;
         fields.refuse("other_sans", "certificates have only DNS names and IP addresses")?;
         fields.refuse("user_ids", "a request cannot add to the subject")?;
@@ -98,7 +98,7 @@ impl Parameters {
                 let end = text
                     .parse()
                     .map_err(|_| Error::invalid("`not_after` must be a time such as 2030-01-31T00:00:00Z"))?;
-                Some(time::time("not_after", &end)?.since(clock::now()))
+                Some(time::time("not_after", &end)?.since(now))
             }
             (Some(_), Some(_)) => return Err(Error::invalid("set either `ttl` or `not_after`")),
         };

@@ -21,6 +21,8 @@ spec:
     spec:
       {{- include "chancery.pod" (list . .Values.nodes) | nindent 6 }}
       serviceAccountName: {{ $name }}
+      # Allows for the longest `drain_period`, and for the calls in flight after it.
+      terminationGracePeriodSeconds: 90
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

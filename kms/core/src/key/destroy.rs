@@ -11,7 +11,7 @@ impl Key {
     /// minimum if that has since been raised above it.
     #[must_use]
     pub fn destruction_schedule(&self, min_period: Millis, urgent: bool, now: Time) -> ScheduledDestruction {
-        ScheduledDestruction { due: now.after(self.waiting_period.max(min_period)), urgent }
+        ScheduledDestruction::new(self.waiting_period.max(min_period), urgent, now)
     }
 
     /// Checks that a version may be destroyed. An enabled version (or its key) must be disabled first, so that a
@@ -44,9 +44,9 @@ impl Key {
     /// Restarts the waiting period after a restore from backup, because the destruction may have been canceled after
     /// the backup was taken.
     pub fn restart_waiting_period(&mut self, min_period: Millis, now: Time) {
-        let new_due = self.destruction_schedule(min_period, false, now).due;
-        self.scheduled_destruction =
-            self.scheduled_destruction.map(|pending| ScheduledDestruction { due: pending.due.max(new_due), ..pending });
+        if let Some(pending) = &mut self.scheduled_destruction {
+            pending.restart(self.waiting_period.max(min_period), now);
+        }
     }
 
     /// Cancels the scheduled destruction. The key stays disabled until it is explicitly enabled.
@@ -77,9 +77,8 @@ impl KeyVersion {
 
     /// Restarts the waiting period after a restore from backup. See [`Key::restart_waiting_period`].
     pub fn restart_waiting_period(&mut self, key: &Key, min_period: Millis, now: Time) {
-        let new_due = key.destruction_schedule(min_period, false, now).due;
         if let VersionState::DestroyScheduled(pending) = &mut self.state {
-            pending.due = pending.due.max(new_due);
+            pending.restart(key.waiting_period.max(min_period), now);
         }
     }
 

@@ -243,7 +243,14 @@ fn scheduled_destruction_blocks_use_and_is_cancelable() {
     assert_eq!(key.waiting_period, WAITING_PERIOD_DEFAULT);
     key.set_enabled(false, Revision(6)).expect("disabled");
     let scheduled = key.destruction_schedule(DAY, true, Time(5_000));
-    assert_eq!(scheduled, ScheduledDestruction { due: Time(5_000).after(WAITING_PERIOD_DEFAULT), urgent: true });
+    assert_eq!(
+        scheduled,
+        ScheduledDestruction {
+            due: Time(5_000).after(WAITING_PERIOD_DEFAULT),
+            urgent: true,
+            period: Some(WAITING_PERIOD_DEFAULT)
+        }
+    );
     let raised = Millis::from_days(90);
     assert_eq!(
         key.destruction_schedule(raised, false, Time(5_000)).due,
@@ -282,13 +289,13 @@ fn scheduled_destruction_blocks_use_and_is_cancelable() {
 #[test]
 fn backup_restore_restarts_waiting_period() {
     let (mut key, mut version) = key(None);
-    let scheduled = ScheduledDestruction { due: Time(5_000), urgent: true };
+    let scheduled = ScheduledDestruction { due: Time(5_000), urgent: true, period: None };
     key.schedule_destruction(scheduled, stamp(1_000, 6));
     version.schedule_destruction(scheduled, stamp(1_000, 6));
     let (now, new_due) = (Time(9_000), Time(9_000).after(WAITING_PERIOD_DEFAULT));
     version.restart_waiting_period(&key, DAY, now);
     key.restart_waiting_period(DAY, now);
-    let postponed = Some(ScheduledDestruction { due: new_due, urgent: true });
+    let postponed = Some(ScheduledDestruction { due: new_due, ..scheduled });
     assert_eq!((key.scheduled_destruction, version.scheduled_destruction()), (postponed, postponed));
     key.restart_waiting_period(DAY, Time(0));
     assert_eq!(key.scheduled_destruction, postponed, "due time must not move earlier");

@@ -34,6 +34,8 @@ _CONNECTION_FAILURES = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.UNKNOWN,
 }
+# Makes a node that is draining or has no lease refuse the call, instead of serving it or waiting.
+_FAILOVER_HEADER = ("x-chancery-failover", "1")
 
 # The process in which a client first used gRPC.
 _grpc_pid: int | None = None
@@ -47,6 +49,7 @@ class Transport:
     def __init__(self, addresses: Sequence[str], credentials: CredentialSource, timeout: float) -> None:
         self._credentials = credentials
         self._timeout = timeout
+        self._addresses = frozenset(addresses)
         self._failover = Failover(addresses, timeout)
         self._pool = _Pool()
         self.close = weakref.finalize(self, _close, credentials, self._pool)
@@ -73,8 +76,10 @@ class Transport:
         add_checksums(copy)
         path, body = f"/chancery.kms.v1.CryptoService/{method}", copy.SerializeToString()
         call = _async_call.get(_Call(time.monotonic()))
+        untried = set(self._addresses)
 
         def attempt(address: str, timeout: float) -> Response:
+            untried.discard(address)
             deadline = call.started + self._timeout
             credential = self._credentials.current(min(CREDENTIAL_TIMEOUT, deadline - time.monotonic()))
             if call.is_cancelled:
@@ -84,7 +89,8 @@ class Transport:
                 send = connection.channel.unary_unary(path, response_deserializer=response_type.FromString)
                 try:
                     timeout = min(timeout, deadline - time.monotonic())
-                    response = send(body, timeout=timeout, metadata=credential.headers)
+                    headers = (*credential.headers, _FAILOVER_HEADER) if untried else credential.headers
+                    response = send(body, timeout=timeout, metadata=headers)
                 except grpc.RpcError as status:
                     error, retry_after = _from_status(status)
                     if error.reason is None and status.code() not in _CONNECTION_FAILURES:

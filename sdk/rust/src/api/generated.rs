@@ -75,7 +75,8 @@ service! {
     /// Exchanges a one-time code for its access token. Needs no other credential. Fails with TOKEN_REJECTED unless the
     /// code is valid, at most 5 minutes old and unused.
     mutate redeem_login_link(RedeemLoginLinkRequest) -> RedeemLoginLinkResponse;
-    /// Lists the logins, access tokens and SCIM tokens that have not expired or been revoked, ordered by name.
+    /// Lists the logins and tokens that have not expired or been revoked, ordered by name. An expired SCIM token, secret
+    /// ID or fixed token is listed until it is revoked, or its holder gets another.
     read list(ListAccessTokensRequest) -> ListAccessTokensResponse;
     /// Revokes one login or token, or all those of a principal with its AWS credentials. Responds once no node accepts
     /// them.
@@ -93,7 +94,7 @@ service! {
     /// Lists login roles, ordered by name.
     read list(ListLoginRolesRequest) -> ListLoginRolesResponse;
     /// Creates a secret ID or a fixed token. `TokenService` lists and revokes them. Fails with ALREADY_EXISTS if an
-    /// imported secret ID was imported before, even if it was revoked.
+    /// imported secret ID was imported before and has not expired, even if it was revoked.
     mutate create_secret(CreateLoginSecretRequest) -> CreateLoginSecretResponse;
     /// Exchanges a secret ID or a JWT for a renewable login. Needs no other credential. Fails with TOKEN_REJECTED, whatever
     /// the cause.
@@ -520,16 +521,16 @@ service! {
     /// Changes the limits on agents, registration entries and role bindings. Fails with PRECONDITION_FAILED if a limit
     /// would drop below what is in use.
     mutate set_limits(SetLimitsRequest) -> ClusterLimits;
-    /// Moves cluster time back to the median of the nodes' clocks. Use it after incorrect clocks have advanced cluster
-    /// time, which otherwise never decreases.
+    /// Sets cluster time to the time of most nodes' clocks. If it moves backward, everything that was dated by the wrong
+    /// time is repaired. Without an admin, use `SealService.RecoverTime`.
     mutate reset_time(ResetTimeRequest) -> ResetTimeResponse;
     /// Returns the caller's principal and role bindings.
     read who_am_i(WhoAmIRequest) -> WhoAmIResponse;
     /// Transfers Raft leadership to another voter, and returns when that voter is the leader. Fails with
     /// PRECONDITION_FAILED if the target is a learner, sealed, draining or unreachable.
     local transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
-    /// Drains a node, for example before a restart. The node gives up leadership and rejects new calls with DRAINING until
-    /// it restarts or the drain is undone. Fails with PRECONDITION_FAILED for the only voter.
+    /// Drains a node until it restarts or the drain is undone. The node gives up leadership, reports that it is not ready
+    /// and moves its clients to other nodes, but still serves calls. Fails with PRECONDITION_FAILED for the only voter.
     local drain_node(DrainNodeRequest) -> DrainNodeResponse;
     /// Permanently removes a node. Its ID and identity key cannot be used again. The last voter cannot be removed.
     mutate remove_node(RemoveNodeRequest) -> RemoveNodeResponse;
@@ -538,8 +539,8 @@ service! {
     /// Raises the state machine version. Every node must run a build that supports the new version, and cannot be
     /// downgraded to an older build afterward.
     mutate upgrade(UpgradeRequest) -> UpgradeResponse;
-    /// Confirms that a forward jump in cluster time of more than one hour was correct. Scheduled destructions are paused
-    /// after such a jump until it is confirmed or reset.
+    /// Confirms that the nodes' clocks are right. If they are ahead of cluster time, it adopts them. Scheduled destructions
+    /// are paused after a jump of more than one hour until it is confirmed or reset.
     mutate confirm_time(ConfirmTimeRequest) -> ConfirmTimeResponse;
 }
 

@@ -22,10 +22,12 @@
 
 mod streams;
 
-/// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).
+/// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155). The cluster accepts it
+/// even if this machine's clock is wrong, and recognizes a retry for 24 hours.
 #[must_use]
 pub fn request_id() -> String {
-    uuid::Uuid::now_v7().to_string()
+    // `Uuid::now_v7` would keep using a wrong time after the clock is set back.
+    uuid::Uuid::new_v7(uuid::Timestamp::now(uuid::NoContext)).to_string()
 }
 
 /// Declares the client of a service in the package `proto::$package::v1`. A method's request type selects its RPC, so a

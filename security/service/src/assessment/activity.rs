@@ -4,13 +4,14 @@
 //! search that runs out of time continues in the next assessment.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use audit::Record;
 use audit_store::{AuditStore, OutcomeKind, Query};
 use compliance::facts::{BACKUP_AGE_MAX, INACTIVITY_MAX, Search};
 use state::State;
-use types::{Action, OperatorName, Principal, Time};
+use types::{Action, Millis, OperatorName, Principal, Time};
 
 /// An assessment stops reading pages after this time.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -18,6 +19,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 const FAST_SEARCH: Duration = Duration::from_millis(100);
 /// A slower search is repeated after this multiple of the time by which it exceeded [`FAST_SEARCH`].
 const PAUSE_FACTOR: u32 = 300;
+/// A record that is further in the future is from before a time reset, and does not show recent activity.
+const FUTURE_MAX: Millis = Millis::from_hours(1);
 
 /// What a search looks for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -91,12 +94,13 @@ impl ActivitySearch {
 }
 
 impl Target {
-    fn period_start(&self, now: Time) -> Time {
-        now.before(if *self == Self::Backup { BACKUP_AGE_MAX } else { INACTIVITY_MAX })
+    fn period(&self, now: Time) -> Range<Time> {
+        now.before(if *self == Self::Backup { BACKUP_AGE_MAX } else { INACTIVITY_MAX })..now.after(FUTURE_MAX)
     }
 
     fn query(&self, now: Time) -> Query {
-        let recent = Query { from: Some(self.period_start(now)), ..Query::default() };
+        let Range { start, end } = self.period(now);
+        let recent = Query { from: Some(start), until: Some(end), ..Query::default() };
         match self {
             Self::Backup => Query { action: Some(Action::CreateBackup), outcome: Some(OutcomeKind::Allow), ..recent },
             Self::Operator(name) => Query { principal: Some(Principal::Operator(name.clone())), ..recent },
@@ -107,7 +111,7 @@ impl Target {
 impl Progress {
     fn current(&self, target: &Target, now: Time) -> Search {
         match self.result {
-            Search::Found(time) if time < target.period_start(now) => Search::Unknown,
+            Search::Found(time) if !target.period(now).contains(&time) => Search::Unknown,
             result => result,
         }
     }

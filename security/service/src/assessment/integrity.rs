@@ -57,6 +57,9 @@ impl LogVerifier {
                     Integrity::Altered(index)
                 }
                 (Err(Failure::Unavailable), None | Some(Integrity::Verified(_))) => Integrity::UnavailableSince(now),
+                (Err(Failure::Unavailable), Some(Integrity::UnavailableSince(since))) => {
+                    Integrity::UnavailableSince(since.min(now))
+                }
                 (Err(Failure::Unavailable), Some(previous)) => previous,
             };
             sweep.result = Some(result.clone());

@@ -420,6 +420,8 @@ async fn search_finds_only_recent_calls_and_completed_backups() {
     assert_eq!(results(day(2), true).await, [Search::Found(START), Search::Found(START)]);
     assert_eq!(results(day(3), true).await, [Search::NotFound, Search::Found(START)]);
     assert_eq!(results(day(91), true).await, [Search::NotFound, Search::NotFound]);
+    let after_reset = START.before(Millis::from_days(200));
+    assert_eq!(results(after_reset, true).await, [Search::NotFound, Search::NotFound]);
 
     // A remembered record expires.
     let mut search = ActivitySearch::default();

@@ -1,7 +1,6 @@
 //! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs
 //! its calls through the pipeline (ADR 0029).
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +11,11 @@ use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-use axum::serve::ListenerExt as _;
 use daemon::Source;
 use daemon::rate_limit::RateLimiter;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use kernel::common::clock;
 use kernel::common::clock::ClockReading;
 use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::http::ApiConnection;
@@ -35,7 +32,6 @@ use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, FrontEnd, Reason, Refusal, Time};
 use zeroize::Zeroizing;
 
-use super::LimitedListener;
 use crate::features as registry;
 
 /// Requests per second, and the burst, that one listener's logins may send to identity providers.
@@ -54,16 +50,9 @@ pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) ->
     json_api.layer(from_fn_with_state(Arc::new(mounted), divert))
 }
 
-/// Serves only the console, without TLS, until the node stops. Its connections count toward the API port's limit.
-///
-/// # Errors
-/// Fails if the listener fails.
-pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) -> io::Result<()> {
-    // axum provides `ConnectInfo` for a custom listener only through `tap_io`.
-    let listener = LimitedListener { listener, limiter: node.limiters.api.clone() }.tap_io(|_| {});
-    let service =
-        new_console(node, Listener::Loopback).into_router().into_make_service_with_connect_info::<SocketAddr>();
-    axum::serve(listener, service).with_graceful_shutdown(node.stop.clone().cancelled_owned()).await
+/// Serves only the console, without TLS, until the port closes. Its connections count toward the API port's limit.
+pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) {
+    super::plain::serve(listener, &node.limiters.api, node, new_console(node, Listener::Loopback).into_router()).await;
 }
 
 fn new_console(node: &Arc<Node>, listener: Listener) -> Console {
@@ -119,7 +108,7 @@ impl Backend for NodeBackend {
     }
 
     fn now(&self) -> Time {
-        clock::now()
+        self.node.now()
     }
 
     fn call<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {

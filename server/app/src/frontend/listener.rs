@@ -1,24 +1,29 @@
-//! The TLS accept loop. Each handshake runs in its own task with a timeout, and the loop backs off instead of exiting
-//! when file descriptors run out.
+//! The accept loop of the ports that serve clients. Each TLS handshake runs in its own task with a timeout, and the
+//! loop backs off instead of exiting when file descriptors run out.
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use daemon::{ConnectionLimiter, LimitedStream, Source, Supervisor};
+use daemon::{ConnectionLimiter, LimitedStream, Source};
 use kernel::http::ApiConnection;
+use kernel::node::Node;
+use kernel::node::drain::Drain;
 use kernel::pipeline::peer_certificates::PeerCertificates;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
-use tokio::time::Sleep;
-use tokio_rustls::TlsAcceptor;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
+use transport::tls::ALPN_PINNED;
 use types::limits;
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4). Keepalive pings start only after it has been received.
@@ -26,6 +31,10 @@ const PREFACE_BYTES: usize = 24;
 /// Length of the kernel's accept queue. With the default of 128, a burst delays other clients by seconds. With several
 /// thousand, clients of an overloaded node time out in the queue, so that no connection succeeds.
 const LISTEN_BACKLOG: u32 = 512;
+/// How long a new connection has to send its first request once its port is closing.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a connection waits for a node that is starting.
+const STARTUP_WAIT: Duration = Duration::from_secs(10);
 
 /// A connection that has completed its TLS handshake. Dropping it frees its slot under the listener's cap.
 #[derive(Debug)]
@@ -62,40 +71,70 @@ pub(crate) fn bind(port_name: &'static str, address: SocketAddr) -> io::Result<T
     })
 }
 
-/// Accepts connections until the supervisor stops its tasks, and yields those whose TLS handshake succeeds in time.
-pub(crate) fn incoming(
+/// Accepts connections until the node's ports close, and yields those whose TLS handshake succeeds in time.
+pub(super) fn incoming(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     limiter: &ConnectionLimiter,
-    supervisor: &Supervisor,
-) -> ReceiverStream<io::Result<ApiStream>> {
+    node: &Node,
+) -> ReceiverStream<ApiStream> {
     let (ready, connections) = mpsc::channel(64);
-    let accepting = accept_loop(listener, TlsAcceptor::from(tls), limiter.clone(), ready);
-    let stop = supervisor.stop_token();
-    tokio::spawn(supervisor.supervise(limiter.name(), async move {
-        stop.run_until_cancelled(accepting).await;
-    }));
+    let (limiter, closing, started) = (limiter.clone(), node.drain.closing.clone(), node.started.clone());
+    node.spawn_finite(limiter.name(), async move {
+        accept_until(&closing, listener, &limiter, |tcp, source| {
+            let (handshake, ready) = (handshake(tcp, source, Arc::clone(&tls), started.clone()), ready.clone());
+            tokio::spawn(async move {
+                match handshake.await {
+                    Ok(stream) => drop(ready.send(stream).await),
+                    Err(error) => tracing::debug!(%source, %error, "TLS handshake failed"),
+                }
+            });
+        })
+        .await;
+    });
     ReceiverStream::new(connections)
 }
 
-async fn accept_loop(
+/// Passes each connection to `serve` until `closing` is canceled, and then closes the port.
+pub(super) async fn accept_until(
+    closing: &CancellationToken,
     listener: TcpListener,
-    acceptor: TlsAcceptor,
-    limiter: ConnectionLimiter,
-    ready: mpsc::Sender<io::Result<ApiStream>>,
+    limiter: &ConnectionLimiter,
+    serve: impl Fn(LimitedStream<TcpStream>, SocketAddr),
 ) {
-    let identify = |tcp: &TcpStream, source: SocketAddr| {
-        if is_closed_by_peer(tcp) {
-            return None;
-        }
+    let admit = |tcp: TcpStream, source: SocketAddr| {
         // Responses are small and latency-sensitive.
         let _ = tcp.set_nodelay(true);
-        Some((Source::from_ip(source.ip()), source))
+        limiter.admit(Source::from_ip(source.ip()), tcp)
     };
-    loop {
-        let (tcp, source) = limiter.accept(|| listener.accept(), identify).await;
-        tokio::spawn(handshake(acceptor.clone(), tcp, source, ready.clone()));
+    let identify = |tcp: &TcpStream, source: SocketAddr| (!is_closed_by_peer(tcp)).then_some(source);
+    while let Some((tcp, source)) =
+        closing.run_until_cancelled(daemon::accept(limiter.name(), || listener.accept(), identify)).await
+    {
+        serve(admit(tcp, source).await, source);
         daemon::pause_if_overloaded().await;
+    }
+    // Closing the port would reset the connections in its accept queue, which a load balancer counts as established.
+    let queued: Vec<_> = listener
+        .into_std()
+        .map_or_else(|_| Vec::new(), |listener| (0..LISTEN_BACKLOG).map_while(|_| listener.accept().ok()).collect());
+    for (tcp, source) in queued {
+        if let Ok(tcp) = tcp.set_nonblocking(true).and_then(|()| TcpStream::from_std(tcp)) {
+            serve(admit(tcp, source).await, source);
+        }
+    }
+}
+
+/// Waits for a node that is starting. A load balancer that checks only the port already sends clients to it.
+pub(super) async fn wait_for_start(started: &CancellationToken) {
+    let _ = timeout(STARTUP_WAIT, started.cancelled()).await;
+}
+
+/// Resolves when a connection must close because its port has. A client without a request yet is about to send one.
+pub(super) async fn wait_to_close(drain: &Drain, has_request: &AtomicBool) {
+    drain.closing.child_token().cancelled().await;
+    if !has_request.load(Ordering::Relaxed) {
+        sleep(FIRST_REQUEST_TIMEOUT).await;
     }
 }
 
@@ -114,32 +153,31 @@ const fn is_closed_by_peer(_tcp: &TcpStream) -> bool {
 }
 
 async fn handshake(
-    acceptor: TlsAcceptor,
     tcp: LimitedStream<TcpStream>,
     source: SocketAddr,
-    ready: mpsc::Sender<io::Result<ApiStream>>,
-) {
-    let slot = tcp.slot().clone();
-    match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT.to_std(), acceptor.accept(tcp)).await {
-        Ok(Ok(stream)) => {
-            let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let certificates = Arc::new(PeerCertificates::new(certificates.iter().map(|der| der.clone().into_owned())));
-            let spki = transport::tls::peer_spki_hash(stream.get_ref().1);
-            let connection = ApiConnection { source, certificates, spki, slot };
-            // Time out a client that never sends the preface, or it would hold its slot forever.
-            let preface_deadline = Some(Box::pin(tokio::time::sleep(limits::HANDSHAKE_TIMEOUT.to_std())));
-            let stream = ApiStream {
-                stream,
-                connection,
-                preface_remaining: PREFACE_BYTES,
-                preface_deadline,
-                lifetime_deadline: None,
-            };
-            let _ = ready.send(Ok(stream)).await;
-        }
-        Ok(Err(error)) => tracing::debug!(%source, %error, "TLS handshake failed"),
-        Err(_) => tracing::debug!(%source, "TLS handshake timed out"),
+    tls: Arc<rustls::ServerConfig>,
+    started: CancellationToken,
+) -> io::Result<ApiStream> {
+    let (slot, time_limit, accepted) = (tcp.slot().clone(), limits::HANDSHAKE_TIMEOUT.to_std(), Instant::now());
+    let hello = timeout(time_limit, LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp)).await??;
+    let remaining = time_limit.saturating_sub(accepted.elapsed());
+    // A node that is starting has only a self-signed certificate. Clients that pin its key may be here to unseal it.
+    let pins_keys = hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == ALPN_PINNED));
+    if !pins_keys {
+        wait_for_start(&started).await;
     }
+    let stream = timeout(remaining, hello.into_stream(tls)).await??;
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let certificates = Arc::new(PeerCertificates::new(certificates.iter().map(|der| der.clone().into_owned())));
+    let spki = transport::tls::peer_spki_hash(stream.get_ref().1);
+    Ok(ApiStream {
+        stream,
+        connection: ApiConnection { source, certificates, spki, slot },
+        preface_remaining: PREFACE_BYTES,
+        // Time out a client that never sends the preface, or it would hold its slot forever.
+        preface_deadline: Some(Box::pin(sleep(time_limit))),
+        lifetime_deadline: None,
+    })
 }
 
 impl ApiStream {
@@ -150,7 +188,7 @@ impl ApiStream {
 
     /// Closes the connection once `lifetime` has passed.
     pub(crate) fn with_lifetime(self, lifetime: Duration) -> Self {
-        Self { lifetime_deadline: Some(Box::pin(tokio::time::sleep(lifetime))), ..self }
+        Self { lifetime_deadline: Some(Box::pin(sleep(lifetime))), ..self }
     }
 }
 
@@ -216,29 +254,40 @@ mod tests {
 
     /// Returns both ends of a connection that has completed its handshake.
     async fn connected() -> (tokio_rustls::client::TlsStream<TcpStream>, ApiStream) {
-        use tokio_stream::StreamExt as _;
         use transport::tls::{
             Identity, PinSet, PinnedClientVerifier, PinnedServerVerifier, client_config, server_config,
         };
 
         crypto::tls::install_provider();
-        let identity = Identity::self_signed(&crypto::sign::P256Signer::generate(), "a", kernel::common::clock::now());
+        let identity = Identity::self_signed(&crypto::sign::P256Signer::generate(), "a", kernel::common::clock::wall());
         let identity = identity.expect("self-signed identity");
         let pins = PinSet::new([identity.spki()]);
         let slot = transport::tls::CertificateSlot::new(&identity);
         let tls = server_config(slot, PinnedClientVerifier::new(pins.clone())).expect("server config");
         let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
         let address = listener.local_addr().expect("bound");
-        let supervisor = Supervisor::new(tokio_util::sync::CancellationToken::new());
         let limiter = ConnectionLimiter::new("api listener", 8, 8, limits::CONNECTION_IDLE_TIMEOUT.to_std());
-        let mut connections = incoming(listener, Arc::new(tls), &limiter, &supervisor);
         let client = tokio_rustls::TlsConnector::from(Arc::new(
             client_config(&identity, PinnedServerVerifier::new(pins)).expect("client config"),
         ));
         let tcp = TcpStream::connect(address).await.expect("connects");
         let name = rustls::pki_types::ServerName::try_from("localhost").expect("valid name");
-        let (caller, accepted) = tokio::join!(client.connect(name, tcp), connections.next());
-        (caller.expect("handshake succeeds"), accepted.expect("listener is running").expect("connection is accepted"))
+        let (accepted, source) = limiter.accept_tcp(&listener).await;
+        let accepted = handshake(accepted, source, Arc::new(tls), CancellationToken::new());
+        let (caller, accepted) = tokio::join!(client.connect(name, tcp), accepted);
+        (caller.expect("handshake succeeds"), accepted.expect("connection is accepted"))
+    }
+
+    #[tokio::test]
+    async fn closing_port_serves_its_accept_queue() {
+        let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
+        let address = listener.local_addr().expect("bound");
+        let queued = TcpStream::connect(address).await.expect("connects");
+        let (closing, served) = (CancellationToken::new(), parking_lot::Mutex::new(Vec::new()));
+        closing.cancel();
+        let limiter = ConnectionLimiter::new("api listener", 8, 8, limits::CONNECTION_IDLE_TIMEOUT.to_std());
+        accept_until(&closing, listener, &limiter, |_, source| served.lock().push(source)).await;
+        assert_eq!(served.into_inner(), [queued.local_addr().expect("bound")]);
     }
 
     #[tokio::test]

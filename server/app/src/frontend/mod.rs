@@ -14,19 +14,22 @@ pub(crate) mod web;
 use std::io;
 use std::sync::Arc;
 
-use futures::StreamExt as _;
 use futures::future::OptionFuture;
+use futures::{Stream, StreamExt as _};
 use gateway::{Gateway, ReadCrl};
 use kernel::http::HttpApi;
 use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
+use kernel::node::drain::Drain;
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
+use tonic::transport::server::Connected as _;
 use transport::tls::{AnyKeyClientVerifier, server_config};
 use types::FrontEnd;
 
 use self::grpc::Router;
-pub(crate) use self::listener::{ApiStream, bind, incoming};
+pub(crate) use self::listener::bind;
+use self::listener::{ApiStream, incoming};
 pub(crate) use self::plain::LimitedListener;
 
 /// The ports that share their certificates, connection limit and memory budget.
@@ -39,7 +42,7 @@ pub(crate) struct ApiListeners {
     pub(crate) aws: Option<TcpListener>,
 }
 
-/// Serves the APIs until the node stops.
+/// Serves the APIs until their ports close and the calls in flight have finished.
 ///
 /// # Errors
 /// Fails if TLS or the routes cannot be set up.
@@ -59,14 +62,13 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listeners: ApiListeners) -> io::
         |node, issuer, version, is_pem| Box::pin(ca_service::http::pki::read_crl(node, issuer, version, is_pem));
     let gateway =
         || Gateway::new(HttpApi { node: Arc::clone(node), budget: budget.clone() }, crate::features::find, read_crl);
-    let serve_compat = |listener, routes| serve_port(node, listener, Arc::clone(&compat_tls), Router::empty(), routes);
+    let serve_port = |listener, tls, grpc, routes| {
+        serve_connections(node, incoming(listener, tls, &node.limiters.api, node), grpc, routes)
+    };
+    let serve_compat = |listener, routes| serve_port(listener, Arc::clone(&compat_tls), Router::empty(), routes);
     let aws = aws.map(|listener| serve_compat(listener, aws_api::router(gateway())));
     let vault = vault.map(|listener| serve_compat(listener, vault_api::router(gateway())));
-    tokio::join!(
-        serve_port(node, api, Arc::new(tls), grpc, json_api),
-        OptionFuture::from(vault),
-        OptionFuture::from(aws)
-    );
+    tokio::join!(serve_port(api, Arc::new(tls), grpc, json_api), OptionFuture::from(vault), OptionFuture::from(aws));
     Ok(())
 }
 
@@ -84,26 +86,23 @@ fn compat_tls_config(api: &rustls::ServerConfig) -> Result<rustls::ServerConfig,
     Ok(tls)
 }
 
-/// Serves `grpc` over HTTP/2, and `routes` over both versions of HTTP, until the node stops.
-async fn serve_port(
-    node: &Arc<Node>,
-    listener: TcpListener,
-    tls: Arc<rustls::ServerConfig>,
+/// Serves `grpc` over HTTP/2, and `routes` over both versions of HTTP, until all `connections` have closed.
+async fn serve_connections(
+    node: &Node,
+    connections: impl Stream<Item = ApiStream>,
     grpc: Router,
     routes: axum::Router,
 ) {
     let http1_connections = TaskTracker::new();
-    let connections = incoming(listener, tls, &node.limiters.api, &node.supervisor);
-    let http2_connections = connections.filter_map(|connection| {
-        std::future::ready(match connection {
-            Ok(stream) if !stream.is_http2() => {
-                http1_connections.spawn(http::serve_http1(stream, routes.clone(), node.stop.child_token()));
-                None
-            }
-            other => Some(other),
-        })
+    let http2_connections = connections.filter_map(|stream| {
+        if stream.is_http2() {
+            return std::future::ready(Some(stream));
+        }
+        let connect_info = stream.connect_info();
+        http1_connections.spawn(http::serve_http1(stream, connect_info, routes.clone(), Arc::clone(&node.drain)));
+        std::future::ready(None)
     });
-    grpc::connection::serve(http2_connections, grpc.with_fallback(routes.clone()), node.stop.clone()).await;
+    grpc::connection::serve(http2_connections, grpc.with_fallback(routes.clone()), Arc::clone(&node.drain)).await;
     http1_connections.close();
     http1_connections.wait().await;
 }
@@ -116,6 +115,8 @@ async fn serve_port(
 pub(crate) async fn serve_admin_socket(node: &Arc<Node>, path: &std::path::Path) -> io::Result<()> {
     let router = Router::for_node(node, FrontEnd::AdminSocket, MemoryBudget::default())?;
     let connections = plain::admin_incoming(path, node.limiters.admin.clone())?;
-    grpc::connection::serve(connections, router, node.stop.clone()).await;
+    // The socket closes with the ports, but does not drain: its clients have no other node.
+    let closing = &node.drain.closing;
+    grpc::connection::serve(connections.take_until(closing.cancelled()), router, Drain::new(closing)).await;
     Ok(())
 }

@@ -1,13 +1,35 @@
-//! The listeners without TLS: the health port, the `[pki]` port and the admin socket.
+//! The listeners without TLS: the health port, the `[pki]` port, the console's loopback port and the admin socket.
 
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
+use axum::extract::ConnectInfo;
 use daemon::{ConnectionLimiter, LimitedStream, Source};
 use futures::Stream;
+use kernel::node::Node;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio_util::task::TaskTracker;
+
+use super::http::serve_http1;
+use super::listener::{accept_until, wait_for_start};
+
+/// Serves `routes` over HTTP/1.1 until the port closes and the requests in flight have finished.
+pub(super) async fn serve(listener: TcpListener, limiter: &ConnectionLimiter, node: &Node, routes: axum::Router) {
+    let connections = TaskTracker::new();
+    accept_until(&node.drain.closing, listener, limiter, |tcp, source| {
+        let (started, routes, drain) = (node.started.clone(), routes.clone(), Arc::clone(&node.drain));
+        connections.spawn(async move {
+            wait_for_start(&started).await;
+            serve_http1(tcp, ConnectInfo(source), routes, drain).await;
+        });
+    })
+    .await;
+    connections.close();
+    connections.wait().await;
+}
 
 /// A TCP listener with a connection limit, for axum.
 pub(crate) struct LimitedListener {
@@ -35,7 +57,7 @@ impl axum::serve::Listener for LimitedListener {
 pub(crate) fn admin_incoming(
     path: &Path,
     limiter: ConnectionLimiter,
-) -> io::Result<impl Stream<Item = io::Result<LimitedStream<UnixStream>>> + use<>> {
+) -> io::Result<impl Stream<Item = LimitedStream<UnixStream>> + use<>> {
     let failed = |error: io::Error| {
         let text = format!("cannot create the admin socket `{}`: {error}; check `data_dir`", path.display());
         io::Error::new(error.kind(), text)
@@ -47,6 +69,6 @@ pub(crate) fn admin_incoming(
         let (stream, ()) = limiter.accept(|| listener.accept(), |_, _| Some((owner, ()))).await;
         // Protect the connection from eviction. The socket's file mode has already authenticated the client.
         stream.slot().protect();
-        Some((Ok(stream), (listener, limiter)))
+        Some((stream, (listener, limiter)))
     }))
 }

@@ -79,8 +79,7 @@ async fn drain_completes_and_is_audited_after_disconnect() {
             status().await.nodes.iter().any(|node| node.node == drain.node && node.draining)
         })
         .await;
-        // Only the drained node serves its own audit log, and it redirects callers until the drain is undone. Undo
-        // repeatedly, because a drain call whose caller timed out keeps running and may drain the node again.
+        // Undo repeatedly, because a drain call whose caller timed out keeps running and may drain the node again.
         let node_client = cluster.client_with_cached_trust(leader).await;
         wait_until("the audit record of the drain", || async {
             let undo = wire::DrainNodeRequest { undo: true, ..drain };

@@ -52,6 +52,15 @@ async fn login_role_accepts_only_its_own_secret_ids_and_jwts() {
     admin.must("TokenService.RevokeAccessTokens", &json!({"name": imported["name"]})).await;
     assert!(!works(&app).await && !works(&child).await && login(approle("id", IMPORTED)).await.is_none());
 
+    let request = json!({"name": "loginRoles/other", "fixedToken": true, "period": "86400s"});
+    let created = admin.must("LoginRoleService.CreateLoginSecret", &request).await;
+    let periodic = admin.with_bearer(text(&created["secret"]));
+    let renewed = periodic.must("TokenService.RenewAccessToken", &json!({"ttl": "999999s"})).await;
+    assert_eq!(renewed["period"], "86400s");
+    assert_eq!(renewed["expireTime"], created["expireTime"], "so early a renewal is not stored");
+    admin.must("TokenService.RevokeAccessTokens", &json!({"name": created["name"]})).await;
+    assert!(periodic.call("TokenService.RenewAccessToken", &json!({})).await.is_err());
+
     let [k8s, forger] = [(); 2].map(|()| TestProvider::new(K8S, "k1"));
     let provider = json!({"name": "identityProviders/k8s", "url": K8S, "jwks": k8s.jwks()});
     admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": provider})).await;

@@ -59,6 +59,7 @@ mod scim;
 mod seal_unseal;
 mod security_events;
 mod shared_resources;
+mod shutdown;
 mod streaming_encryption;
 mod subjects;
 mod support;

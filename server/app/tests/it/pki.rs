@@ -178,7 +178,7 @@ async fn set_up_issuer(admin: &JsonClient, root: &CompanyRoot) -> Value {
     assert_eq!(active["status"], "CERTIFICATE_ISSUER_STATUS_EXPIRING");
     assert!(text(&active["warning"]).contains("pki issuer renew corp"), "{active}");
     let status = admin.must("ClusterService.GetStatus", &json!({})).await;
-    assert!(text(&status["certificateIssuerWarnings"][0]).contains("pki issuer renew corp"), "{status}");
+    assert!(text(&status["expiryWarnings"][0]).contains("pki issuer describe corp"), "{status}");
     import
 }
 

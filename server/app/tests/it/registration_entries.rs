@@ -70,6 +70,11 @@ impl AgentWatch {
             let part =
                 tokio::time::timeout(WAIT_TIMEOUT, self.stream.next()).await.expect("message should arrive in time");
             let part = part.expect("stream should not fail").expect("stream should continue");
+            let has_changes = !part.entries.is_empty() || !part.removed_entries.is_empty() || part.bundle.is_some();
+            if is_first && part.incremental && !part.trust_replaced && !has_changes {
+                continue;
+            }
+            assert!(!is_first || !has_changes || part.current_time.is_some(), "an update should start with the time");
             if is_first && !part.incremental {
                 self.entries.clear();
             }

@@ -2,6 +2,9 @@
 //! guessing. Also checks that a restarted node does not serve stale state.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::support::keys::{create_key, decrypt_request};
@@ -34,7 +37,7 @@ async fn is_sealed(cluster: &Cluster, index: usize) -> bool {
 async fn failed_init_can_be_retried() {
     let (_slot, config) = Cluster::reserve_slot(Default::default());
     let (dir, stop) = (config.data_dir.clone(), CancellationToken::new());
-    let running = tokio::spawn(server::run(config, None, stop.clone()));
+    let running = tokio::spawn(server::run(config, None, Default::default(), stop.clone()));
     let socket = dir.join("admin.sock");
     wait_until("the admin socket", || async { unix_channel(&socket).await.is_ok() }).await;
     let admin = unix_channel(&socket).await.expect("connects");
@@ -70,28 +73,69 @@ async fn unseal_completes_after_caller_disconnects() {
     cluster.stop_all().await;
 }
 
-/// Regression test: after a failed unseal, Raft kept voting on the sealed node and kept the log locked against the next
-/// attempt.
+/// Flips one bit of a file, or of the first `.wal` or `.log` file in a directory. A second call undoes that.
+fn flip_bit(path: &Path, offset: u64) {
+    let mut files: Vec<_> = std::fs::read_dir(path).into_iter().flatten().flatten().map(|file| file.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "wal" || extension == "log"));
+    let path = files.into_iter().min().unwrap_or_else(|| path.to_owned());
+    let (file, mut byte) = (File::options().read(true).write(true).open(path).expect("opens"), [0]);
+    file.read_exact_at(&mut byte, offset).expect("reads");
+    file.write_all_at(&[byte[0] ^ 1], offset).expect("writes");
+}
+
+/// Regression test: a damaged node asked to be unsealed. Each attempt also shows that the previous one left nothing
+/// running: Raft once kept voting on the sealed node, and kept the log locked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn failed_unseal_leaves_nothing_running() {
-    let cluster = Cluster::form(1).await;
-    let file = cluster.dir(0).join("authority.sealed");
-    wait_until("the node's authority keys", || async { file.exists() }).await;
+async fn flipped_bit_in_any_file_is_reported_or_repaired() {
+    let mut cluster = Cluster::form(1).await;
+    let (dir, client) = (cluster.dir(0), cluster.client().await);
+    create_key(&client, "orders").await;
+    let is_healthy = async || {
+        let status = client.cluster().status(wire::GetStatusRequest {}).await;
+        status.is_ok_and(|status| status.nodes[0].healthy)
+    };
+    wait_until("an authority that signs", is_healthy).await;
     seal(&cluster, 0).await;
-    let intact = std::fs::read(&file).expect("reads");
-    let mut damaged = intact.clone();
-    *damaged.last_mut().expect("file should not be empty") ^= 1;
-    std::fs::write(&file, damaged).expect("writes");
     let local = cluster.local_seal_client(0).await;
-    for _ in 0..2 {
-        let error = local.unary(wire::UnsealRequest::default()).await.expect_err("refuses");
-        assert!(error.message().contains("cannot decrypt authority.sealed"), "{error}");
-        assert!(is_sealed(&cluster, 0).await);
+    for (path, offset, problem) in [
+        ("raft/log", 20, "its Raft log is corrupt"),
+        ("audit/node-1", 20, "its audit log `node-1` is corrupt"),
+        ("audit/cluster", 20, "its audit log `cluster` is corrupt"),
+        // This byte is in a public key, which unsealing does not need.
+        ("seal.json", 1_000, "its file `seal.json` is corrupt"),
+        ("seal.key", 20, "its file `seal.key` is corrupt"),
+        ("members.json", 60, "its file `members.json` is corrupt"),
+    ] {
+        flip_bit(&dir.join(path), offset);
+        let error = local.unary(wire::UnsealRequest::default()).await.expect_err(path);
+        let status = local.unary(wire::SealServiceGetStatusRequest {}).await.expect("responds").into_inner();
+        let public = [cluster.get_from_health_port(0, "/readyz").await, status.failure];
+        let found = server::find_damage(&dir).expect(path).to_string();
+        for text in public.iter().chain([&error.message().to_owned(), &found]) {
+            assert!(text.contains(problem) && text.contains("cluster replace") && !text.contains("unseal"), "{text}");
+        }
+        assert!(public.iter().all(|text| !text.contains(dir.to_str().expect("text"))), "{public:?}");
+        assert!(cluster.metrics(0).await.contains("\nchancery_damaged 1"));
+        // A repair shows in a file's change time, whose resolution can be 10 ms.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        flip_bit(&dir.join(path), offset);
+        assert_eq!(server::find_damage(&dir), None, "{path}");
     }
-    std::fs::write(&file, intact).expect("writes");
+
+    // The node is healthy only if it can sign, which needs a new authority.
+    flip_bit(&dir.join("authority.sealed"), 20);
     local.unary(wire::UnsealRequest::default()).await.expect("unseals");
-    create_key(&cluster.client().await, "orders").await;
-    cluster.stop_all().await;
+    wait_until("a new authority that signs", is_healthy).await;
+    assert!(cluster.metrics(0).await.contains("\nchancery_damaged 0"));
+
+    cluster.stop(0).await;
+    for name in ["identity.key", "node.json"] {
+        cluster.release(0).await;
+        flip_bit(&dir.join(name), 60);
+        let error = cluster.start_and_fail(0).await;
+        assert!(error.contains(&format!("damaged: its file `{name}`")), "{error}");
+        flip_bit(&dir.join(name), 60);
+    }
 }
 
 /// Regression test: passphrase guesses queued up ahead of the operator's own attempt.

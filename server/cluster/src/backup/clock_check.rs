@@ -14,14 +14,10 @@ const CLOCK_AHEAD_MAX: Millis = Millis::from_days(60);
 ///
 /// # Errors
 /// Returns [`BackupError::Clock`], stating whether the clock is ahead or behind.
-pub(crate) fn check_clock(now: Time, created: Time, cluster_time: Time) -> Result<(), BackupError> {
-    let last_known = created.max(cluster_time);
+pub(crate) fn check_clock(now: Time, last_known: Time) -> Result<(), BackupError> {
     let clock_error = |reason: String| Err(BackupError::Clock { now, reason });
     if now.after(CLOCK_BEHIND_MAX) < last_known {
-        return clock_error(format!(
-            "earlier than {}, the time of the backup or of the cluster's last known activity",
-            last_known.to_rfc3339()
-        ));
+        return clock_error(format!("earlier than {}, the cluster's last known activity", last_known.to_rfc3339()));
     }
     if now > last_known.after(CLOCK_AHEAD_MAX) {
         let days = now.since(last_known).0 / Millis::from_days(1).0;
@@ -37,21 +33,16 @@ pub(crate) fn check_clock(now: Time, created: Time, cluster_time: Time) -> Resul
 mod tests {
     use super::*;
 
-    fn is_accepted(now: u64, created: u64, cluster_time: u64) -> bool {
-        check_clock(Time(now), Time(created), Time(cluster_time)).is_ok()
+    fn is_accepted(now: u64, cluster_time: u64) -> bool {
+        check_clock(Time(now), Time(cluster_time)).is_ok()
     }
 
     #[test]
     fn rejects_implausible_clock() {
         let (day, at) = (Millis::from_days(1).0, 1_795_305_600_000);
-        assert!(
-            is_accepted(at, at, at)
-                && is_accepted(at + 60 * day, at, at)
-                && is_accepted(at - Millis::from_hours(1).0, at, at)
-        );
-        assert!(!is_accepted(at - Millis::from_hours(1).0 - 1, at, at), "behind the backup's creation time");
-        assert!(!is_accepted(at, at - day, at + day), "behind cluster time");
-        assert!(!is_accepted(at + 60 * day + 1, at, at) && !is_accepted(0, at, at), "too far ahead, or not set");
-        assert!(is_accepted(at + 90 * day, at, at + 40 * day), "the log's time counts");
+        let hour = Millis::from_hours(1).0;
+        assert!(is_accepted(at, at) && is_accepted(at + 60 * day, at) && is_accepted(at - hour, at));
+        assert!(!is_accepted(at - hour - 1, at), "behind cluster time");
+        assert!(!is_accepted(at + 60 * day + 1, at) && !is_accepted(0, at), "too far ahead, or not set");
     }
 }

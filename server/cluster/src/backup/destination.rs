@@ -41,8 +41,8 @@ pub(crate) struct ScheduledBackups {
     unreadable: Option<String>,
 }
 
-/// Lists the backups in a directory or under an `s3://bucket/prefix` URL, newest first. Blocks. Reads only the
-/// manifests; use [`super::inspect`] to check integrity.
+/// Lists the backups in a directory or under an `s3://bucket/prefix` URL, latest in the log first. Blocks. Reads
+/// only the manifests; use [`super::inspect`] to check integrity.
 ///
 /// # Errors
 /// Fails if the directory or the bucket cannot be read.
@@ -51,10 +51,7 @@ pub fn list(source: &Path) -> Result<Vec<StoredBackup>, BackupError> {
     if let Destination::Directory(dir) = &destination {
         fs::metadata(dir).map_err(BackupError::io(dir))?;
     }
-    let mut backups = destination.describe(&destination.names_newest_first()?);
-    // Sort by the manifest's time, because a manual or renamed backup can have any name.
-    backups.sort_by_key(|backup| Reverse(backup.manifest.as_ref().map(|manifest| manifest.created_time_ms)));
-    Ok(backups)
+    destination.latest_first()
 }
 
 /// Downloads the backup at an `s3://` URL to a temporary file, which is deleted when the result is dropped. Returns
@@ -124,6 +121,13 @@ impl Destination {
                 Ok(bucket.list(SUFFIX, None).map_err(BackupError::io(url))?.into_iter().rev().collect())
             }
         }
+    }
+
+    /// Lists the backups, latest in the log first. Their names and times do not show that order if a clock was wrong.
+    pub(crate) fn latest_first(&self) -> Result<Vec<StoredBackup>, BackupError> {
+        let mut backups = self.describe(&self.names_newest_first()?);
+        backups.sort_by_cached_key(|backup| Reverse(backup.sort_key()));
+        Ok(backups)
     }
 
     /// Reads the size and manifest of each backup. One that cannot be read has no manifest.
@@ -201,7 +205,7 @@ impl Destination {
     /// Returns the backups that the cluster's leaders wrote.
     pub(crate) fn scheduled_backups(&self, cluster: ClusterId) -> Result<ScheduledBackups, BackupError> {
         let mut backups = ScheduledBackups::default();
-        for StoredBackup { name, bytes, manifest } in self.describe(&self.names_newest_first()?) {
+        for StoredBackup { name, bytes, manifest } in self.latest_first()? {
             match manifest {
                 Some(manifest) if manifest.cluster() == Some(cluster) && name == store::backup_file_name(&manifest) => {
                     backups.readable.push((name, manifest));
@@ -210,7 +214,6 @@ impl Destination {
                 _ => {}
             }
         }
-        backups.readable.sort_by_key(|(_, manifest)| Reverse(manifest.position()));
         Ok(backups)
     }
 

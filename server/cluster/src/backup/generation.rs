@@ -2,7 +2,6 @@
 
 use config::SealKind;
 use crypto::sign::P256Signer;
-use kernel::common::clock;
 use state::rows::QuarantineReason;
 use state::{ClusterCommand, Entry, NodeInfo, Outcome, Proposal, Reply, State};
 use types::{Generation, NodeId, Principal, Time};
@@ -46,6 +45,7 @@ pub(crate) fn dry_run(state: &State) -> Result<State, BackupError> {
         quarantine: Some(QuarantineReason::NoLog),
         replayed_count: 0,
         audit_copies: Vec::new(),
+        trusted_clock: None,
     };
-    start_generation(state.clone(), params, clock::now()).map(|new_generation| new_generation.state)
+    start_generation(state.clone(), params, state.time()).map(|new_generation| new_generation.state)
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crypto::recipients::Identity;
 use kernel::common::clock;
@@ -26,6 +27,8 @@ const REPORT_ITEMS_MAX: usize = 1_000;
 const MARKER_ATTEMPTS_MAX: usize = 100;
 /// A cluster that has written a segment within this time may still be running.
 const IDLE_MIN: Millis = Millis::from_secs(60);
+/// An idle cluster writes a segment every 30 s.
+const SEGMENT_WAIT: Duration = Duration::from_secs(35);
 
 /// What was applied from the backup log, and what the resulting state lacks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -192,11 +195,20 @@ impl<'a> Replay<'a> {
     pub(crate) fn check_idle(&self, log: &LogStore, first: Generation) -> Result<(), BackupError> {
         let Some((sequence, bytes)) = log.read_newest(self.sequence)? else { return Ok(()) };
         let Ok(Segment { header, .. }) = Segment::parse(&bytes, self.cluster, sequence) else { return Ok(()) };
-        let idle = clock::now().since(header.time_ms);
-        if header.entries.is_some() && header.generation >= first && idle < IDLE_MIN {
-            return Err(BackupError::StillRunning { generation: header.generation, idle });
+        if header.entries.is_none() || header.generation < first {
+            return Ok(());
         }
-        Ok(())
+        let now = clock::wall();
+        let idle = now.since(header.time_ms);
+        // A segment from the future has no known age, so wait for as long as a running cluster needs to write the next.
+        if header.time_ms.since(now) > IDLE_MIN {
+            tracing::warn!("the backup log is ahead of this machine's clock: checking that the cluster has stopped");
+            std::thread::sleep(SEGMENT_WAIT);
+            if log.list(sequence.saturating_add(1))?.is_empty() {
+                return Ok(());
+            }
+        }
+        if idle < IDLE_MIN { Err(BackupError::StillRunning { generation: header.generation, idle }) } else { Ok(()) }
     }
 
     /// Returns the next generation, which is later than `latest_known`. If `log` has objects, first follows it to its
@@ -231,7 +243,7 @@ impl<'a> Replay<'a> {
                 sequence: self.sequence.saturating_add(1),
                 cluster_spki: signer.spki_der(),
                 previous_sha256: self.previous_sha256,
-                time_ms: clock::now(),
+                time_ms: clock::wall(),
                 entries: None,
             };
             let marker = segment::sign(&header, &[], &signer).map_err(BackupError::io(&log.locate(header.sequence)))?;

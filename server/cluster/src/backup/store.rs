@@ -27,6 +27,14 @@ pub struct StoredBackup {
     pub manifest: Option<Manifest>,
 }
 
+impl StoredBackup {
+    /// Returns a text that sorts by position in the log, and then by name. Unreadable backups sort first.
+    pub(crate) fn sort_key(&self) -> String {
+        let (generation, index) = self.manifest.as_ref().map_or((0, 0), Manifest::position);
+        format!("{generation:020}/{index:020}/{}", self.name)
+    }
+}
+
 /// Lists the file names of the backups, newest first. Blocks.
 ///
 /// # Errors

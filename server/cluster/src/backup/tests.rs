@@ -387,12 +387,14 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn list_sorts_renamed_backups_by_time() {
+fn list_follows_the_log_and_not_the_clock() {
     let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
-    let [older, newer] = [0, 1].map(|day| save_backup(&cluster, dir.path(), day));
-    std::fs::rename(dir.path().join(older), dir.path().join("manual.chybackup")).expect("renames");
+    let manifest = Manifest { created_time_ms: 2 * START.0, ..cluster.manifest() };
+    let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
+    let from_the_future = store::save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("backup is saved");
+    let later = save_backup(&cluster, dir.path(), 1);
     let listed: Vec<_> = super::list(dir.path()).expect("lists").into_iter().map(|backup| backup.name).collect();
-    assert_eq!(listed, [newer.as_str(), "manual.chybackup"]);
+    assert_eq!(listed, [later, from_the_future]);
 }
 
 #[test]

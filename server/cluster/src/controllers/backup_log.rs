@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kernel::common::clock::{self, ClockReading};
+use kernel::common::clock::ClockReading;
 use kernel::controllers::leader_tick::TICK_INTERVAL;
 use kernel::node::Node;
 use kernel::node::protection::superseded_message;
@@ -158,6 +158,8 @@ impl BackupLog {
                     Ok(LogEnd::HeadMissing) => Ok(LogEnd::AtHead),
                     other => other,
                 },
+                // A node that has just joined has no state yet.
+                (None, _) if !before.is_initialized() => return Err(StepError::Interrupted),
                 (None, _) => {
                     tracing::warn!(
                         "the backup log is ahead of this node, and no quorum confirms its state; if the other nodes \
@@ -280,7 +282,7 @@ impl BackupLog {
             sequence: cut.sequence,
             cluster_spki: signer.spki_der(),
             previous_sha256: head.map_or([0; 32], |head| head.segment.sha256),
-            time_ms: clock::now(),
+            time_ms: self.unsealed.now(),
             entries: Some(EntryRange { start_index, end_index: cut.index, cut_id: cut.id, keys_sha256 }),
         };
         // Sign here, so that a thread that hangs on the destination holds no key.

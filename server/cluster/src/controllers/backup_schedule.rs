@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::{Detail, Event, Outcome, Text};
-use kernel::common::clock;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 use types::{Action, Principal, Reason, Refusal, Time};
@@ -24,6 +23,8 @@ use crate::prepared_backup::PreparedBackup;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often to read it otherwise, and the delay before a failed backup is retried.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// How far the clocks of two working nodes can differ.
+const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Coordinates the schedule with the backups that the backup log writes.
 #[derive(Default)]
@@ -54,7 +55,7 @@ pub(super) async fn back_up(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> R
     let _turn = unsealed.local::<Backups>().turn.lock().await;
     let (result, metrics) = (create_backup(node, unsealed).await, node.local::<BackupMetrics>());
     record_result(node, result.is_ok());
-    let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), Action::CreateBackup);
+    let mut event = Event::allowed(unsealed.now(), Principal::Node(unsealed.node), Action::CreateBackup);
     event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
     let outcome = match result {
         Ok((name, manifest, written)) => {
@@ -113,7 +114,7 @@ async fn reconcile(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Duration {
     drop(state);
     let created = newest.as_ref().map(|manifest| Time(manifest.created_time_ms));
     node.metrics.health.set_last_backup(created);
-    let remaining = time_until_due(created, node.config.backup.interval);
+    let remaining = time_until_due(created, node.config.backup.interval, unsealed.now());
     if !unsealed.is_leader() {
         node.local::<BackupMetrics>().failing.set(0);
         return remaining;
@@ -169,8 +170,7 @@ async fn create_backup(
 
 /// Returns the time until a backup is due. One is due at once if the newest is dated further in the future than clocks
 /// differ, because a clock was wrong.
-fn time_until_due(newest: Option<Time>, interval: Duration) -> Duration {
-    let now = clock::now();
-    let plausible = newest.filter(|newest| newest.since(now).to_std() < interval);
+fn time_until_due(newest: Option<Time>, interval: Duration, now: Time) -> Duration {
+    let plausible = newest.filter(|newest| newest.since(now).to_std() < interval.min(CLOCK_DIFFERENCE_MAX));
     plausible.map_or(Duration::ZERO, |newest| interval.saturating_sub(now.since(newest).to_std()))
 }

@@ -49,8 +49,7 @@ async fn advance(unsealed: &UnsealedNode) -> Result<bool, Refusal> {
         CompromiseStep::ReplacingKeys => {
             state.check_key_set_capacity()?;
             let (keyring, state) = (Arc::clone(&unsealed.keyring), state.clone());
-            let now = unsealed.clock_monitor.corrected_now();
-            let generate = move || key_sets::generate_replacement(&keyring, &state, recovery, now);
+            let generate = move || key_sets::generate_replacement(&keyring, &state, recovery);
             CompromiseCommand::ReplaceKeys(Box::new(unsealed.keyring.run_blocking(None, generate).await?))
         }
         CompromiseStep::MarkingKeys { .. } => CompromiseCommand::MarkKeys,
@@ -84,7 +83,7 @@ async fn renew_issuer(
     name: CertificateIssuerName,
     issuer: CertificateIssuer,
 ) -> Result<CompromiseCommand, Refusal> {
-    let (keyring, now) = (Arc::clone(&unsealed.keyring), unsealed.clock_monitor.signing_time()?);
+    let (keyring, now) = (Arc::clone(&unsealed.keyring), unsealed.signing_time()?);
     let build = move || {
         let key_type = issuer.versions.last_key_value().map(|(_, version)| version.key.key_type).unwrap_or_default();
         let key = IssuerKey::generate(key_type).map_err(internal)?;

@@ -1,36 +1,41 @@
-//! Moves leadership away from a node whose disk is hung or that cannot use the backup destination, if another voter can
-//! do better.
+//! Moves leadership away from a node whose disk is hung, whose clock is wrong or that cannot use the backup
+//! destination, if another voter can do better.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use kernel::common::clock;
 use kernel::node::Node;
 use kernel::node::protection::DestinationStatus;
 use kernel::node::unsealed::UnsealedNode;
 use proto::member::v1::HelloResponse;
-use types::{Millis, NodeId};
+use types::NodeId;
 
 use crate::peers::hello;
 
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the destination must have been failing. By then, the other nodes have noticed if it fails for them too.
-const DESTINATION_FAILURE_MIN: Millis = Millis::from_secs(20);
+const DESTINATION_FAILURE_MIN: Duration = Duration::from_secs(20);
 /// Minimum time between two transfers because of the destination. Followers only read it, so their writes may fail too.
 const DESTINATION_TRANSFER_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs until the node is sealed or stopped.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let mut last_transfer: Option<Instant> = None;
+    let mut last_working = Instant::now();
     while unsealed.stop.run_until_cancelled(tokio::time::sleep(TICK_INTERVAL)).await.is_some() {
         let DestinationStatus { is_configured, failure } = unsealed.protection.destination_status();
-        let is_failing = failure.is_some_and(|failure| clock::now().since(failure.since) >= DESTINATION_FAILURE_MIN);
+        if failure.is_none() {
+            last_working = Instant::now();
+        }
+        let is_failing = last_working.elapsed() >= DESTINATION_FAILURE_MIN;
         // Only some nodes have the destination in their configuration, and this is not one of them.
         let is_missing = !is_configured && unsealed.state().has_destination();
         if unsealed.hung_disks.check().is_err() {
             transfer(&node, &unsealed, "a disk of this node is hung", |_| true).await;
+        } else if unsealed.check_clock().is_err() {
+            transfer(&node, &unsealed, "this node's clock differs from most others", |_| true).await;
         } else if is_missing
             || (is_failing && last_transfer.is_none_or(|last| last.elapsed() >= DESTINATION_TRANSFER_INTERVAL))
         {

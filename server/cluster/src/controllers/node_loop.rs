@@ -67,8 +67,7 @@ async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: 
         if !node.local::<PhaseControl>().retired.load(Ordering::Relaxed) {
             steps.lease.reconcile(unsealed).await;
         }
-        let state = unsealed.state();
-        if !state.is_initialized() {
+        if !unsealed.state().is_initialized() {
             continue;
         }
         match steps.rollback.reconcile(unsealed).await {
@@ -77,7 +76,7 @@ async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: 
             // The supervisor stops the node with an error.
             OwnLog::RolledBack => return,
         }
-        steps.clock_skew.reconcile(node, unsealed, &state);
+        steps.clock_skew.reconcile(node, unsealed).await;
         steps.authn_failures.reconcile(node, unsealed).await;
     }
 }

@@ -1,9 +1,9 @@
 //! Reports this node's clock, audit log head, addresses and sites to the cluster.
 
-use kernel::common::clock::ClockReading;
+use kernel::common::clock;
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
-use state::{Command, NodeChange, NodeCommand};
+use state::{ClockSample, Command, NodeChange, NodeCommand};
 use types::limits;
 
 use crate::status::build_node_report;
@@ -11,24 +11,26 @@ use crate::status::build_node_report;
 /// The step of the node loop that sends reports.
 #[derive(Default)]
 pub(super) struct NodeReporter {
-    last_report: Option<ClockReading>,
+    /// The clocks in the last committed report.
+    last_report: Option<ClockSample>,
 }
 
 impl NodeReporter {
     /// Once a second, commits a node report with this node's clock and the head of its audit log.
     pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
-        let now = ClockReading::now();
-        let interval = limits::NODE_REPORT_INTERVAL.to_std();
-        if self.last_report.is_some_and(|last| now.boot.saturating_sub(last.boot) < interval) {
-            return;
+        if let Some(last) = self.last_report {
+            unsealed.compare_clock(last);
+            if clock::sample().boot.0.saturating_sub(last.boot.0) < limits::NODE_REPORT_INTERVAL.0 {
+                return;
+            }
         }
         record_own_addresses(node, unsealed).await;
         if let Err(refusal) = unsealed.record_placement().await {
             tracing::debug!(%refusal, "failed to record this node's sites");
         }
-        let report = build_node_report(node, unsealed);
+        let (report, sent) = build_node_report(node, unsealed);
         match unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await {
-            Ok(_) => self.last_report = Some(now),
+            Ok(_) => self.last_report = Some(sent),
             Err(refusal) => tracing::debug!(%refusal, "failed to commit the audit log head"),
         }
     }

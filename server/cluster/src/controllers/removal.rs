@@ -41,7 +41,7 @@ impl RemovalCheck {
         if removed {
             unsealed.lease.relinquish();
         }
-        if !removed && unsealed.lease.check(now).is_ok() {
+        if !removed && unsealed.lease.is_held(now) {
             self.last_removal_check = Some(now);
             return false;
         }

@@ -26,9 +26,8 @@ pub(super) enum OwnLog {
 
 impl RollbackCheck {
     pub(super) async fn reconcile(&mut self, unsealed: &UnsealedNode) -> OwnLog {
-        self.has_caught_up = self.has_caught_up
-            || unsealed.lease.check(ClockReading::now()).is_ok()
-            || unsealed.catch_up().await.is_ok();
+        self.has_caught_up =
+            self.has_caught_up || unsealed.lease.is_held(ClockReading::now()) || unsealed.catch_up().await.is_ok();
         if contains_committed_head(unsealed).await {
             return if self.has_caught_up { OwnLog::Intact } else { OwnLog::Unverified };
         }

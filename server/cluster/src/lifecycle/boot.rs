@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use config::{Config, SealKind};
+use kernel::common::damage::Damage;
 use kernel::common::data_dir::DataDir;
 use kernel::common::errors::log_internal;
 use kernel::common::node_file::{Membership, pending_seal};
-use kernel::node::{Node, Phase};
+use kernel::node::{Node, Phase, UnsealFailure};
 use types::{Reason, Refusal};
 
 use crate::lifecycle::unseal::UnsealInput;
@@ -56,8 +57,11 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
         UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
         UnsealMode::PassphraseFile(path) => seal::read_passphrase(&path)?,
         UnsealMode::Manual => {
-            tracing::info!("this node is sealed until it gets its passphrase or shares (`chancery seal unseal`)");
+            let has_failed = has_known_failure(node).await;
             node.require_manual_unseal();
+            if !has_failed {
+                tracing::info!("this node is sealed until it gets its passphrase or shares (`chancery seal unseal`)");
+            }
             node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
             return Ok(());
         }
@@ -91,6 +95,20 @@ pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Re
     }
 }
 
+/// Reports the damage that an earlier run found, and any failure that shows without a secret. Returns true if there is
+/// one.
+async fn has_known_failure(node: &Node) -> bool {
+    let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
+    let Phase::Sealed(membership) = node.phase() else { return false };
+    if unseal::check_files(node, &membership).is_err() {
+        return true;
+    }
+    let Some(damage) = Damage::load(node.data_dir.path()) else { return false };
+    tracing::error!("{damage}");
+    node.set_unseal_failure(UnsealFailure::Damaged(damage));
+    true
+}
+
 /// How a node is unsealed at startup.
 enum UnsealMode {
     /// The seal needs no input.
@@ -105,6 +123,11 @@ impl UnsealMode {
     /// Determines the mode from the node's seals or, if it has none yet, from the seal type that it will use.
     fn detect(config: &Config, data_dir: &DataDir) -> Self {
         let record = seal::read(data_dir).ok().flatten();
+        // A node whose seals are damaged stays running to say so, unless it is configured to need no operator.
+        if record.is_none() && data_dir.join(seal::SEAL_FILE).exists() && config.seal.is_none_or(SealKind::needs_secret)
+        {
+            return config.passphrase_file.clone().map_or(Self::Manual, Self::PassphraseFile);
+        }
         let has = |kind: SealKind| record.as_ref().is_some_and(|record| record.has_kind(kind));
         let (automatic, passphrase) = match (&record, pending_seal(config, data_dir)) {
             (Some(_), _) => {

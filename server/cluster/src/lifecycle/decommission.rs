@@ -28,8 +28,9 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// Fails if the final node report is not committed.
 pub async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u64, Refusal> {
-    let was_draining = node.is_draining();
-    node.drain();
+    let was_draining = node.drain.is_active();
+    node.drain.start();
+    node.refuses_requests.store(true, Ordering::Relaxed);
     unsealed.raft.set_elections_enabled(false);
     node.in_flight_requests.close();
     if tokio::time::timeout(DRAIN_TIMEOUT, node.in_flight_requests.wait()).await.is_err() {
@@ -41,7 +42,7 @@ pub async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u6
     // Return the node lease and stop renewing it, so that revocations do not wait for this node to apply them.
     node.local::<PhaseControl>().retired.store(true, Ordering::Relaxed);
     unsealed.suspend_lease().await;
-    let report = build_node_report(node, unsealed);
+    let (report, _) = build_node_report(node, unsealed);
     let size = report.audit_size;
     let reported = unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await;
     if let Err(refusal) = node.app.flush_activity(unsealed).await {
@@ -56,10 +57,10 @@ pub async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<u6
                     tracing::warn!("this node's removal did not complete; resuming service");
                     node.local::<PhaseControl>().retired.store(false, Ordering::Relaxed);
                     unsealed.lease.resume();
-                    if !was_draining {
-                        node.undrain();
+                    node.refuses_requests.store(false, Ordering::Relaxed);
+                    if !was_draining && node.drain.undo().is_ok() {
+                        unsealed.raft.set_elections_enabled(true);
                     }
-                    unsealed.raft.set_elections_enabled(true);
                 }
             }
         }

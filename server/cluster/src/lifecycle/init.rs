@@ -187,7 +187,7 @@ async fn start_first_node(
             return Ok(Err(refusal));
         }
     };
-    let proposal = Proposal::new(Principal::LocalAdmin, clock::now(), command);
+    let proposal = Proposal::new(Principal::LocalAdmin, clock::wall(), command);
     if let Err(refusal) = commit_first_entry(&started.raft, own_member, &proposal).await {
         started.raft.shutdown().await;
         return Ok(Err(refusal));
@@ -252,7 +252,7 @@ fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Co
         },
         operator: params.operator,
         operator_spki: params.operator_spki,
-        operator_expires: clock::now().after(limits::ENROLLMENT_TTL_MAX),
+        operator_expires: clock::wall().after(limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: keyring.generate_namespace_key(FIRST_EPOCH, &default)?,
         namespace_id: KeyId(crypto::entropy::array()),
         version: node.config.versions.newest,

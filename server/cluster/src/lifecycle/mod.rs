@@ -1,8 +1,9 @@
 //! Changes the phase of the node itself.
 //!
 //! - A running node: `init` creates a cluster and `join` joins one, with a token that may arrive on `join_socket`.
-//!   `unseal` and `peer_unseal` obtain the root keys, from which `startup` builds the unsealed node. `decommission`
-//!   shuts down a removed node, and `operator_recovery` enrolls an admin with a seal.
+//!   `unseal` and `peer_unseal` obtain the root keys, from which `startup` builds the unsealed node, or
+//!   `unseal_failure` reports why it cannot. `decommission` shuts down a removed node, and `operator_recovery` enrolls
+//!   an admin with a seal.
 //! - The peer port: `sealed_peer_port` serves the calls between nodes while Raft is not running.
 //! - A stopped node: `restore` and `quorum_recovery` write a new data directory through `staging`, and `addresses`
 //!   edits the peer addresses.
@@ -25,4 +26,5 @@ pub(crate) mod sealed_peer_port;
 pub mod staging;
 pub(crate) mod startup;
 pub(crate) mod unseal;
+pub mod unseal_failure;
 pub(crate) mod unseal_retry;

@@ -1,8 +1,8 @@
-//! Operator recovery: enrolls a new admin when none is left (docs/spec/seal.md).
+//! What the holder of a seal can do without an admin: enroll a new admin, and reset cluster time (docs/spec/seal.md).
 //!
 //! The caller connects to this node's local socket and supplies the secret for one of its seals. As in unsealing, the
 //! secret decrypts a slot of `seal.json`, and the result is compared with the active root key. The secret is not
-//! stored. The enrollment is an ordinary log entry whose actor is the seal principal.
+//! stored. The change is an ordinary log entry whose actor is the seal principal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use audit::{Detail, Event, Outcome, Text};
 use crypto::SecretBytes;
 use kernel::common::errors::log_internal;
-use kernel::common::{clock, resource_name};
+use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
+use kernel::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, effective_time, no_leader};
 use kernel::wire::principals;
 use prost::Message as _;
-use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse};
-use state::{Command, IdempotencyKey, OperatorCommand, SealProof};
+use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse, RecoverTimeRequest, ResetTimeResponse};
+use state::{ClusterCommand, Command, IdempotencyKey, OperatorCommand, SealProof};
 use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, ResourceKind, SpkiHash, Time};
 
 use crate::seal;
@@ -37,18 +37,55 @@ pub(crate) async fn recover(
     node: &Arc<Node>,
     mut request: RecoverOperatorRequest,
 ) -> Result<RecoverOperatorResponse, Refusal> {
-    let secret = SealSecret::take_from_request(&mut request);
-    let unsealed = node.accept_request(Action::RecoverOperator).map_err(|refusal| match refusal.reason {
+    let secret = SealSecret::take(&mut request.passphrase, &mut request.shares);
+    let unsealed = accept_request(node, Action::RecoverOperator)?;
+    let result = execute(node, &unsealed, &request, secret).await;
+    finish(&unsealed, Action::RecoverOperator, &format!("operators/{}", request.operator_id), result).await
+}
+
+/// Resets cluster time to the nodes' clocks, given the secret for one of this node's seals. The caller must run only
+/// one such call at a time.
+///
+/// # Errors
+/// Fails like [`recover`].
+pub(crate) async fn recover_time(
+    node: &Arc<Node>,
+    mut request: RecoverTimeRequest,
+) -> Result<ResetTimeResponse, Refusal> {
+    let secret = SealSecret::take(&mut request.passphrase, &mut request.shares);
+    let unsealed = accept_request(node, Action::RecoverTime)?;
+    let result = async {
+        let key = idempotency_key(Action::RecoverTime, &request.request_id, &[])?;
+        let root_epoch = unsealed.fresh_state().await?.root_epoch();
+        let seal_proof = verify_seal_secret(node, &unsealed, root_epoch, secret).await?;
+        commit(&unsealed, &Command::Cluster(ClusterCommand::RecoverTime(seal_proof)), key).await?;
+        Ok(ResetTimeResponse { cluster_time: kernel::wire::time::timestamp(unsealed.state().time()) })
+    };
+    let result = result.await;
+    finish(&unsealed, Action::RecoverTime, "cluster", result).await
+}
+
+fn accept_request(node: &Node, action: Action) -> Result<Arc<UnsealedNode>, Refusal> {
+    node.accept_request(action).map_err(|refusal| match refusal.reason {
         Reason::Sealed => Refusal::new(Reason::Sealed, "this node is sealed: run `chancery seal unseal` first"),
         _ => refusal,
-    })?;
-    match execute(node, &unsealed, &request, secret).await {
+    })
+}
+
+/// Audits a failure that has no record yet, and delays the answer to a wrong secret.
+async fn finish<T>(
+    unsealed: &UnsealedNode,
+    action: Action,
+    resource: &str,
+    result: Result<T, RecoveryError>,
+) -> Result<T, Refusal> {
+    match result {
         Ok(response) => Ok(response),
         Err(RecoveryError::Audited(refusal)) => Err(refusal),
         Err(RecoveryError::Unaudited(refusal)) => {
-            record_failure(&unsealed, &request.operator_id, &refusal).await?;
+            record_failure(unsealed, action, resource, &refusal).await?;
             if refusal.reason == Reason::UnsealFailed {
-                tracing::warn!(%refusal, "operator recovery failed: the supplied secret matches no seal");
+                tracing::warn!(%refusal, "recovery failed: the supplied secret matches no seal");
                 tokio::time::sleep(FAILURE_DELAY).await;
             }
             Err(refusal)
@@ -56,7 +93,15 @@ pub(crate) async fn recover(
     }
 }
 
-/// The reason why operator recovery failed.
+/// Proposes the command, and waits until this node has applied it.
+async fn commit(unsealed: &UnsealedNode, command: &Command, key: IdempotencyKey) -> Result<(), RecoveryError> {
+    let applied = propose(unsealed, command, key).await?;
+    applied.reply.map_err(RecoveryError::Audited)?;
+    unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
+    Ok(())
+}
+
+/// The reason why a recovery failed.
 enum RecoveryError {
     /// The log entry was applied, so an audit record already exists.
     Audited(Refusal),
@@ -89,9 +134,7 @@ async fn execute(
         seal_proof: verified_seal,
         root_epoch,
     });
-    let applied = propose(unsealed, &command, key).await?;
-    applied.reply.map_err(RecoveryError::Audited)?;
-    unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
+    commit(unsealed, &command, key).await?;
     build_response(&unsealed.state(), &name).map_err(RecoveryError::Audited)
 }
 
@@ -105,9 +148,9 @@ pub(crate) enum SealSecret {
 
 impl SealSecret {
     /// Moves the secret out of the request into memory that is wiped on drop.
-    fn take_from_request(request: &mut RecoverOperatorRequest) -> Self {
-        let passphrase = SecretBytes::from_vec(std::mem::take(&mut request.passphrase));
-        let shares = std::mem::take(&mut request.shares).into_iter();
+    fn take(passphrase: &mut Vec<u8>, shares: &mut Vec<String>) -> Self {
+        let passphrase = SecretBytes::from_vec(std::mem::take(passphrase));
+        let shares = std::mem::take(shares).into_iter();
         let shares: Vec<_> = shares.map(|share| SecretBytes::from_vec(share.into_bytes())).collect();
         match (shares.is_empty(), passphrase.is_empty()) {
             (false, _) => Self::Shares(shares),
@@ -204,19 +247,22 @@ fn parse_enrollment(state: &StateView, request: &RecoverOperatorRequest) -> Resu
         return Err(Refusal::new(Reason::InvalidArgument, text));
     }
     let ttl = principals::parse_enrollment_ttl(request.ttl.as_ref())?;
-    Ok((ca::spki_hash(&request.spki), state.time().max(clock::now()).after(ttl)))
+    Ok((ca::spki_hash(&request.spki), effective_time(state).after(ttl)))
 }
 
 /// Builds the idempotency key. The hash excludes the secret, so a retry with different shares is the same request, and
 /// no passphrase hash enters the log.
 fn request_key(request: &RecoverOperatorRequest) -> Result<IdempotencyKey, Refusal> {
-    let id = RequestId::parse(&request.request_id).ok_or_else(|| {
-        let text = format!("`{}` is not a valid request ID: use a version 7 UUID", request.request_id);
-        Refusal::new(Reason::InvalidArgument, text)
-    })?;
     let RecoverOperatorRequest { operator_id, spki, ttl, passphrase: _, shares: _, request_id: _ } = request.clone();
     let without_secrets = RecoverOperatorRequest { operator_id, spki, ttl, ..RecoverOperatorRequest::default() };
-    let body = [Action::RecoverOperator.as_str().as_bytes(), &[0], &without_secrets.encode_to_vec()].concat();
+    idempotency_key(Action::RecoverOperator, &request.request_id, &without_secrets.encode_to_vec())
+}
+
+fn idempotency_key(action: Action, request_id: &str, request: &[u8]) -> Result<IdempotencyKey, Refusal> {
+    let id = RequestId::parse(request_id).ok_or_else(|| {
+        Refusal::new(Reason::InvalidArgument, format!("`{request_id}` is not a valid request ID: use a version 7 UUID"))
+    })?;
+    let body = [action.as_str().as_bytes(), &[0], request].concat();
     Ok(IdempotencyKey { id, body_hash: crypto::hash::sha256(&body) })
 }
 
@@ -246,9 +292,14 @@ fn build_response(state: &StateView, name: &OperatorName) -> Result<RecoverOpera
 
 /// Writes the audit record for a failed attempt. The actor is the local admin, because socket access is all that the
 /// caller is known to have.
-async fn record_failure(unsealed: &UnsealedNode, operator: &str, refusal: &Refusal) -> Result<(), Refusal> {
-    let mut event = Event::allowed(clock::now(), Principal::LocalAdmin, Action::RecoverOperator);
-    event.resource = Text::sanitize(&format!("operators/{operator}"));
+async fn record_failure(
+    unsealed: &UnsealedNode,
+    action: Action,
+    resource: &str,
+    refusal: &Refusal,
+) -> Result<(), Refusal> {
+    let mut event = Event::allowed(unsealed.now(), Principal::LocalAdmin, action);
+    event.resource = Text::sanitize(resource);
     event.outcome = match refusal.reason {
         Reason::UnsealFailed => Outcome::Deny(refusal.reason),
         reason => kernel::pipeline::audit_scope::outcome(reason),

@@ -139,7 +139,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         return Err(BackupError::Settings(text.to_owned()));
     }
     if !options.trusts_clock {
-        clock_check::check_clock(clock::now(), state.time(), state.time())?;
+        clock_check::check_clock(clock::wall(), state.time())?;
     }
     let pinned: Vec<SpkiHash> =
         [ca::spki_hash(&state.require_cluster()?.spki)].into_iter().chain(options.cluster_key).collect();
@@ -163,8 +163,9 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         quarantine: report.quarantine,
         replayed_count: report.entries,
         audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,
+        trusted_clock: options.trusts_clock.then(clock::wall),
     };
-    let generation = start_generation(replay.state, params, clock::now())?;
+    let generation = start_generation(replay.state, params, clock::wall())?;
 
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
@@ -250,7 +251,7 @@ fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership, is_halted: 
     let signer = key.and_then(|key| P256Signer::from_pkcs8(key.expose()).ok());
     let signer =
         signer.ok_or_else(|| failed(&format!("`{}` is missing or damaged", data_dir.join(IDENTITY_FILE).display())))?;
-    let identity = Identity::self_signed(&signer, "chancery node", clock::now()).map_err(|error| failed(&error))?;
+    let identity = Identity::self_signed(&signer, "chancery node", clock::wall()).map_err(|error| failed(&error))?;
     let voters = members.all.iter().filter(|(id, _)| members.is_voter(**id));
     let probes = voters.map(|(id, member)| {
         let identity = &identity;

@@ -182,7 +182,7 @@ pub(crate) fn restore_into(
         replay.follow(log)?;
     }
     if !options.trusts_clock {
-        clock_check::check_clock(clock::now(), Time(inspected.manifest.created_time_ms), replay.state.time())?;
+        clock_check::check_clock(clock::wall(), replay.state.time())?;
     }
     on_step(Step::Verified)?;
 
@@ -203,8 +203,9 @@ pub(crate) fn restore_into(
         quarantine: report.quarantine,
         replayed_count: report.entries,
         audit_copies: Vec::new(),
+        trusted_clock: options.trusts_clock.then(clock::wall),
     };
-    let new_generation = start_generation(replay.state, params, clock::now())?;
+    let new_generation = start_generation(replay.state, params, clock::wall())?;
     let dir = create_staging_dir(&data.join(staging::INCOMPLETE))?;
     dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     let shares = write_seal(options, kind, &dir, &passphrase, cluster, &root)?;

@@ -32,6 +32,9 @@ pub(crate) enum StartupError {
     /// Raft failed to start.
     #[error(transparent)]
     Raft(#[from] raft::OpenError),
+    /// The Raft log of a node that has run Raft is missing.
+    #[error("this {role} has lost its Raft log, including {lost}")]
+    LogLost { role: &'static str, lost: &'static str },
     /// The audit log cannot be read or does not match the head committed to Raft.
     #[error(transparent)]
     Audit(#[from] audit_store::OpenError),

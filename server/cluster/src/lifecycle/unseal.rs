@@ -8,18 +8,22 @@ use audit::{Detail, Event, Text};
 use config::SealKind;
 use crypto::SecretBytes;
 use kernel::common::clock;
+use kernel::common::damage::Damage;
+use kernel::common::data_dir::DataDirError;
 use kernel::common::errors::log_internal;
 use kernel::common::node_file::{Membership, read_members};
 use kernel::keystore::root_key::Root;
 use kernel::node::unsealed::UnsealedNode;
-use kernel::node::{Node, Phase};
+use kernel::node::{Node, Phase, UnsealFailure};
 use state::RequestOrigin;
+use transport::private_file::FileError;
 use types::{Action, NodeId, Principal, Reason, Refusal};
 
-use crate::lifecycle::startup::{begin_audit, finish_or_stop, start_raft};
+use crate::lifecycle::startup::{StartupError, begin_audit, finish_or_stop, start_raft};
+use crate::lifecycle::unseal_failure::report;
 use crate::lifecycle::{join, sealed_peer_port};
 use crate::phase_control::PhaseControl;
-use crate::seal::{SealContext, SealCredential, SealError, seal_refusal};
+use crate::seal::{SealContext, SealCredential, SealError, SealRecord, seal_refusal};
 use crate::{manual_seal, seal};
 
 /// Unseals the node by decrypting the root key with `input`.
@@ -37,6 +41,11 @@ pub(crate) async fn unseal(
 ) -> Result<(), Refusal> {
     let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
     if principal == Principal::Unauthenticated {
+        if let Phase::Sealed(membership) = node.phase() {
+            // The caller has not shown a secret yet, and must not learn paths or file contents.
+            let failure = || node.unseal_failure().unwrap_or(UnsealFailure::Other).to_string();
+            check_files(node, &membership).map_err(|refusal| Refusal::new(refusal.reason, failure()))?;
+        }
         super::remote_unseal::check(node, &input)?;
     }
     let membership = match node.phase() {
@@ -49,10 +58,10 @@ pub(crate) async fn unseal(
         Phase::Admitted(membership) => return unseal_admitted_node(node, membership, &input, principal, origin).await,
         Phase::Sealed(membership) => membership,
     };
-    check_raft_log_present(node, &membership)?;
+    let record = check_files(node, &membership)?;
     let (roots, method) = match input {
-        UnsealInput::Passphrase(passphrase) => decrypt_root_keys(node, &membership, passphrase).await?,
-        UnsealInput::Share(text) => match submit_share(node, &membership, &text)? {
+        UnsealInput::Passphrase(passphrase) => decrypt_root_keys(node, &membership, record, passphrase).await?,
+        UnsealInput::Share(text) => match submit_share(node, &membership, &record, &text)? {
             Some(decrypted) => decrypted,
             None => return Ok(()),
         },
@@ -72,7 +81,7 @@ pub(crate) async fn unseal_from_peer(node: &Arc<Node>, roots: Vec<Root>, peer: N
     if !node.local::<PhaseControl>().peer_unseal_allowed() {
         return Ok(());
     }
-    check_raft_log_present(node, &membership)?;
+    check_files(node, &membership)?;
     let method = format!("root key from nodes/{}", peer.0);
     complete_unseal(
         node,
@@ -112,6 +121,7 @@ async fn complete_unseal(
             // Clear the marker that an operator sealed this node. Peer unseal is disabled while the marker exists, so
             // the node was unsealed with one of its own seals.
             manual_seal::unmark(&node.data_dir);
+            Damage::forget(&node.data_dir);
             crate::trust_document::remove_stored(&node.data_dir);
             node.set_phase(Phase::Unsealed(unsealed));
         }
@@ -129,11 +139,10 @@ async fn complete_unseal(
 fn submit_share(
     node: &Node,
     membership: &Membership,
+    record: &SealRecord,
     text: &SecretBytes,
 ) -> Result<Option<(Vec<Root>, String)>, Refusal> {
     let cluster = membership.cluster();
-    let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
-    let record = record.ok_or_else(no_seal_file)?;
     let text = std::str::from_utf8(text.expose()).unwrap_or_default();
     // Two share sets exist while the shares are being replaced. Each share identifies the set that it belongs to.
     let mut matched = Err(SealError::NoShares);
@@ -158,7 +167,7 @@ fn submit_share(
     let key = quorum.combine(&collected).map_err(|_| seal_refusal(&SealError::UnsealFailed))?;
     let seal_context = SealContext::new(node, cluster);
     let decrypted =
-        seal::unseal(&record, seal_context, SealCredential::ShamirKey(&key)).map_err(|error| seal_refusal(&error))?;
+        seal::unseal(record, seal_context, SealCredential::ShamirKey(&key)).map_err(|error| seal_refusal(&error))?;
     Ok(Some((decrypted.roots, format!("seal {}, shares {}", decrypted.slot, numbers.join(", ")))))
 }
 
@@ -180,23 +189,40 @@ async fn start_unsealed(
     let id = membership.node();
     // Both steps read a lot of data and are independent, so run them concurrently.
     let (started, audit) = tokio::join!(start_raft(node, membership, roots), begin_audit(node, id));
-    let started = started.map_err(log_internal)?;
-    let unsealed = finish_or_stop(node, started, audit).await.map_err(log_internal)?;
+    let started = started.map_err(|error| report(node, error))?;
+    let unsealed = finish_or_stop(node, started, audit).await.map_err(|error| report(node, error))?;
     match record_unseal(node, &unsealed, source).await {
         Ok(()) => Ok(unsealed),
         Err(refusal) => {
             unsealed.close().await;
+            tracing::error!(%refusal, "cannot record the unseal in the audit log");
+            node.set_unseal_failure(UnsealFailure::Other);
             Err(refusal)
         }
     }
+}
+
+/// Checks what can be checked on a sealed node without a secret, and returns its seals.
+pub(super) fn check_files(node: &Node, membership: &Membership) -> Result<SealRecord, Refusal> {
+    let checked = check_raft_log_present(node, membership).and_then(|()| Ok(read_seals(node, membership)?));
+    checked.map_err(|error| report(node, error))
+}
+
+fn read_seals(node: &Node, membership: &Membership) -> Result<SealRecord, SealError> {
+    let missing = || DataDirError::from(FileError::damaged(&node.data_dir.join(seal::SEAL_FILE), "it is missing"));
+    let record = seal::read(&node.data_dir)?.ok_or_else(missing)?;
+    if record.cluster() != membership.cluster() {
+        return Err(SealError::OtherCluster { found: record.cluster(), expected: membership.cluster() });
+    }
+    Ok(record)
 }
 
 /// Refuses to unseal a node that has lost its Raft log and durable watermark.
 ///
 /// A voter would have forgotten its votes. A learner would have lost log entries that the leader counts as replicated.
 /// A node that has never run Raft passes this check, because `members.json` lists voters only once Raft has run.
-fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), Refusal> {
-    let members = read_members(&node.data_dir).map_err(log_internal)?;
+fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), StartupError> {
+    let members = read_members(&node.data_dir)?;
     if members.voters.is_empty() || node.data_dir.join("raft.witness").exists() {
         return Ok(());
     }
@@ -205,15 +231,12 @@ fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), Re
     } else {
         ("learner", "the entries that it acknowledged")
     };
-    let text = format!(
-        "this {role} has lost its Raft log, including {lost}: empty the data directory and join it as a new node"
-    );
-    Err(Refusal::new(Reason::PreconditionFailed, text))
+    Err(StartupError::LogLost { role, lost })
 }
 
 /// Writes the unseal audit record. It includes the number of failed attempts, which a sealed node cannot record.
 async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSource) -> Result<(), Refusal> {
-    let mut event = Event::allowed(clock::now(), source.principal, Action::Unseal);
+    let mut event = Event::allowed(clock::wall(), source.principal, Action::Unseal);
     (event.source, event.front_end) = (source.origin.source, source.origin.front_end);
     event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
     event.detail =
@@ -227,10 +250,9 @@ async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSourc
 async fn decrypt_root_keys(
     node: &Arc<Node>,
     membership: &Membership,
+    record: SealRecord,
     passphrase: SecretBytes,
 ) -> Result<(Vec<Root>, String), Refusal> {
-    let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
-    let record = record.ok_or_else(no_seal_file)?;
     let only_shares = !record.has_automatic_seal() && !record.has_kind(SealKind::Passphrase);
     if let Some(quorum) = record.quorum().filter(|_| passphrase.is_empty() && only_shares) {
         let text = format!(
@@ -240,22 +262,21 @@ async fn decrypt_root_keys(
         return Err(Refusal::new(Reason::InvalidArgument, text));
     }
     let cluster = membership.cluster();
-    let node = Arc::clone(node);
+    let own = Arc::clone(node);
     // Argon2id is slow and memory-intensive, so keep it off the async worker threads.
     let decrypted = tokio::task::spawn_blocking(move || {
-        let seal_context = SealContext::new(&node, cluster);
+        let seal_context = SealContext::new(&own, cluster);
         let offer = match passphrase.is_empty() {
             true => SealCredential::Nothing,
             false => SealCredential::Passphrase(passphrase.expose()),
         };
         seal::unseal(&record, seal_context, offer)
     });
-    let decrypted = decrypted.await.map_err(log_internal)?.map_err(|error| seal_refusal(&error))?;
+    let decrypted = decrypted.await.map_err(log_internal)?.map_err(|error| match error {
+        SealError::DataDir(_) | SealError::Memory(_) => report(node, error),
+        error => seal_refusal(&error),
+    })?;
     Ok((decrypted.roots, format!("seal {}, {}", decrypted.slot, decrypted.kind)))
-}
-
-fn no_seal_file() -> Refusal {
-    Refusal::new(Reason::UnsealFailed, "seal.json is missing from the data directory")
 }
 
 /// Seals the node: stops its tasks and Raft, and wipes all keys from memory.

@@ -4,6 +4,7 @@
 use crypto::{Secret, sealed_box};
 use kernel::common::data_dir::DataDir;
 use serde::{Deserialize, Serialize};
+use transport::private_file::FileError;
 
 use super::SealError;
 use super::hex::Hex;
@@ -41,10 +42,12 @@ impl FileSeal {
         Ok(dir.remove(KEY_FILE)?)
     }
 
-    /// Reads the private key from the key file.
-    pub(super) fn read_key(dir: &DataDir) -> Result<Secret<32>, SealError> {
+    /// Reads the private key from the key file, and checks that it is this seal's.
+    pub(super) fn read_key(&self, dir: &DataDir) -> Result<Secret<32>, SealError> {
         let bytes = dir.read_private(KEY_FILE)?.map(crypto::SecretBytes::from_vec);
-        let bytes = bytes.ok_or(SealError::UnsealFailed)?;
-        Secret::from_slice(bytes.expose()).ok_or(SealError::UnsealFailed)
+        let key = bytes.and_then(|bytes| Secret::<32>::from_slice(bytes.expose()));
+        let key = key.filter(|key| Self::from_key(key).is_ok_and(|seal| seal.recipient == self.recipient));
+        let damaged = || FileError::damaged(&dir.join(KEY_FILE), "it is missing, or does not match seal.json");
+        key.ok_or_else(|| SealError::DataDir(damaged().into()))
     }
 }

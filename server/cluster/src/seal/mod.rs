@@ -42,7 +42,7 @@ pub(crate) const SEAL_FILE: &str = "seal.json";
 /// An error sealing or unsealing a node, or changing its seals.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// The passphrase is wrong, or `seal.json` or the key file was changed.
+    /// The passphrase is wrong, or `seal.json` was edited.
     #[error("cannot unseal: wrong passphrase or damaged seal file")]
     UnsealFailed,
     /// This seal needs a passphrase and none was given.
@@ -171,7 +171,7 @@ pub(crate) fn check_passphrase(kind: SealKind, passphrase: &[u8]) -> Result<(), 
 /// Decrypts the root keys in `record`.
 ///
 /// # Errors
-/// Returns [`SealError::UnsealFailed`] for both a wrong passphrase and a damaged file, which are indistinguishable.
+/// Returns [`SealError::UnsealFailed`] for both a wrong passphrase and an edited file, which are indistinguishable.
 pub(crate) fn unseal(
     record: &SealRecord,
     context: SealContext<'_>,

@@ -68,7 +68,7 @@ impl SealParameters {
         input: SealCredential<'_>,
     ) -> Result<Option<Secret<32>>, SealError> {
         Ok(Some(match (self, input) {
-            (Self::File(_), SealCredential::Nothing) => FileSeal::read_key(context.dir)?,
+            (Self::File(seal), SealCredential::Nothing) => seal.read_key(context.dir)?,
             (Self::Pkcs11(seal), SealCredential::Nothing) => seal.unwrap_key(context)?,
             (Self::AwsKms(seal), SealCredential::Nothing) => {
                 seal.decrypt_key(context.aws_kms.ok_or(AwsKmsError::NotConfigured)?, context.cluster)?

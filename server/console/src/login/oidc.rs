@@ -177,7 +177,7 @@ impl DiscoveryCache {
     /// Returns a provider's endpoints, and forgets all that have expired.
     fn get(&self, issuer_url: &str, now: Time) -> Option<Endpoints> {
         let mut cached = self.0.lock();
-        cached.retain(|_, (_, expires)| now < *expires);
+        cached.retain(|_, (_, expires)| now < *expires && expires.since(now) <= DISCOVERY_CACHE_TTL);
         cached.get(issuer_url).map(|(endpoints, _)| endpoints.clone())
     }
 }

@@ -1,12 +1,17 @@
 //! The node's data directory, with an exclusive process lock and atomic file writes.
 //!
-//! This module does not interpret the files.
+//! This module does not interpret the files, except that it adds a checksum to each JSON file.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use serde::de::{DeserializeOwned, Error as _};
+use serde_json::Value;
 use transport::private_file::{self, FileError, FileLock};
+
+/// The field of a JSON file with the hash of its other fields. An operator who edits a file removes it.
+const CHECKSUM_FIELD: &str = "checksum";
 
 /// A node's data directory, locked by this process.
 #[derive(Debug)]
@@ -110,21 +115,42 @@ impl DataDir {
     /// Reads a private JSON file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// Fails if the file cannot be read or parsed.
-    pub fn read_json<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
+    /// Fails if the file cannot be read or parsed, or does not match its checksum.
+    pub fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
         let Some(bytes) = self.read_private(name)? else { return Ok(None) };
-        let read = serde_json::from_slice(&bytes).map(Some);
+        let read = parse_json(&bytes).map(Some);
         Ok(read.map_err(|error| FileError::damaged(&self.join(name), error))?)
     }
 
-    /// Writes a JSON file atomically, like [`DataDir::write_private`].
+    /// Writes a JSON object with a checksum atomically, like [`DataDir::write_private`].
     ///
     /// # Errors
     /// Fails if the value cannot be serialized or the file cannot be written.
     pub fn write_json<T: serde::Serialize>(&self, name: &str, value: &T) -> Result<(), DataDirError> {
-        let bytes = serde_json::to_vec_pretty(value).map_err(|error| FileError::damaged(&self.join(name), error))?;
-        self.write_private(name, &bytes)
+        let to_error = |error: serde_json::Error| FileError::damaged(&self.join(name), error);
+        let mut value = serde_json::to_value(value).map_err(to_error)?;
+        let checksum = checksum(&value);
+        if let Some(fields) = value.as_object_mut() {
+            fields.insert(CHECKSUM_FIELD.to_owned(), checksum);
+        }
+        self.write_private(name, &serde_json::to_vec_pretty(&value).map_err(to_error)?)
     }
+}
+
+/// Parses a file that [`DataDir::write_json`] wrote, and verifies its checksum if it has one.
+pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    let mut value: Value = serde_json::from_slice(bytes)?;
+    let stored = value.as_object_mut().and_then(|fields| fields.remove(CHECKSUM_FIELD));
+    if stored.is_some_and(|stored| stored != checksum(&value)) {
+        return Err(serde_json::Error::custom("it does not match its checksum"));
+    }
+    serde_json::from_value(value)
+}
+
+fn checksum(value: &Value) -> Value {
+    let mut sorted = value.clone();
+    sorted.sort_all_objects();
+    Value::String(hex::encode(crypto::hash::sha256(sorted.to_string().as_bytes())))
 }
 
 #[cfg(test)]

@@ -16,6 +16,11 @@ use super::clock;
 #[expect(missing_docs, reason = "`register` has the help texts")]
 pub struct HealthMetrics {
     pub ready: Gauge,
+    pub damaged: Gauge,
+    pub cloned_nodes: Gauge,
+    time: Gauge,
+    pub clock_jump_unconfirmed: Gauge,
+    pub restore_quarantined: Gauge,
     pub resident_bytes: Gauge,
     pub tenant_memory_bytes: Gauge,
     pub tenant_memory_limit_bytes: Gauge,
@@ -53,10 +58,15 @@ impl HealthMetrics {
     /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Self {
         let (metrics, started): (Self, Gauge) = Default::default();
-        started.set(unix_seconds(clock::now()));
+        started.set(unix_seconds(clock::wall()));
         for (name, help, gauge) in [
             ("start_timestamp_seconds", "When the process started", &started),
             ("ready", "1 while /readyz succeeds", &metrics.ready),
+            ("damaged", "1 while damaged files keep the node from unsealing", &metrics.damaged),
+            ("cloned_nodes", "Other nodes whose identity two processes claim", &metrics.cloned_nodes),
+            ("time_seconds", "The Unix time that this node uses", &metrics.time),
+            ("clock_jump_unconfirmed", "1 until a jump of cluster time is confirmed", &metrics.clock_jump_unconfirmed),
+            ("restore_quarantined", "Namespaces and identity providers in quarantine", &metrics.restore_quarantined),
             ("resident_memory_bytes", "Resident memory of the process", &metrics.resident_bytes),
             ("tenant_memory_bytes", "Estimated memory of keys, entries and subjects", &metrics.tenant_memory_bytes),
             ("tenant_memory_limit_bytes", "The cluster's limit on that memory", &metrics.tenant_memory_limit_bytes),
@@ -86,13 +96,19 @@ impl HealthMetrics {
         metrics
     }
 
+    /// Sets the time that this node uses.
+    pub fn set_time(&self, now: Time) {
+        self.time.set(unix_seconds(now));
+    }
+
     /// Sets the time of the newest backup in the destination.
     pub fn set_last_backup(&self, at: Option<Time>) {
         self.last_backup.set(at.map_or(0, unix_seconds));
     }
 
-    /// Replaces all expiry times.
-    pub fn set_expiries(&self, expiries: Vec<Expiry>) {
+    /// Replaces all expiry times. Of those with the same labels, the earliest counts.
+    pub fn set_expiries(&self, mut expiries: Vec<Expiry>) {
+        expiries.sort_by_key(|expiry| std::cmp::Reverse(expiry.at));
         self.expiries.clear();
         for Expiry { kind, name, at } in expiries {
             self.expiries.get_or_create(&[("kind", kind.to_owned()), ("name", name)]).set(unix_seconds(at));

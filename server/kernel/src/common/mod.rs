@@ -3,6 +3,7 @@
 pub mod aws;
 pub mod bucket;
 pub mod clock;
+pub mod damage;
 pub mod data_dir;
 pub mod errors;
 pub mod etag;

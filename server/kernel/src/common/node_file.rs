@@ -13,8 +13,8 @@ use crate::common::data_dir::{DataDir, DataDirError};
 pub const IDENTITY_FILE: &str = "identity.key";
 /// The file with the node's [`Membership`].
 pub const NODE_FILE: &str = "node.json";
-const MEMBERS_FILE: &str = "members.json";
-const REMOVED_FILE: &str = "removed.json";
+pub(crate) const MEMBERS_FILE: &str = "members.json";
+pub(crate) const REMOVED_FILE: &str = "removed.json";
 /// The file that says why a node must not start again.
 pub const HALTED_FILE: &str = "halted.json";
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::common::clock;
 use crate::common::clock::ClockReading;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
@@ -26,7 +25,7 @@ impl AuthnFailureFlush {
             node.authn_failures.take_first()
         } else {
             self.last_flush = Some(now);
-            node.authn_failures.take(clock::now())
+            node.authn_failures.take(unsealed.now())
         };
         // Write them together, because this loop also renews the lease.
         let writes: Vec<_> = events.into_iter().map(|event| unsealed.record_audit(event)).collect();

@@ -1,11 +1,10 @@
-//! Keeps the estimate of this node's clock skew current.
+//! Reports this node's clock skew, and lets cluster time follow small steps of the wall clocks.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use state::State;
+use state::{ClusterCommand, Command};
+use types::limits::CLOCK_SKEW_WARNING;
 
-use crate::common::clock;
-use crate::common::clock::ClockReading;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 
@@ -15,22 +14,26 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The step of the node loop that checks the clock.
 #[derive(Default)]
 pub struct ClockSkewCheck {
-    last_skew_warning: Option<ClockReading>,
+    last_warning: Option<Instant>,
 }
 
 impl ClockSkewCheck {
-    /// Updates the clock skew estimate, and logs an error once a minute while the skew is too large.
-    pub fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode, state: &State) {
-        let skew = unsealed.clock_monitor.update(state, unsealed.node, clock::now());
-        node.metrics.set_clock_skew(unsealed.clock_monitor.skew_ms());
-        let now = ClockReading::now();
-        let is_recent = |logged_at: ClockReading| now.boot.saturating_sub(logged_at.boot) < WARNING_INTERVAL;
-        if let Some(skew) = skew.filter(|_| !self.last_skew_warning.is_some_and(is_recent)) {
-            self.last_skew_warning = Some(now);
-            tracing::error!(
-                off_ms = skew,
-                "this node's clock differs from most other nodes: correct it, or the node will soon stop signing"
-            );
+    /// Updates the metric, and logs an error once a minute while the skew is too large.
+    pub async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
+        // After downtime, cluster time is stale until the nodes have reported.
+        let (_, steady) = unsealed.clocks_to_report();
+        let skew_ms = if steady.is_some() { unsealed.clock_skew_ms() } else { 0 };
+        node.metrics.set_clock_skew(skew_ms);
+        let is_logged = self.last_warning.is_some_and(|logged| logged.elapsed() < WARNING_INTERVAL);
+        if skew_ms.unsigned_abs() > CLOCK_SKEW_WARNING.0 && !is_logged {
+            self.last_warning = Some(Instant::now());
+            tracing::error!(skew_ms, "this node's clock differs from cluster time: see `chancery cluster status`");
+        }
+        if unsealed.is_leader() && unsealed.state().due_time_step() {
+            match unsealed.propose_as_leader(Command::Cluster(ClusterCommand::FollowClocks)).await {
+                Ok(_) => tracing::warn!("cluster time has followed a step of most nodes' clocks"),
+                Err(refusal) => tracing::debug!(%refusal, "failed to follow a step of the clocks"),
+            }
         }
     }
 }

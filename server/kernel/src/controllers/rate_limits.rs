@@ -6,7 +6,6 @@ use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, interval};
 use types::limits::DISK_CHECK_INTERVAL;
 
-use crate::common::clock;
 use crate::node::Node;
 use crate::node::rate_limits::{DiskPressure, IDLE_SWEEP_INTERVAL};
 use crate::node::unsealed::UnsealedNode;
@@ -29,7 +28,7 @@ pub async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
         if pressure == DiskPressure::RefuseCalls {
             continue;
         }
-        let events = node.rate_limits.rejections.take(unsealed.node, clock::now(), is_final);
+        let events = node.rate_limits.rejections.take(unsealed.node, unsealed.now(), is_final);
         let writes: Vec<_> = events.into_iter().map(|event| unsealed.record_audit(event)).collect();
         if join_all(writes).await.iter().any(Result::is_err) {
             tracing::warn!("failed to write the counts of rate-limited calls to the audit log");

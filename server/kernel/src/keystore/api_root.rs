@@ -6,7 +6,7 @@ use crypto::{Secret, SecretBytes};
 use kms::wrapping::{split_key_set, with_key_set};
 use state::State;
 use state::rows::ApiRoot;
-use types::{Refusal, SpkiHash, Time};
+use types::{Refusal, SpkiHash};
 
 use crate::common::errors::internal;
 use crate::keystore::key_sets;
@@ -17,19 +17,19 @@ use crate::keystore::keyring::Keyring;
 ///
 /// # Errors
 /// Fails if the cluster key cannot be unwrapped or the certificate cannot be encoded.
-pub fn generate(keyring: &Keyring, state: &State, now: Time) -> Result<ApiRoot, Refusal> {
-    generate_under(&keyring.cluster_key_of(ClusterKeys::of(state)?, state.key_set())?, state.key_set(), now)
+pub fn generate(keyring: &Keyring, state: &State) -> Result<ApiRoot, Refusal> {
+    generate_under(&keyring.cluster_key_of(ClusterKeys::of(state)?, state.key_set())?, state.key_set())
 }
 
 /// Like [`generate`], under the cluster key (PKCS#8) of `key_set`, which need not be in the state yet.
 ///
 /// # Errors
 /// Fails if the certificate cannot be encoded.
-pub(super) fn generate_under(cluster_key: &SecretBytes, key_set: u32, now: Time) -> Result<ApiRoot, Refusal> {
+pub(super) fn generate_under(cluster_key: &SecretBytes, key_set: u32) -> Result<ApiRoot, Refusal> {
     let signer = P256Signer::generate();
     let id = ca::spki_hash(&signer.spki_der());
     let serial = Serial::from_random(crypto::entropy::array());
-    let (certificate, not_after) = ca::generate_api_root(&signer, serial, now).map_err(internal)?;
+    let (certificate, not_after) = (ca::generate_api_root(&signer, serial).map_err(internal)?, ca::API_ROOT_NOT_AFTER);
     let (wrapping_key, salt) = (wrapping_key(cluster_key), crypto::entropy::array());
     let wrapped = crypto::wrap::wrap(wrapping_key.expose(), salt, &associated_data(id), signer.to_pkcs8().expose());
     Ok(ApiRoot { id, certificate, key_wrapped: with_key_set(key_set, wrapped.map_err(internal)?), not_after })

@@ -1,9 +1,9 @@
 //! Storage for the private keys of this node's authorities.
 //!
 //! Each authority has one key for certificates and one for JWTs. The keys are generated on this node, stored encrypted
-//! on its disk, and never written to the Raft log. They survive a restart. If the disk is lost, the affected
-//! authorities stop signing but stay in the bundle until their SVIDs expire. The replicated state alone decides when an
-//! authority may sign.
+//! on its disk, and never written to the Raft log. They survive a restart. If the file is lost or damaged, the
+//! affected authorities stop signing but stay in the bundle until their SVIDs expire, and the node generates new ones.
+//! The replicated state alone decides when an authority may sign.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,9 +39,6 @@ pub type Issuer = ca::Issuer<Arc<P256Signer>>;
 /// An error loading or saving the authority keys.
 #[derive(Debug, thiserror::Error)]
 pub enum CaKeyStoreError {
-    /// The file cannot be decrypted. It was modified, or belongs to another node or cluster.
-    #[error("cannot decrypt authority.sealed: it is damaged or belongs to another node")]
-    Damaged,
     /// The file was decrypted, so it is authentic, but its contents cannot be parsed.
     #[error("cannot parse the keys in authority.sealed: it may have been written by another version")]
     Malformed,
@@ -65,10 +62,10 @@ struct KeyFile {
 
 impl CaKeyStore {
     /// Loads the stored keys, which may be encrypted under any of `roots`, and re-encrypts them under `active` if
-    /// necessary.
+    /// necessary. A file that cannot be decrypted counts as empty.
     ///
     /// # Errors
-    /// Fails if the file exists but cannot be read, decrypted or rewritten.
+    /// Fails if the file exists but cannot be read, parsed or rewritten.
     pub fn open(
         data_dir: &DataDir,
         roots: &[Arc<Root>],
@@ -77,22 +74,21 @@ impl CaKeyStore {
         node: NodeId,
     ) -> Result<Self, CaKeyStoreError> {
         let aad = [b"chancery authority keys v1".as_slice(), &cluster.0, &node.0.to_be_bytes()].concat();
-        let stored = match data_dir.read_private(FILE)? {
-            None => None,
-            Some(ciphertext) => {
-                let decrypted = roots.iter().find_map(|root| {
-                    let plain = crypto::wrap::unwrap(derive_wrapping_key(root).expose(), &aad, &ciphertext).ok()?;
-                    Some((root.epoch, plain))
-                });
-                let (epoch, plain) = decrypted.ok_or(CaKeyStoreError::Damaged)?;
-                let stored: KeyFile = postcard::from_bytes(plain.expose()).map_err(|_| CaKeyStoreError::Malformed)?;
-                Some((epoch, stored))
+        let decrypted = data_dir.read_private(FILE)?.and_then(|ciphertext| {
+            let decrypted = roots.iter().find_map(|root| {
+                let plain = crypto::wrap::unwrap(derive_wrapping_key(root).expose(), &aad, &ciphertext).ok()?;
+                Some((root.epoch, plain))
+            });
+            if decrypted.is_none() {
+                tracing::error!("{FILE} is damaged: this node replaces its authorities by itself; check its disk");
             }
-        };
-        let (epoch, keys) = match &stored {
+            decrypted
+        });
+        let (epoch, keys) = match decrypted {
             None => (active.epoch, BTreeMap::new()),
-            Some((epoch, stored)) => {
-                (*epoch, stored.keys.iter().map(|pkcs8| parse_key(pkcs8)).collect::<Result<_, _>>()?)
+            Some((epoch, plain)) => {
+                let stored: KeyFile = postcard::from_bytes(plain.expose()).map_err(|_| CaKeyStoreError::Malformed)?;
+                (epoch, stored.keys.iter().map(|pkcs8| parse_key(pkcs8)).collect::<Result<_, _>>()?)
             }
         };
         let key_store = Self {
@@ -236,8 +232,8 @@ mod tests {
         let id = add(&first, &data_dir, |_| false).expect("add should succeed");
         let again = key_store([7; 32], 1).expect("opens");
         assert!(again.signer(&id).is_some());
-        assert!(matches!(key_store([8; 32], 1), Err(CaKeyStoreError::Damaged)));
-        assert!(matches!(key_store([7; 32], 2), Err(CaKeyStoreError::Damaged)));
+        assert!(key_store([8; 32], 1).expect("opens").signer(&id).is_none());
+        assert!(key_store([7; 32], 2).expect("opens").signer(&id).is_none());
         for _ in 1..KEYS_MAX / 2 {
             add(&again, &data_dir, |_| false).expect("add should succeed");
         }
@@ -264,7 +260,7 @@ mod tests {
         assert!(open(&both, &new).expect("opens").signer(&id).is_some());
         assert!(open(&both[1..], &new).expect("opens with only the new root key").signer(&id).is_some());
         assert!(
-            matches!(open(&both[..1], &old), Err(CaKeyStoreError::Damaged)),
+            open(&both[..1], &old).expect("opens").signer(&id).is_none(),
             "the old root key no longer decrypts the file"
         );
         let other = add(&key_store, &data_dir, |_| false).expect("stores under the old root key");

@@ -9,7 +9,7 @@ use crypto::{Secret, SecretBytes, entropy, kdf, wrap};
 use kms::wrapping;
 use state::rows::PreviousClusterKey;
 use state::{KeyReplacement, ReplacedKey, State};
-use types::{Refusal, Revision, Time};
+use types::{Refusal, Revision};
 
 use crate::common::errors::{internal, log_internal};
 use crate::keystore::api_root;
@@ -65,12 +65,7 @@ pub(crate) fn derive(cluster_key: &SecretBytes, info: &[&[u8]]) -> Secret<32> {
 ///
 /// # Errors
 /// Fails if a current key cannot be unwrapped.
-pub fn generate_replacement(
-    keyring: &Keyring,
-    state: &State,
-    recovery: Revision,
-    now: Time,
-) -> Result<KeyReplacement, Refusal> {
+pub fn generate_replacement(keyring: &Keyring, state: &State, recovery: Revision) -> Result<KeyReplacement, Refusal> {
     let (root_epoch, key_set) = (state.root_epoch(), state.key_set());
     let namespace_keys = state.undestroyed_namespaces().map(|(name, row)| {
         let (old, new) = (keyring.unwrap_namespace_key(name, namespace_kek(state, row))?, entropy::secret::<32>());
@@ -96,7 +91,7 @@ pub fn generate_replacement(
             previous_wrapped: previous_wrapped.map_err(internal)?,
         },
         namespace_keys,
-        api_root: api_root::generate_under(&new, key_set.saturating_add(1), now)?,
+        api_root: api_root::generate_under(&new, key_set.saturating_add(1))?,
     })
 }
 

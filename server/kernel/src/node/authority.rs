@@ -84,6 +84,6 @@ pub fn issue_error_to_refusal(error: IssueError) -> Refusal {
 
 /// Returns the authority's issuer and the signing time, or `None` if the key is not on this node's disk.
 fn load_issuer(unsealed: &UnsealedNode, authority: &Authority) -> Result<Option<(Arc<Issuer>, Time)>, IssueError> {
-    let now = unsealed.clock_monitor.signing_time()?;
+    let now = unsealed.signing_time()?;
     Ok(unsealed.ca_keys.issuer(authority, now)?.map(|issuer| (issuer, now)))
 }

@@ -10,14 +10,16 @@ pub mod audit_placement;
 pub mod audit_signer;
 pub mod authn_failures;
 pub mod authority;
-pub mod clock_skew;
 pub mod connection_limits;
 pub mod disks;
+pub mod drain;
+pub mod election_wait;
 pub mod fence;
 pub mod https_fetch;
 pub mod key_generation;
 pub mod lease;
 pub mod log_tail;
+pub mod node_clock;
 pub mod peer_auth;
 pub mod policies;
 pub mod proposal_queue;
@@ -44,9 +46,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use transport::tls::{CertificateSlot, Identity, PinSet};
-use types::{Action, NodeId, Reason, Refusal};
+use types::{Action, Cause, NodeId, Reason, Refusal};
 
 use crate::common::clock::ClockReading;
+use crate::common::damage::Damage;
 use crate::common::data_dir::DataDir;
 use crate::common::locals::Locals;
 use crate::common::metrics::Metrics;
@@ -54,6 +57,7 @@ use crate::common::node_file::{self, Membership};
 use crate::common::trace::Tracer;
 use crate::node::authn_failures::AuthnFailureCounter;
 use crate::node::connection_limits::Limiters;
+use crate::node::drain::Drain;
 use crate::node::rate_limits::RateLimits;
 use crate::node::serving::ServingCertificates;
 use crate::node::unsealed::UnsealedNode;
@@ -103,10 +107,16 @@ pub struct Node {
     phase: RwLock<Phase>,
     /// In-flight requests that will write to this node's own audit log.
     pub in_flight_requests: TaskTracker,
-    /// Canceled while the node is draining.
-    drain_token: Mutex<CancellationToken>,
+    /// Whether the node is draining or closing its ports.
+    pub drain: Arc<Drain>,
+    /// Canceled once the node is ready for the first time, or is not expected to be soon. Until then, connections wait.
+    pub started: CancellationToken,
+    /// True while the node is about to be removed and accepts no requests, so that its audit log is complete.
+    pub refuses_requests: AtomicBool,
     /// True from startup until the first unseal, if the node can unseal without an operator.
     starting: AtomicBool,
+    /// Why the last unseal failed, unless a wrong secret was the cause.
+    unseal_failure: Mutex<Option<UnsealFailure>>,
     /// Why the node has halted, if it has.
     halt_reason: OnceLock<String>,
 }
@@ -129,9 +139,6 @@ pub trait App: std::fmt::Debug + Send + Sync {
 
     /// Commits the activity that this node has counted in memory.
     fn flush_activity<'a>(&self, unsealed: &'a UnsealedNode) -> BoxFuture<'a, Result<(), Refusal>>;
-
-    /// Returns what needs renewal soon, for the cluster's status.
-    fn renewal_warnings(&self, state: &state::State) -> Vec<String>;
 }
 
 /// The lifecycle phase of a node.
@@ -148,6 +155,17 @@ pub enum Phase {
     Unsealed(Arc<UnsealedNode>),
     /// The node was removed from the cluster. Its data directory cannot be used again.
     Removed(NodeId),
+}
+
+/// Why the right secret does not unseal a node. Unauthenticated clients can read its text.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum UnsealFailure {
+    /// A file is damaged.
+    #[error(transparent)]
+    Damaged(Damage),
+    /// Anything else, such as a full disk.
+    #[error("this node failed to start: fix the error in its log, and then unseal it again")]
+    Other,
 }
 
 impl Node {
@@ -172,6 +190,7 @@ impl Node {
             .tracing
             .as_ref()
             .map(|traces| Tracer::new(traces.sample_ratio, metrics.health.spans_dropped.clone()));
+        let drain = Drain::new(&stop);
         Arc::new(Self {
             certificates: ServingCertificates::new(&identity),
             web_certificate: CertificateSlot::new(&identity),
@@ -195,8 +214,11 @@ impl Node {
             stop,
             phase: RwLock::new(phase),
             in_flight_requests: TaskTracker::new(),
-            drain_token: Mutex::default(),
+            started: drain.closing.child_token(),
+            drain,
+            refuses_requests: AtomicBool::new(false),
             starting: AtomicBool::new(auto_unseal),
+            unseal_failure: Mutex::default(),
             halt_reason: OnceLock::new(),
         })
     }
@@ -204,6 +226,14 @@ impl Node {
     /// Returns a feature's state of type `T`, which lives as long as the process. It is created on first use.
     pub fn local<T: Default + Send + Sync + 'static>(&self) -> &T {
         self.locals.get()
+    }
+
+    /// Returns [`UnsealedNode::now`], or the wall clock while the node is sealed.
+    pub fn now(&self) -> types::Time {
+        match self.phase() {
+            Phase::Unsealed(unsealed) => unsealed.now(),
+            _ => crate::common::clock::wall(),
+        }
     }
 
     /// Returns the current phase.
@@ -216,10 +246,26 @@ impl Node {
         self.starting.store(false, Ordering::Relaxed);
     }
 
+    /// Makes the node report `failure` instead of asking to be unsealed, until it is unsealed.
+    pub fn set_unseal_failure(&self, failure: UnsealFailure) {
+        *self.unseal_failure.lock() = Some(failure);
+    }
+
+    /// Returns why the right secret does not unseal the node, if that is known.
+    pub fn unseal_failure(&self) -> Option<UnsealFailure> {
+        self.unseal_failure.lock().clone()
+    }
+
+    /// Returns whether damaged files keep the node sealed.
+    pub fn is_damaged(&self) -> bool {
+        matches!(self.unseal_failure(), Some(UnsealFailure::Damaged(_)))
+    }
+
     /// Changes the phase. The caller serializes such changes.
     pub fn set_phase(&self, phase: Phase) {
         if matches!(phase, Phase::Unsealed(_)) {
             self.starting.store(false, Ordering::Relaxed);
+            *self.unseal_failure.lock() = None;
         }
         *self.phase.write() = phase;
     }
@@ -228,7 +274,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns [`Reason::Sealed`], [`Reason::NotInitialized`] or [`Reason::Removed`] depending on the phase, or
-    /// [`Reason::NodeNotReady`] while the node is unsealing automatically.
+    /// [`Reason::NodeNotReady`] while the node is unsealing automatically or has an [`UnsealFailure`].
     pub fn unsealed(&self) -> Result<Arc<UnsealedNode>, Refusal> {
         match self.phase() {
             Phase::Unsealed(unsealed) => Ok(unsealed),
@@ -237,9 +283,11 @@ impl Node {
             Phase::Sealed(_) | Phase::Admitted(_) if self.starting.load(Ordering::Relaxed) => {
                 Err(Refusal::new(Reason::NodeNotReady, "this node is starting: try again in a moment"))
             }
-            Phase::Sealed(_) | Phase::Admitted(_) => {
-                Err(Refusal::new(Reason::Sealed, "this node is sealed: run `chancery seal unseal`"))
-            }
+            Phase::Sealed(_) | Phase::Admitted(_) => Err(match self.unseal_failure() {
+                Some(failure) => Refusal::new(Reason::NodeNotReady, failure.to_string())
+                    .with_cause(matches!(failure, UnsealFailure::Damaged(_)).then_some(Cause::NodeDamaged)),
+                None => Refusal::new(Reason::Sealed, "this node is sealed: run `chancery seal unseal`"),
+            }),
             Phase::Empty => Err(Refusal::new(
                 Reason::NotInitialized,
                 "this node does not belong to a cluster yet: run `chancery init`",
@@ -252,20 +300,14 @@ impl Node {
     ///
     /// # Errors
     /// Fails like [`Node::unsealed`], and if Raft has stopped or the node was removed. Returns [`Reason::Draining`] if
-    /// the node is draining and another node can serve the request.
+    /// it is about to be removed.
     pub fn accept_request(&self, action: Action) -> Result<Arc<UnsealedNode>, Refusal> {
         let unsealed = self.unsealed()?;
         unsealed.check_alive()?;
         self.check_not_removed(&unsealed)?;
         self.config.versions.check_action(&unsealed.state(), action)?;
-        // Requests about this node itself are served even while it is draining.
-        let is_about_this_node = matches!(action, Action::GetClusterStatus | Action::DrainNode | Action::Seal);
-        // Calls that suspend or revoke an operator are served too, so that an admin cannot prevent their own removal by
-        // draining every node.
-        let restricts_admin =
-            matches!(action, Action::SuspendOperator | Action::RevokeOperator | Action::GetApproval | Action::Approve);
-        if !is_about_this_node && !restricts_admin {
-            self.check_not_draining()?;
+        if self.refuses_requests.load(Ordering::Relaxed) && !matches!(action, Action::GetClusterStatus | Action::Seal) {
+            return Err(Refusal::new(Reason::Draining, "this node is about to be removed: try another node"));
         }
         Ok(unsealed)
     }
@@ -278,17 +320,12 @@ impl Node {
         let unsealed = self.unsealed()?;
         unsealed.check_alive()?;
         self.check_not_removed(&unsealed)?;
-        self.check_not_draining()?;
+        self.drain.check()?;
         // Check the audit log before the lease. A node that cannot write audit records also drops its lease, and the
         // audit error is the more useful one to report.
         unsealed.check_audit_writable()?;
         unsealed.lease.check(ClockReading::now())?;
-        // Use the later of the estimated cluster clock and the system clock. The estimate lags for a few seconds when
-        // all clocks jump forward.
-        self.certificates.check_verifiable(
-            &unsealed.state(),
-            unsealed.clock_monitor.corrected_now().max(crate::common::clock::now()),
-        )
+        self.certificates.check_verifiable(&unsealed.state(), unsealed.now())
     }
 
     /// Checks that this node has not been removed, according to its local state.
@@ -300,38 +337,6 @@ impl Node {
             Err(removed_refusal(unsealed.node))
         } else {
             Ok(())
-        }
-    }
-
-    fn check_not_draining(&self) -> Result<(), Refusal> {
-        if self.is_draining() {
-            let text = "this node is draining and accepts no new requests: try another node";
-            return Err(Refusal::new(Reason::Draining, text));
-        }
-        Ok(())
-    }
-
-    /// Returns whether the node is draining, that is, sending clients to other nodes.
-    pub fn is_draining(&self) -> bool {
-        self.drain_token().is_cancelled()
-    }
-
-    /// Returns a cancellation token that is canceled when the node starts draining. Open streams end when it is
-    /// canceled.
-    pub fn drain_token(&self) -> CancellationToken {
-        self.drain_token.lock().clone()
-    }
-
-    /// Sends clients to other nodes until [`Node::undrain`] is called or the process exits.
-    pub fn drain(&self) {
-        self.drain_token().cancel();
-    }
-
-    /// Accepts requests again after a drain.
-    pub fn undrain(&self) {
-        let mut draining = self.drain_token.lock();
-        if draining.is_cancelled() {
-            *draining = CancellationToken::new();
         }
     }
 

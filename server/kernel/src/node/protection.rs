@@ -4,7 +4,7 @@
 //! on the destination.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use state::{Durability, NodeChange, NodeCommand, Placement, Proposal};
@@ -20,7 +20,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct ProtectionMonitor {
     placement: Placement,
-    failure: Mutex<Option<DestinationFailure>>,
+    /// When the current failure began, and its most recent error.
+    failure: Mutex<Option<(Instant, String)>>,
     may_serve: AtomicBool,
     is_stalled: AtomicBool,
 }
@@ -52,20 +53,22 @@ impl ProtectionMonitor {
     /// Returns the status that `cluster status` shows.
     pub fn destination_status(&self) -> DestinationStatus {
         let is_configured = self.placement.destination_site.is_some();
-        DestinationStatus { is_configured, failure: self.failure.lock().clone() }
+        let failure = self.failure.lock().clone();
+        let failure = failure.map(|(began, reason)| DestinationFailure { since: clock::wall_at(began), reason });
+        DestinationStatus { is_configured, failure }
     }
 
     /// Records why the destination is failing, or `None` if it works. Logs each change.
     pub fn set_destination_failure(&self, reason: Option<String>) {
         let mut failure = self.failure.lock();
         match (&*failure, &reason) {
-            (Some(old), Some(new)) if old.reason == *new => {}
+            (Some((_, old)), Some(new)) if old == new => {}
             (_, Some(error)) => tracing::error!(%error, "the backup destination is failing"),
             (Some(_), None) => tracing::info!("the backup destination works again"),
             (None, None) => {}
         }
-        let since = failure.as_ref().map_or_else(clock::now, |failure| failure.since);
-        *failure = reason.map(|reason| DestinationFailure { since, reason });
+        let began = failure.as_ref().map_or_else(Instant::now, |(began, _)| *began);
+        *failure = reason.map(|reason| (began, reason));
     }
 
     /// Lets the node take a lease. Call it once the destination has shown no rollback, or could not be read.

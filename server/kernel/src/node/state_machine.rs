@@ -28,6 +28,8 @@ pub struct StateMachine {
     hashes: HashMonitor,
     /// This node's clock when the state machine was created. Its reports with an earlier clock are being replayed.
     started: Time,
+    /// The same moment on the monotonic clock, which dates it again if the wall clock was ahead.
+    created: std::time::Instant,
     /// The log index of this node's first report since `started`. Hashes of earlier entries never stop the node.
     first_report_index: Option<u64>,
     /// The first reason why this node must not apply more entries.
@@ -76,7 +78,8 @@ impl StateMachine {
             versions,
             node,
             hashes: HashMonitor::default(),
-            started: clock::now(),
+            started: clock::wall(),
+            created: std::time::Instant::now(),
             first_report_index: None,
             fatal_error: None,
             leaves,
@@ -101,7 +104,7 @@ impl StateMachine {
         if self.hashes.compare(reporter, reported) {
             tracing::error!(node = %reporter, index, "state hash mismatch: a node reported a different state at this index");
         }
-        if self.node != Some(reporter) || reporter_clock < self.started {
+        if self.node != Some(reporter) || reporter_clock < self.started.min(clock::wall_at(self.created)) {
             return;
         }
         let first_report_index = *self.first_report_index.get_or_insert(self.state.index());
@@ -277,6 +280,7 @@ mod tests {
     fn report(machine: &mut StateMachine, number: u64, hash: StateHash) {
         let (node, state_hash) = (NodeId(number), Some(hash));
         let report = state::NodeReport {
+            steady: None,
             node,
             clock: Time(1),
             audit_size: 0,

@@ -4,7 +4,7 @@
 //! stops the tasks and wipes the keys.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use audit::{Event, Head};
 use audit_store::AuditStore;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
 use raft::{PeerHeaders, ProposeError, RaftHandle, Role};
-use state::{Command, IdempotencyKey, Proposal, Reply, State};
+use state::{Command, IdempotencyKey, Proposal, Reply, State, SteadyClock};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::interceptor::InterceptedService;
@@ -27,7 +27,6 @@ use crate::common::{clock, grpc_status, trace};
 use crate::keystore::ca_keys::CaKeyStore;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
-use crate::node::clock_skew::ClockMonitor;
 use crate::node::disks::{Disk, HungDisks};
 use crate::node::fence::{GrantId, LeaseTracker};
 use crate::node::lease::Lease;
@@ -49,7 +48,7 @@ const LEADER_RETRY_DELAY: Duration = Duration::from_millis(5);
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for returning the lease to the leader.
-const LEASE_RETURN_TIMEOUT: Duration = Duration::from_millis(300);
+const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Everything that a node has only while it is unsealed.
 #[derive(Debug)]
@@ -75,8 +74,8 @@ pub struct UnsealedNode {
     pub proposals: ProposalQueue,
     /// The private keys of this node's authorities.
     pub ca_keys: CaKeyStore,
-    /// This node's clock skew relative to the cluster.
-    pub clock_monitor: ClockMonitor,
+    /// See [`UnsealedNode::now`].
+    pub(super) clock: Mutex<SteadyClock>,
     /// Whether entries can be protected against the loss of a site.
     pub protection: ProtectionMonitor,
     /// The entries that the backup destination lacks.
@@ -198,7 +197,7 @@ impl UnsealedNode {
             revocation_gate: RevocationGate::default(),
             proposals: ProposalQueue::default(),
             ca_keys,
-            clock_monitor: ClockMonitor::default(),
+            clock: Mutex::default(),
             protection: ProtectionMonitor::new(node.config.placement()),
             log_tail,
             policies: PolicyCache::default(),
@@ -252,7 +251,16 @@ impl UnsealedNode {
         let _span = trace::child("read index");
         // Rarely awaited futures are boxed. Otherwise they would enlarge the future of every request and make it
         // costlier to move.
-        let read = self.raft.read_index(limits::CALL_TIMEOUT.to_std());
+        let deadline = Instant::now() + limits::CALL_TIMEOUT.to_std();
+        let read = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    read = self.raft.read_index(deadline.saturating_duration_since(Instant::now())) => return read,
+                    () = self.leader_change() => {}
+                }
+            }
+        };
         let read = Box::pin(self.unless_hung(Disk::Raft, read)).await?;
         read.map_err(|error| {
             Refusal::new(Reason::NoQuorum, format!("cannot confirm the read with a quorum: {error}"))
@@ -326,10 +334,14 @@ impl UnsealedNode {
     /// notice either.
     #[must_use]
     pub fn active_leader(&self) -> Option<NodeId> {
-        let status = self.raft.status();
+        self.raft.leader().filter(|_| !self.is_leader_lost())
+    }
+
+    /// Returns whether this node has had no leader with a quorum for longer than an election takes.
+    pub(crate) fn is_leader_lost(&self) -> bool {
+        let committed = self.raft.status().committed;
         // Raft's status stops changing while a vote waits for the disk.
-        let is_lost = *self.leader_lost_at.lock() == Some(status.committed) || self.hung_disks.contains(Disk::Raft);
-        status.leader.filter(|_| !is_lost)
+        *self.leader_lost_at.lock() == Some(committed) || self.hung_disks.contains(Disk::Raft)
     }
 
     /// Returns the durable head of this node's own audit log.
@@ -344,7 +356,8 @@ impl UnsealedNode {
     /// # Errors
     /// Returns [`Reason::AuditUnavailable`] if the write fails, and [`Reason::NodeNotReady`] if it hangs. The response
     /// must then be withheld.
-    pub fn record_audit(&self, event: Event) -> impl Future<Output = Result<(), Refusal>> {
+    pub fn record_audit(&self, mut event: Event) -> impl Future<Output = Result<(), Refusal>> {
+        event.at = self.correct_time(event.at);
         let append = self.audit.append(event).map_ok(drop).map_err(|error| {
             tracing::error!(%error, "response withheld because its audit record could not be written");
             Refusal::new(
@@ -407,7 +420,7 @@ impl UnsealedNode {
     /// # Errors
     /// Fails if `apply` refuses the command or the entry was not acknowledged.
     pub async fn propose_as_leader(&self, command: Command) -> Result<Reply, Refusal> {
-        self.propose(&node_proposal(self.node, command)).await?.reply
+        self.propose(&self.node_proposal(self.node, command)).await?.reply
     }
 
     /// Proposes a command on behalf of this node, forwarding it to the leader if necessary.
@@ -439,7 +452,7 @@ impl UnsealedNode {
         request: IdempotencyKey,
     ) -> Result<AppliedEntry, ProposalError> {
         if self.is_leader() {
-            return self.propose(&seal_holder_proposal(command, request)).await;
+            return self.propose(&self.seal_holder_proposal(command, request)).await;
         }
         let command = state::codec::encode_command(&command);
         let request = state::codec::encode_idempotency_key(&request);
@@ -450,6 +463,17 @@ impl UnsealedNode {
         // The response does not include the leader's term. The term is needed only to wait for a revocation to reach
         // all nodes (a fence), and this command revokes nothing.
         Ok(AppliedEntry { reply: decode_reply(&response.reply), index: response.index, term: 0 })
+    }
+
+    /// Builds a proposal for a caller that has proved it can unseal a node. That proof is the authorization, so there
+    /// are no preconditions.
+    pub fn seal_holder_proposal(&self, command: Command, request: IdempotencyKey) -> Proposal {
+        Proposal { request: Some(request), ..Proposal::new(Principal::Seal, self.now(), command) }
+    }
+
+    /// Builds a proposal on behalf of `node`. It has no request ID or preconditions, and only `apply` validates it.
+    pub fn node_proposal(&self, node: NodeId, command: Command) -> Proposal {
+        Proposal::new(Principal::Node(node), self.now(), command)
     }
 
     /// Returns a client for the leader's peer service.
@@ -501,20 +525,25 @@ impl UnsealedNode {
         if self.is_leader() {
             return;
         }
-        let request = RenewLeaseRequest {
-            relinquish: true,
-            lease_term: grant_id.term,
-            lease_grant: grant_id.number,
-            ..RenewLeaseRequest::default()
+        let returned = async {
+            // The leader takes back only its newest grant. Ours may be from an earlier leader, or a renewal may have
+            // been in flight. So ask for another, which this node never uses.
+            let applied_index = self.raft.state().applied;
+            let newest = leader.renew_lease(RenewLeaseRequest { applied_index, ..RenewLeaseRequest::default() }).await;
+            let (lease_term, lease_grant) = newest
+                .map_or((grant_id.term, grant_id.number), |newest| (newest.get_ref().term, newest.get_ref().grant));
+            let request =
+                RenewLeaseRequest { relinquish: true, lease_term, lease_grant, ..RenewLeaseRequest::default() };
+            leader.renew_lease(request).await
         };
-        // Best effort. If the message is lost, revocations wait for the lease to expire.
-        let result = tokio::time::timeout(LEASE_RETURN_TIMEOUT, leader.renew_lease(request)).await;
+        // Best effort. If a message is lost, revocations wait for the lease to expire.
+        let result = tokio::time::timeout(LEASE_RETURN_TIMEOUT, Box::pin(returned)).await;
         tracing::debug!(?result, "returned the lease to the leader");
     }
 
     /// Returns whether this node knows the leader and holds a valid lease, which implies that it has caught up.
     pub fn has_leader_and_lease(&self) -> bool {
-        self.raft.leader().is_some() && self.lease.check(ClockReading::now()).is_ok()
+        self.raft.leader().is_some() && self.lease.is_held(ClockReading::now())
     }
 
     /// Spawns a background task that must run until [`UnsealedNode::close`]. If it panics or returns early, the node
@@ -548,17 +577,6 @@ impl UnsealedNode {
             tracing::error!("failed to close the audit log");
         }
     }
-}
-
-/// Builds a proposal for a caller that has proved it can unseal a node. That proof is the authorization, so there are
-/// no preconditions.
-pub fn seal_holder_proposal(command: Command, request: IdempotencyKey) -> Proposal {
-    Proposal { request: Some(request), ..Proposal::new(Principal::Seal, clock::now(), command) }
-}
-
-/// Builds a proposal on behalf of a node. It has no request ID or preconditions, and only `apply` validates it.
-pub fn node_proposal(node: NodeId, command: Command) -> Proposal {
-    Proposal::new(Principal::Node(node), clock::now(), command)
 }
 
 /// Returns the error for a cluster without a reachable leader.
@@ -598,10 +616,15 @@ fn propose_error_to_refusal(error: &ProposeError, closing: bool) -> Refusal {
     }
 }
 
-/// Returns the later of cluster time and this node's clock. Grants and TTLs are checked against this time outside
-/// `apply`.
+/// Returns the time by which a request dates what it creates: the wall clock, but never far from cluster time.
 pub fn effective_time(state: &State) -> Time {
-    state.time().max(clock::now())
+    clock::wall().clamp(state.time(), state.time().after(limits::CLOCK_SKEW_MAX))
+}
+
+/// Returns the time against which credentials and grants are checked outside `apply`: the latest time that it could be.
+/// The wall clock keeps it advancing while the state is stale.
+pub fn expiry_time(state: &State) -> Time {
+    state.latest_time().max(clock::wall())
 }
 
 #[cfg(test)]
@@ -610,7 +633,8 @@ mod tests {
 
     #[test]
     fn undecodable_proposal_is_refused() {
-        let proposal = node_proposal(NodeId(1), Command::Cluster(state::ClusterCommand::ResetTime));
+        let command = Command::Cluster(state::ClusterCommand::ResetTime);
+        let proposal = Proposal::new(Principal::Node(NodeId(1)), Time(1), command);
         let mut payload = state::codec::encode_proposal(&proposal);
         assert!(check_decodable(&payload).is_ok());
         payload.push(0);

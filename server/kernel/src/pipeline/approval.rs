@@ -17,6 +17,7 @@ use super::mutation::execution::execute_on_leader;
 use super::mutation::{Mutation, MutationContext, ensure_request_id};
 use super::target::Target;
 use crate::node::Node;
+use crate::node::election_wait::ElectionWait;
 use crate::node::unsealed::UnsealedNode;
 use crate::request_fields;
 use crate::wire::approval::{approval_response, parse_name};
@@ -45,7 +46,7 @@ async fn create_approval(
     let scope = AuditScope::new(node, Action::CreateApproval);
     let mut message = CreateApprovalRequest { action: action.as_str().to_owned(), request, ..Default::default() };
     ensure_request_id(&mut message.request_id);
-    let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller).await;
+    let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller, ElectionWait::default()).await;
     let result = result.and_then(Response::decode::<wire::Approval>);
     scope.record_metrics(&result);
     let approval = match result {
@@ -102,7 +103,7 @@ fn execute_for_caller<'a>(
     Box::pin(async move {
         let scope = AuditScope::new(node, message.action());
         ensure_request_id(message.request_id());
-        execute_on_leader(node, unsealed, &scope, &message, caller).await
+        execute_on_leader(node, unsealed, &scope, &message, caller, ElectionWait::default()).await
     })
 }
 

@@ -14,15 +14,16 @@ use ca::{AuthorityState, Bundle, Bundles};
 use http::HeaderMap;
 use proto::member::v1::ForwardRequest;
 use rustls::pki_types::CertificateDer;
-use state::{CredentialError, State, TokenGrant, TokenOrigin};
+use state::{ClockOffset, CredentialError, State, TokenGrant, TokenOrigin};
 use types::{
     Action, Authentication, CredentialKind, FrontEnd, IdentityProviderName, Principal, Reason, Refusal, SpkiHash, Time,
     TokenId,
 };
 
 use crate::common::clock;
+use crate::node::node_clock::majority_problem;
 use crate::node::rate_limits::Admission;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time, expiry_time};
 use crate::node::{Node, provider_keys};
 use crate::pipeline::authz::Authorization;
 use crate::pipeline::bearer::{Bearer, Holder, token_credential};
@@ -160,9 +161,7 @@ impl Caller {
         match (self.spki, &self.principal) {
             (None, _) => self.origin.clone().zip(self.expires),
             (Some(spki), Principal::Operator(name)) => Some((TokenOrigin::Key(spki), state.operator(name)?.expires)),
-            (Some(_), Principal::Workload(_)) => {
-                self.credentials.certificates.svid_origin(state, effective_time(state))
-            }
+            (Some(_), Principal::Workload(_)) => self.credentials.certificates.svid_origin(state, expiry_time(state)),
             (Some(_), _) => None,
         }
     }
@@ -173,7 +172,7 @@ impl Caller {
             source: self.source,
             front_end: Some(self.front_end),
             credential: self.credential.clone(),
-            ..Event::allowed(clock::now(), self.principal.clone(), action)
+            ..Event::allowed(clock::wall(), self.principal.clone(), action)
         }
     }
 
@@ -237,7 +236,7 @@ impl Credentials {
         let Some(bearer) = &self.bearer else { return };
         let is_unknown = {
             let state = unsealed.state();
-            bearer.is_unknown(&state, effective_time(&state))
+            bearer.is_unknown(&state, expiry_time(&state))
         };
         if is_unknown && node.rate_limits.allow_unknown_caller_read(self.source) {
             Box::pin(provider_keys::refresh_if_unknown(unsealed, bearer.expose())).await;
@@ -295,9 +294,34 @@ impl Credentials {
 /// Authenticates a request.
 ///
 /// # Errors
-/// Returns [`Reason::CredentialRejected`], with the same message for every cause.
+/// Returns [`Reason::CredentialRejected`], with the same message for every cause. Returns [`Reason::NodeNotReady`]
+/// instead if the credential has expired only by a clock that differs from cluster time.
 pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-    let now = effective_time(state);
+    check_unexpired(state, |now| authenticate_at(state, credentials, now))
+}
+
+/// Runs `check`, which verifies a credential at a given time, with the latest time that it could be.
+///
+/// # Errors
+/// Returns the error of `check`, or [`Reason::NodeNotReady`] if the credential is valid at cluster time. The client then
+/// keeps its credential, and tries again or on another node.
+pub fn check_unexpired<T>(state: &State, check: impl Fn(Time) -> Result<T, Refusal>) -> Result<T, Refusal> {
+    let latest = expiry_time(state);
+    check(latest).map_err(|refusal| {
+        if let Some(offset @ ClockOffset::Behind(_)) = state.clock_offset() {
+            return Refusal::new(refusal.reason, format!("{}; {}", refusal.message, majority_problem(offset)));
+        }
+        let now = effective_time(state);
+        if latest <= now || check(now).is_err() {
+            return refusal;
+        }
+        let own = || "this node's clock is ahead, or its state is stale: try another node".to_owned();
+        let cause = state.clock_offset().map_or_else(own, majority_problem);
+        Refusal::new(Reason::NodeNotReady, format!("cannot tell whether the credential has expired, because {cause}"))
+    })
+}
+
+fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> Result<Caller, Refusal> {
     if let Some(bearer) = &credentials.bearer {
         return match bearer.identify(state, credentials.source, now) {
             Some((holder, None)) => Ok(Caller::for_bearer(holder, credentials)),
@@ -322,7 +346,7 @@ pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Call
 /// Identifies a client whose credential was once valid, and says why it no longer is. This is only for the audit log:
 /// the caller is not authenticated, and must not learn the cause.
 pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) -> Option<(Caller, &'static str)> {
-    let now = effective_time(state);
+    let now = expiry_time(state);
     if let Some(bearer) = &credentials.bearer {
         let (holder, cause) = bearer.identify(state, credentials.source, now)?;
         return Some((Caller::for_bearer(holder, credentials), cause?));

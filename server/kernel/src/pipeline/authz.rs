@@ -18,7 +18,7 @@ use super::authn::Caller;
 use super::denial;
 use super::policy_time::DecisionTimer;
 use super::target::Target;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time, expiry_time};
 
 /// The policy name in audit records for a call that a fixed table allows.
 static BUILT_IN: LazyLock<Arc<str>> = LazyLock::new(|| "built-in".into());
@@ -176,7 +176,7 @@ fn check_all(
     if let Err(refusal) = usable.and_then(|()| check_token_restrictions(caller, first.action)) {
         return (Err(refusal), Detail::new());
     }
-    let (now, source_ip) = (effective_time(state), caller.source.map(|source| source.ip().to_canonical()));
+    let (now, source_ip) = (expiry_time(state), caller.source.map(|source| source.ip().to_canonical()));
     let (mut first_detail, mut allowed, mut work) = (None, Vec::<&Access>::new(), 0_usize);
     for access in accesses {
         // Accesses that differ only in their encryption context are decided once, unless a policy reads it.

@@ -4,7 +4,7 @@ use transport::join_token::JoinToken;
 use types::{Principal, Reason, Refusal};
 
 use super::authn::{Caller, Credentials, join_token_caller};
-use crate::node::unsealed::{StateView, effective_time};
+use crate::node::unsealed::{StateView, expiry_time};
 
 /// Authenticates a caller by its join token.
 ///
@@ -19,7 +19,7 @@ pub fn authenticate_join_token(state: &StateView, proof: &Credentials, text: &st
     if is_token_usable {
         caller.credential = Some(audit::Text::sanitize(&format!("join-token:{}", token.id)));
     }
-    let enrolled = caller.spki.and_then(|spki| state.principal_by_spki(&spki, effective_time(state)).ok());
+    let enrolled = caller.spki.and_then(|spki| state.principal_by_spki(&spki, expiry_time(state)).ok());
     let enrolled = matches!(enrolled, Some(Principal::Node(_) | Principal::Agent(_)));
     if is_token_usable || enrolled { Ok(caller) } else { Err(token_rejected()) }
 }

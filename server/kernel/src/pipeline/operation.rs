@@ -146,7 +146,8 @@ impl Operation {
         request: &[u8],
     ) -> Result<MessageStream<Vec<u8>>, Refusal> {
         let unsupported = || Refusal::new(Reason::Unimplemented, "this call cannot be relayed as a stream");
-        let context = RequestContext { credentials, read_options: Ok(Default::default()), trace_parent: None };
+        let (read_options, wait) = (Ok(Default::default()), Default::default());
+        let context = RequestContext { credentials, read_options, trace_parent: None, wait };
         Ok(self.relayed_stream.ok_or_else(unsupported)?(node, context, request)?.await?.message)
     }
 
@@ -159,13 +160,14 @@ impl Operation {
     ) -> Instrumented<ResponseFuture<'a, Vec<u8>>> {
         let (span, trace) = (self.span(&context), self.start_trace(node, &context));
         // Decode the request at once, so that the front end can free its buffer.
-        let call: Result<ResponseFuture<'a, Vec<u8>>, Refusal> = match self.handler {
-            Handler::Query(decode) => decode(request).map(|query| query::serve_unary(node, context, query)),
-            Handler::Relayed(decode) => decode(request).map(|query| relay::serve(node, context, query).boxed()),
-            Handler::Mutation(decode) => decode(request).map(|message| execution::serve(node, context, message)),
-            Handler::Custom(handler) => handler(node, context, request),
-            Handler::Streaming(_) => Err(wrong_kind()),
-        };
+        let call: Result<ResponseFuture<'a, Vec<u8>>, Refusal> =
+            context.check_draining(node).and_then(|()| match self.handler {
+                Handler::Query(decode) => decode(request).map(|query| query::serve_unary(node, context, query)),
+                Handler::Relayed(decode) => decode(request).map(|query| relay::serve(node, context, query).boxed()),
+                Handler::Mutation(decode) => decode(request).map(|message| execution::serve(node, context, message)),
+                Handler::Custom(handler) => handler(node, context, request),
+                Handler::Streaming(_) => Err(wrong_kind()),
+            });
         let call = call.unwrap_or_else(|refusal| Box::pin(ready(Err(refusal))));
         traced(trace, call).instrument(span)
     }
@@ -178,6 +180,7 @@ impl Operation {
         requests: MessageStream<Bytes>,
     ) -> Result<Response<MessageStream<Vec<u8>>>, Refusal> {
         let Handler::Streaming(handler) = self.handler else { return Err(wrong_kind()) };
+        context.check_draining(node)?;
         let (span, trace) = (self.span(&context), self.start_trace(node, &context));
         traced(trace, handler(node, context, requests)).instrument(span).await
     }

@@ -8,7 +8,7 @@ use types::id::LOGIN_NONCE_PREFIX;
 use types::{Action, IdentityProviderName, Principal};
 
 use crate::common::clock;
-use crate::node::unsealed::effective_time;
+use crate::node::unsealed::expiry_time;
 
 /// Verifies that an ID token allows a login at this cluster now.
 ///
@@ -21,7 +21,7 @@ pub fn verify_login(
     token: &str,
     user_info: Option<&Map<String, Value>>,
 ) -> Result<VerifiedUser, JwtRejection> {
-    let user = provider.verify_id_token(name, token, user_info, effective_time(state))?;
+    let user = provider.verify_id_token(name, token, user_info, expiry_time(state))?;
     let cluster = state.cluster().ok_or("the cluster is not initialized")?;
     let own_prefix = ca::spki_hash(&cluster.spki).login_nonce_prefix();
     let is_foreign = |nonce: &String| nonce.starts_with(LOGIN_NONCE_PREFIX) && !nonce.starts_with(own_prefix.as_str());
@@ -45,7 +45,7 @@ pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> O
     let rejection = match action {
         Action::Login => verify_login(state, name, provider, token, None).err()?,
         Action::LoginWithRole => match UnverifiedJwt::parse(token)?.expires {
-            Some(expires) if effective_time(state) < expires => {
+            Some(expires) if expiry_time(state) < expires => {
                 "the requested login role does not accept the token".into()
             }
             _ => JwtRejection::new("expired", "the token has expired or has no `exp`"),
@@ -56,11 +56,11 @@ pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> O
         },
         _ if provider.accepts_bearer_jwts => {
             let audience = state.cluster()?.id.audience();
-            provider.verify_user(name, token, &[audience.as_str()], effective_time(state)).err()?
+            provider.verify_user(name, token, &[audience.as_str()], expiry_time(state)).err()?
         }
         _ => JwtRejection::from("the identity provider does not accept bearer JWTs"),
     };
-    let mut event = Event::allowed(clock::now(), Principal::Unauthenticated, action);
+    let mut event = Event::allowed(clock::wall(), Principal::Unauthenticated, action);
     event.resource = Text::sanitize(&format!("identityProviders/{name}"));
     event.credential = Some(Text::sanitize(&format!("jwt:{:.32}", hex::encode(hash))));
     event.detail = Detail::new().text("error", &rejection.reason);

@@ -251,6 +251,9 @@ async fn accept_and_execute<T>(
     query: AnyQuery<T>,
 ) -> Result<Response<T>, Refusal> {
     let unsealed = node.accept_request(query.action)?;
+    if query.requires_lease {
+        context.wait.for_lease(&unsealed).await;
+    }
     execute_with_options(node, &unsealed, query, &context.credentials, context.read_options).await
 }
 

@@ -20,7 +20,7 @@ use super::audit_scope::AuditScope;
 use super::authn::{Credentials, authenticate};
 use super::context::{RequestContext, Response};
 use super::query;
-use super::query::{AnyQuery, Query};
+use super::query::{AnyQuery, Consistency, Query};
 use super::stream::MessageStream;
 use crate::common::grpc_status::refusal;
 use crate::common::trace;
@@ -58,6 +58,8 @@ pub trait RelayedStream<F>: Query<F, ServerStreaming> + Message + Default {
 pub struct AnyRelayedQuery {
     action: Action,
     has_side_effects: bool,
+    requires_lease: bool,
+    needs_leader: bool,
     timeout: Duration,
     request: Box<dyn DynRelayedQuery>,
 }
@@ -66,7 +68,14 @@ impl AnyRelayedQuery {
     pub(crate) fn new<F: 'static, Q: RelayedQuery<F>>(mut query: Q) -> Self {
         query.trim();
         let request = Box::new(Typed(query, PhantomData));
-        Self { action: Q::ACTION, has_side_effects: Q::HAS_SIDE_EFFECTS, timeout: Q::TIMEOUT, request }
+        Self {
+            action: Q::ACTION,
+            has_side_effects: Q::HAS_SIDE_EFFECTS,
+            requires_lease: Q::REQUIRES_LEASE,
+            needs_leader: Q::CONSISTENCY == Consistency::Linearizable,
+            timeout: Q::TIMEOUT,
+            request,
+        }
     }
 }
 
@@ -99,11 +108,22 @@ pub async fn serve(
     query: AnyRelayedQuery,
 ) -> Result<Response<Vec<u8>>, Refusal> {
     let unsealed = node.accept_request(query.action)?;
-    let candidates = query.request.candidate_nodes(&unsealed);
+    if query.requires_lease {
+        context.wait.for_lease(&unsealed).await;
+    }
+    let mut candidates = query.request.candidate_nodes(&unsealed);
+    if candidates.is_empty()
+        && query.needs_leader
+        && unsealed.raft.leader().is_none()
+        && !context.credentials.is_empty()
+    {
+        context.wait.for_leader(&unsealed).await;
+        candidates = query.request.candidate_nodes(&unsealed);
+    }
     if candidates.is_empty() && !query.has_side_effects {
         return query::serve_unary(node, context, query.request.into_query()).await;
     }
-    route(node, &unsealed, candidates, query, &context.credentials).await.map(Response::new)
+    route(node, &unsealed, candidates, query, &context).await.map(Response::new)
 }
 
 /// Relays an encoded query with a stream of responses. Returns `None` if this node must execute it.
@@ -130,16 +150,16 @@ pub(super) async fn relay_stream(
     scope.record_metrics(&result);
     let interrupted = || Refusal::new(Reason::NodeNotReady, "the relayed stream was interrupted: call again");
     let to_refusal = move |error: Status| refusal(&error).unwrap_or_else(interrupted);
-    // The stream ends with an error when this node drains or stops, so that it does not look complete.
-    let (stop, draining) = (unsealed.stop.clone(), node.drain_token());
+    // The stream ends with an error when this node stops, so that it does not look complete.
+    let (stop, closing) = (unsealed.stop.clone(), node.drain.closing.clone());
     let next = move |responses: Option<tonic::Streaming<ForwardResponse>>| {
-        let (stop, draining) = (stop.clone(), draining.clone());
+        let (stop, closing) = (stop.clone(), closing.clone());
         async move {
             let mut responses = responses?;
             let message = tokio::select! {
                 biased;
                 () = stop.cancelled() => Err(interrupted()),
-                () = draining.cancelled() => Err(interrupted()),
+                () = closing.cancelled() => Err(interrupted()),
                 message = responses.next() => message?.map(|message| message.response).map_err(to_refusal),
             };
             let rest = message.is_ok().then_some(responses);
@@ -167,27 +187,30 @@ pub(super) async fn execute(
 async fn route(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
-    candidates: Vec<NodeId>,
+    mut candidates: Vec<NodeId>,
     query: AnyRelayedQuery,
-    credentials: &Credentials,
+    context: &RequestContext,
 ) -> Result<Vec<u8>, Refusal> {
-    if candidates.contains(&unsealed.node) {
-        return execute(node, unsealed, query, credentials).await;
+    let (credentials, scope) = (&context.credentials, AuditScope::new(node, query.action));
+    while !candidates.contains(&unsealed.node) {
+        credentials.catch_up_with_bearer(node, unsealed).await;
+        // Unauthenticated requests are never relayed.
+        if authenticate(&unsealed.state(), credentials).is_err() {
+            break;
+        }
+        let attempts = candidates.iter().map(|peer| relay_to(unsealed, *peer, &query, credentials));
+        if let Some(result) = first_response(attempts.collect::<Vec<_>>().into_iter(), query.timeout).await {
+            scope.record_metrics(&result);
+            return result;
+        }
+        // Try again if an election changes the candidates.
+        context.wait.for_leader(unsealed).await;
+        let previous = std::mem::replace(&mut candidates, query.request.candidate_nodes(unsealed));
+        if candidates == previous {
+            break;
+        }
     }
-    let scope = AuditScope::new(node, query.action);
-    credentials.catch_up_with_bearer(node, unsealed).await;
-    // Unauthenticated requests are never relayed.
-    if authenticate(&unsealed.state(), credentials).is_ok()
-        && let Some(result) = first_response(
-            candidates.into_iter().map(|peer| relay_to(unsealed, peer, &query, credentials)),
-            query.timeout,
-        )
-        .await
-    {
-        scope.record_metrics(&result);
-        return result;
-    }
-    // No other node served the query. Execute it locally, which produces the refusal and its audit record.
+    // If no other node served the query, executing it locally produces the refusal and its audit record.
     execute(node, unsealed, query, credentials).await
 }
 

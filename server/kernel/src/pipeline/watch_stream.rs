@@ -13,7 +13,7 @@ use types::{AgentName, Principal, Reason, Refusal};
 
 use crate::common::clock::ClockReading;
 use crate::node::stream_wakers::StreamWakers;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{StateView, UnsealedNode, expiry_time};
 use crate::pipeline::query::QueryContext;
 use crate::pipeline::stream::MessageStream;
 
@@ -74,7 +74,7 @@ pub struct WatchCheck<'a> {
 /// agents wait here in turn, because a first update costs far more than the work for an agent that is connected.
 ///
 /// # Errors
-/// Fails if the node has been sealed, or if too many agents are waiting.
+/// Fails if the node is draining or has been sealed, or if too many agents are waiting.
 pub async fn watch_stream<M, I>(
     context: &QueryContext<'_>,
     heartbeat_max: Option<Duration>,
@@ -84,6 +84,7 @@ where
     M: Send + 'static,
     I: IntoIterator<Item = M, IntoIter: Send + 'static> + Send + 'static,
 {
+    context.node.drain.check()?;
     let agent = if let Principal::Agent(name) = &context.caller.principal { Some(name.clone()) } else { None };
     if agent.is_some() {
         let turn = timeout(OPENING_TIMEOUT, context.unsealed.local::<OpeningQueue>().0.lock()).await;
@@ -108,7 +109,7 @@ where
         })
     });
     // Draining ends the stream cleanly, so that the client moves to another node before this one stops.
-    let (stopped, drained) = (context.unsealed.stop.clone(), context.node.drain_token());
+    let (stopped, drained) = (context.unsealed.stop.clone(), context.node.drain.token());
     Ok(batches.flatten().take_until(drained.cancelled_owned()).take_until(stopped.cancelled_owned()).boxed())
 }
 
@@ -175,7 +176,7 @@ impl Schedule {
         // No change announces the expiry of an enrollment.
         if let Some(name) = &self.agent {
             let expires = state.agent(name).filter(|row| row.revoked.is_none()).map(|row| row.expires);
-            let remaining = expires.map_or(Duration::ZERO, |time| time.since(effective_time(&state)).to_std());
+            let remaining = expires.map_or(Duration::ZERO, |time| time.since(expiry_time(&state)).to_std());
             has_changed |= remaining.is_zero();
             self.recheck_due = self.recheck_due.min(now + remaining.min(RECHECK_INTERVAL_MAX) + TIMER_RESOLUTION);
         }

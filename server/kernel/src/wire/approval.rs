@@ -6,7 +6,6 @@ use state::rows::PendingChange;
 use types::{Reason, Refusal, ResourceKind, Revision};
 
 use super::time::timestamp;
-use crate::common::clock;
 
 /// Parses a resource name of the form `approvals/{n}`.
 ///
@@ -21,7 +20,7 @@ pub fn parse_name(name: &str) -> Result<Revision, Refusal> {
 
 /// Converts an approval, with the signatures that are still valid.
 pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approval {
-    let valid_signatures = state.valid_signatures(row, state.time().max(clock::now()));
+    let valid_signatures = state.valid_signatures(row, state.time());
     let signature = |(operator, signature): (&types::OperatorName, &state::rows::Signature)| wire::Signature {
         operator: format!("operators/{operator}"),
         sign_time: timestamp(signature.at),

@@ -27,6 +27,7 @@ pub fn operator(state: &State, name: &OperatorName, row: &rows::Operator) -> wir
             granted_by: recovery.marked_by.as_ref().map(|name| format!("operators/{name}")).unwrap_or_default(),
         }),
         remaining_access: None,
+        expired: row.expires <= state.time(),
     }
 }
 

@@ -215,7 +215,7 @@ fn record_delivered(ctx: &mut ApplyContext<'_>, sink: &str, delivered: &BTreeMap
     let mut others: Vec<_> = others.map(|(name, row)| (row.updated, name.clone())).collect();
     others.sort();
     for (newer, (updated, name)) in others.into_iter().rev().enumerate() {
-        if newer.saturating_add(1) >= AUDIT_SINKS_MAX || ctx.now.since(updated) > AUDIT_SINK_IDLE_MAX {
+        if newer.saturating_add(1) >= AUDIT_SINKS_MAX || ctx.state.time_since(updated) > AUDIT_SINK_IDLE_MAX {
             ctx.state.remove_audit_sink(&name);
         }
     }

@@ -72,7 +72,11 @@ impl State {
     /// Returns whether a period ended long enough ago to be removed. Waiting lets one entry remove many.
     #[must_use]
     pub fn is_budget_prune_due(&self) -> bool {
-        self.indexes().budgets.ends.get_min().is_some_and(|(end, _)| end.after(BUDGET_PRUNE_DELAY) <= self.time())
+        self.indexes()
+            .budgets
+            .ends
+            .get_min()
+            .is_some_and(|(end, _)| end.after(BUDGET_PRUNE_DELAY) <= self.earliest_time())
     }
 
     /// Returns a budget that the binding had in a period that is still stored. The binding may no longer exist.
@@ -135,11 +139,12 @@ pub(crate) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     if !ctx.state.is_budget_prune_due() {
         return refuse(Reason::NotDue, "no budget period is due for removal");
     }
-    let ended = ctx.state.indexes().budgets.ends.iter().take_while(|(end, _)| *end <= ctx.now);
+    let now = ctx.state.earliest_time();
+    let ended = ctx.state.indexes().budgets.ends.iter().take_while(|(end, _)| *end <= now);
     let ended: Vec<BudgetAccount> = ended.take(BUDGET_PRUNE_ROWS_MAX).map(|(_, account)| account.clone()).collect();
     for account in ended {
         let current = ctx.state.budget_period_table().get(&account).cloned().zip(ctx.state.budget(&account.source));
-        match current.filter(|(row, budget)| row.is_running(*budget, ctx.now)) {
+        match current.filter(|(row, budget)| row.is_running(*budget, now)) {
             Some((row, budget)) => ctx.state.put_budget_period(account, BudgetPeriod { budget, ..row }),
             None => ctx.state.remove_budget_period(&account),
         }

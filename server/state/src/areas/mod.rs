@@ -23,6 +23,7 @@ pub(crate) mod context;
 pub(crate) mod creators;
 mod data_subjects;
 pub(crate) mod description;
+pub(crate) mod expiries;
 pub(crate) mod identity;
 pub(crate) mod keys;
 mod memory;
@@ -37,8 +38,8 @@ mod values;
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
 use crate::model::{
-    AccessTokenCommand, AcmeCommand, Command, CompromiseCommand, Durability, JoinTokenCommand, KeyCommand, NodeCommand,
-    OperatorCommand, PeerUnsealCommand, Proposal, Reply, RootKeyCommand,
+    AccessTokenCommand, AcmeCommand, ClusterCommand, Command, CompromiseCommand, Durability, JoinTokenCommand,
+    KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply, RootKeyCommand,
 };
 use types::Action;
 
@@ -91,9 +92,9 @@ impl Proposal {
     pub fn durability(&self) -> Durability {
         match &self.command {
             command if command.requires_fence() || command.adds_key_material() => Durability::Required,
-            Command::AccessToken(AccessTokenCommand::Create { token, .. }) if token.kind().is_long_lived() => {
-                Durability::Preferred
-            }
+            Command::AccessToken(
+                AccessTokenCommand::Create { token, .. } | AccessTokenCommand::CreateRenewable { token, .. },
+            ) if token.kind().is_long_lived() => Durability::Preferred,
             Command::Acme(AcmeCommand::CreateKey { .. }) => Durability::Preferred,
             // These are frequent, and a client can simply repeat them after a restore.
             Command::AccessToken(_) | Command::Certificate(_) | Command::Acme(_) | Command::Posture(_) => {
@@ -121,12 +122,15 @@ impl Proposal {
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &Proposal) -> HandlerResult {
     let command = &proposal.command;
     compromise::exposure::check_not_exposed(ctx.state, command)?;
-    let before = creators::AccessTables::of(ctx.state);
+    let (before, time) = (creators::AccessTables::of(ctx.state), ctx.now);
     let mut reply = identity::shared_agents::guard(ctx, command, |ctx| run_handler(ctx, command))?;
     if let Command::Operator(OperatorCommand::EnsureRevoked { name, with_secrets }) = command {
         reply = Reply::Count(if *with_secrets { creators::revoke_secrets(ctx, name) } else { 0 });
     }
-    creators::record(ctx, &before, proposal);
+    // Setting time back rewrites rows, but its actor grants nothing. A restore also adds and removes some.
+    if ctx.now >= time || matches!(command, Command::Cluster(ClusterCommand::OpenGeneration(_))) {
+        creators::record(ctx, &before, proposal);
+    }
     if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
         compromise::root_key_activated(ctx);
     }

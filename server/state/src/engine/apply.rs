@@ -48,7 +48,11 @@ impl State {
         let description = areas::describe(&proposal.command);
         let result = match idempotency::lookup(self, proposal) {
             Lookup::New => {
+                let before = self.time();
                 let result = self.execute(entry, &description, versions);
+                if self.time() < before {
+                    idempotency::rewind(self);
+                }
                 idempotency::store(self, proposal, &result.reply, *index);
                 result
             }

@@ -5,4 +5,5 @@ mod approval_check;
 pub(crate) mod divergence;
 mod idempotency;
 mod preconditions;
+pub(crate) mod steady_clock;
 pub(crate) mod versions;

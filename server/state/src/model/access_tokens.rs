@@ -2,7 +2,7 @@
 
 use ca::Serial;
 use serde::{Deserialize, Serialize};
-use types::limits::ACCESS_TOKEN_RETENTION;
+use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_ROLE_TTL_MAX};
 use types::{Authentication, Millis, Principal, SpkiHash, Time, TokenId, UserId};
 
 /// A change to logins and access tokens.
@@ -46,7 +46,7 @@ pub enum AccessTokenCommand {
         /// SHA-256 of the secret in the presented code.
         code_hash: [u8; 32],
     },
-    /// Stores the hash of a new renewable token, and evicts another if there are too many.
+    /// Stores the hash of a new renewable token, or of a periodic secret ID or fixed token.
     CreateRenewable {
         /// Public ID of the token.
         id: TokenId,
@@ -61,7 +61,7 @@ pub enum AccessTokenCommand {
     Renew {
         /// The token.
         id: TokenId,
-        /// Its new lifetime, if that is not [`Renewal::ttl`].
+        /// Its new lifetime, if that is not [`Renewal::ttl`]. A periodic token always gets its period.
         ttl: Option<Millis>,
     },
 }
@@ -141,12 +141,12 @@ pub struct AccessToken {
     pub renewal: Option<Renewal>,
 }
 
-/// How a token can be extended. The tokens that have this share one limit, and are evicted instead of refused.
+/// How a token can be extended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Renewal {
     /// The lifetime that the token was created with, and that a renewal gives by default.
     pub ttl: Millis,
-    /// The time beyond which it cannot be extended.
+    /// The time beyond which it cannot be extended. [`Time::NEVER`] makes the token periodic.
     pub max_expires: Time,
     /// When it was created or last renewed.
     pub last: Time,
@@ -207,16 +207,44 @@ impl AccessToken {
         })
     }
 
+    /// Returns the lifetime that each renewal gives the token, if it can be renewed without limit.
+    #[must_use]
+    pub fn period(&self) -> Option<Millis> {
+        self.renewal.filter(|renewal| renewal.max_expires == Time::NEVER).map(|renewal| renewal.ttl)
+    }
+
+    /// Returns whether the token is renewable, and its program can get another by itself. Such tokens share one limit,
+    /// and are evicted instead of refused. Revoking one changes no revision.
+    #[must_use]
+    pub const fn is_evictable(&self) -> bool {
+        self.renewal.is_some() && !self.grant.kind().is_long_lived()
+    }
+
+    /// Returns whether the row stays after the token has expired, so that the warning does too. It is deleted once it
+    /// is revoked or replaced.
+    pub(crate) const fn is_kept_after_expiry(&self) -> bool {
+        self.revoked.is_none() && self.grant.kind().is_long_lived()
+    }
+
+    /// Returns whether the token has expired at `now`, and its row was kept.
+    pub(crate) fn is_lapsed(&self, now: Time) -> bool {
+        self.is_kept_after_expiry() && self.expires() <= now
+    }
+
     pub(crate) fn is_active(&self, now: Time) -> bool {
         self.revoked.is_none() && now < self.expires()
     }
 
-    /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits. An imported
-    /// secret ID stays until it expires, so that repeating the import does not undo its revocation.
+    /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits. A revoked
+    /// imported secret ID stays until it would have expired, or for the longest lifetime if it was periodic, so that
+    /// repeating the import does not undo its revocation.
     pub(crate) fn prune_time(&self) -> Time {
-        match self.revoked.filter(|_| self.grant.origin != TokenOrigin::SecretId { is_imported: true }) {
-            Some(revoked) => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
-            None => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
+        let is_imported = self.grant.origin == TokenOrigin::SecretId { is_imported: true };
+        match self.revoked {
+            None if self.is_kept_after_expiry() => Time::NEVER,
+            Some(revoked) if !is_imported => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
+            Some(revoked) if self.period().is_some() => revoked.after(LOGIN_ROLE_TTL_MAX),
+            _ => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
         }
     }
 

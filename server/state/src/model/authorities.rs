@@ -36,6 +36,13 @@ pub enum AuthorityCommand {
     },
     /// Replaces every active authority as soon as its successor may sign.
     Rotate,
+    /// Stops using an authority whose private keys its node has lost. The SVIDs that it signed stay valid.
+    Abandon {
+        /// The node that generated the authority.
+        node: NodeId,
+        /// SHA-256 of the authority's public key.
+        authority: SpkiHash,
+    },
 }
 
 /// A step in an authority's lifecycle.

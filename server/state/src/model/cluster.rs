@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::{
-    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, ENTRIES_LIMIT_DEFAULT, NAMESPACE_BINDINGS_LIMIT_DEFAULT,
+    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, CLOCK_SKEW_MAX, ENTRIES_LIMIT_DEFAULT,
+    NAMESPACE_BINDINGS_LIMIT_DEFAULT,
 };
 use types::{
     ClusterId, Generation, KeyId, Millis, NodeId, OperatorName, RequestId, Revision, SpkiHash, Time, TrustDomain,
 };
 
-use super::{NodeInfo, QuarantineReason};
+use super::{ClockDisagreement, NodeInfo, QuarantineReason, SealProof};
 
 /// The oldest cluster version whose data this build opens. Versions 1 to 7 were used only by development builds.
 pub const VERSION_OLDEST: u32 = 8;
@@ -41,11 +42,15 @@ pub enum ClusterCommand {
         /// Revision of the settings that the leader checked.
         revision: Revision,
     },
-    /// Resets cluster time to the time that most nodes' clocks report.
+    /// Sets cluster time to the time of most voters' wall clocks.
     ResetTime,
-    /// Confirms that a jump of cluster time was correct, so that destructions that became due can proceed.
+    /// Does the same as [`Self::ResetTime`], for the holder of a node's seal.
+    RecoverTime(SealProof),
+    /// Does the same as [`Self::ResetTime`], after a small step of the wall clocks.
+    FollowClocks,
+    /// Confirms that the wall clocks are right, so that cluster time adopts them and destructions can proceed.
     ConfirmTime {
-        /// Cluster time after the jump, as seen by the confirming admin.
+        /// The time after the jump, as seen by the confirming admin.
         to: Time,
     },
     /// Replaces the limits on agents, registration entries, role bindings and memory.
@@ -98,6 +103,8 @@ pub struct NewGeneration {
     pub replayed_count: u64,
     /// The heads of the nodes' audit logs that the surviving node has. Empty for a backup, which has none.
     pub audit_copies: Vec<audit::Head>,
+    /// The restoring machine's clock, if the operator confirmed it. Cluster time is reset to it if that is ahead.
+    pub trusted_clock: Option<Time>,
 }
 
 /// The earlier generations that this state descends from. Each restore starts a new one.
@@ -149,8 +156,20 @@ pub struct Progress {
     pub pending_jump: Option<PendingClockJump>,
     /// A clock jump that no admin has confirmed yet. Irreversible actions wait for the confirmation.
     pub unconfirmed_jump: Option<ClockJump>,
-    /// Highest request ID that was pruned for its age. If cluster time is reset, an unknown ID up to this one may
-    /// already have been executed.
+    /// The last time that cluster time jumped forward to the wall clocks, less what a reset has undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_jump: Option<ClockJump>,
+    /// Set while a majority of the voters' wall clocks differs from cluster time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_disagreement: Option<ClockDisagreement>,
+    /// The entry that last set cluster time to the wall clocks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_epoch: Option<Revision>,
+    /// Whether most wall clocks have differed from cluster time by more than `CLOCK_JUMP_MAX` since the last
+    /// confirmation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_wrong_clocks: bool,
+    /// Unused. The hashes of existing backups cover it.
     pub max_pruned_request_id: Option<RequestId>,
 }
 
@@ -165,13 +184,26 @@ pub struct PendingClockJump {
     pub agreed_for: Millis,
 }
 
-/// A forward jump of cluster time: one or more steps that each exceeded `CLOCK_JUMP_MAX`.
+/// A forward jump of cluster time, or several that are counted as one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockJump {
-    /// Cluster time before the first step.
+    /// What `to` would be without the jumps.
     pub from: Time,
-    /// Cluster time after the last step.
+    /// Cluster time after the last jump.
     pub to: Time,
+}
+
+impl ClockJump {
+    /// Returns how far cluster time jumped.
+    #[must_use]
+    pub const fn length(self) -> Millis {
+        self.to.since(self.from)
+    }
+
+    /// Whether the jump is long enough to explain that cluster time is ahead by `error`.
+    pub(crate) const fn covers(self, error: Millis) -> bool {
+        error.0 <= self.length().0.saturating_add(CLOCK_SKEW_MAX.0)
+    }
 }
 
 /// Cluster-wide settings that an admin can change.

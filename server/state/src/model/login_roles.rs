@@ -42,8 +42,8 @@ pub struct LoginRoleSettings {
     pub method: Option<LoginMethod>,
     /// The lifetime of a login, and of each renewal.
     pub token_ttl: Millis,
-    /// The lifetime beyond which a login cannot be renewed.
-    pub token_max_ttl: Millis,
+    /// The lifetime beyond which a login cannot be renewed. `None` if logins are periodic.
+    pub token_max_ttl: Option<Millis>,
     /// The client addresses from which the role's credentials work. If empty, all.
     pub allowed_ip_ranges: Vec<IpRange>,
 }

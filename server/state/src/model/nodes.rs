@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::{NodeId, Revision, SpkiHash, Time, TokenId};
 
-use super::{Placement, SealKind};
+use super::{Placement, SealKind, SteadyTime};
 
 /// A change to a node, or a report by one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -99,8 +99,11 @@ pub enum NodeChange {
 pub struct NodeReport {
     /// The reporting node.
     pub node: NodeId,
-    /// The node's clock when it proposed the report.
+    /// The node's wall clock when it proposed the report.
     pub clock: Time,
+    /// The node's steady clock at the same moment. `None` until that clock is synchronized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steady: Option<SteadyTime>,
     /// Number of leaves in the node's audit log, all fsynced.
     pub audit_size: u64,
     /// RFC 6962 root hash of those leaves.
@@ -146,8 +149,11 @@ pub struct Node {
 /// A node's latest report of its clock and audit log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// The node's clock when it reported.
+    /// The node's wall clock when it reported.
     pub clock: Time,
+    /// The node's steady clock at the same moment, if it was synchronized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steady: Option<SteadyTime>,
     /// Cluster time after the report.
     pub at: Time,
     /// When the node was last seen: the earlier of the leader's clock and the node's clock, but never before cluster
@@ -163,6 +169,14 @@ pub struct Report {
     pub serves_bundle: bool,
     /// The entry that carried the report.
     pub revision: Revision,
+}
+
+impl Report {
+    /// Returns the node's time when it reported: its steady clock, or its wall clock if that is all it had.
+    #[must_use]
+    pub fn time(&self) -> Time {
+        self.steady.map_or(self.clock, |steady| steady.time)
+    }
 }
 
 /// The hash of a replica's state after one log entry. See [`State::replica_hash`](crate::State::replica_hash).

@@ -83,6 +83,9 @@ pub struct Operator {
     pub spki: SpkiHash,
     /// When this key was enrolled.
     pub enrolled: Time,
+    /// When the enrollment was last renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewed: Option<Time>,
     /// Cluster time at which the enrollment expires.
     pub expires: Time,
     /// When the operator was revoked.

@@ -1,5 +1,6 @@
 //! The queries that almost every area needs, and pagination. Other queries are in the area that writes their rows.
 
 mod cluster;
+mod earliest_time;
 mod namespaces;
 pub(crate) mod page;

@@ -17,12 +17,7 @@ impl State {
     /// entry leaves this hash unchanged.
     #[must_use]
     pub fn content_hash(&self) -> [u8; 32] {
-        let progress = Progress {
-            index: 0,
-            audit: audit::Frontier::default(),
-            max_pruned_request_id: None,
-            ..self.progress.clone()
-        };
+        let progress = Progress { index: 0, audit: audit::Frontier::default(), ..self.progress.clone() };
         self.sum_except(&[self.idempotency_table.number(), self.horizon_table.number()], &progress).to_bytes()
     }
 

@@ -1,7 +1,7 @@
 //! The declaration of every table (`docs/spec/state.md` §6).
 //!
 //! A table's line in `tables!` yields its field of [`State`], its accessor, and its part in the state hash, the
-//! consistency check and snapshots, and therefore in backups.
+//! consistency check, resets of cluster time and snapshots, and therefore in backups.
 
 use audit::LogName;
 use ca::{RevocationTarget, Serial};
@@ -15,16 +15,17 @@ use types::{
 
 use super::codec::{DecodeError, decode_row};
 use super::indexes::Indexes;
+use super::rewind::Correction;
 use super::table::{AnyTable, HotTable, Table};
 use crate::model::{AccessItem, BudgetAccount, BudgetPeriod, Creators, ExternalAuthorities, LoginRole, Mount};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
     CheckStatus, Cluster, ComplianceException, CompromiseRecovery, Destruction, ErasureReport, Federation, Finding,
-    FindingId, GenerationHistory, Group, Hold, IdempotencyRecord, IdentityProvider, LastUse, Namespace, Node, Operator,
-    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
-    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
-    VersionKey,
+    FindingId, GenerationHistory, Group, Hold, Horizon, IdempotencyRecord, IdentityProvider, LastUse, Namespace, Node,
+    Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response,
+    RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token,
+    Version, VersionKey,
 };
 use crate::model::{MaterialId, Protection, UnprotectedMaterial};
 
@@ -81,6 +82,19 @@ macro_rules! tables {
                     _ => return None,
                 };
                 Some(reader)
+            }
+
+            /// Corrects the times in every table, and returns the number of rows that changed.
+            pub(crate) fn correct_times(&mut self, correction: &Correction) -> u64 {
+                let mut count = 0;
+                $(
+                    let put: fn(&mut Self, $key, $row) = tables!(@put $kind $writers);
+                    for (key, row) in correction.changed_rows(&self.$table) {
+                        put(self, key, row);
+                        count += 1;
+                    }
+                )*
+                count
             }
 
             $(
@@ -154,12 +168,11 @@ tables! {
     13 entry_table: HotTable<(NamespaceName, EntryName), ca::Entry>,
         custom(|state, (namespace, name), row| state.put_entry(namespace, name, row));
     14 authority_table: HotTable<SpkiHash, ca::Authority>, custom(|state, _, row| state.put_authority(row));
-    /// The idempotency table. Request IDs start with a timestamp, so the oldest records come first across all
-    /// principals.
-    15 idempotency_table: HotTable<(RequestId, Principal), IdempotencyRecord>, custom(State::put_idempotency_record);
-    /// Each principal's horizon: its highest request ID that was evicted from the idempotency table. An ID at or below
-    /// the horizon is refused, unless it still has an idempotency record.
-    16 horizon_table: HotTable<Principal, RequestId>, indexed(put_horizon, remove_horizon, set_horizon);
+    /// The results of recent requests, for their retries.
+    15 idempotency_table: HotTable<(RequestId, Principal), IdempotencyRecord>,
+        indexed(put_idempotency_record, remove_idempotency_record, set_idempotency_record);
+    /// Keyed by principal, and by whether the evicted IDs came from a clock that was ahead.
+    16 horizon_table: HotTable<(Principal, bool), Horizon>, indexed(put_horizon, remove_horizon, set_horizon);
     17 version_row: HotTable<(), Version>, single(put_version_number);
     18 settings_table: HotTable<(), Settings>, single(put_settings);
     19 quarantine_table: HotTable<NamespaceName, Quarantine>, plain(put_quarantine, remove_quarantine);
@@ -193,7 +206,7 @@ tables! {
     36 revocation_table: Table<(NamespaceName, RevocationTarget), SvidRevocation>,
         plain(put_revocation, remove_revocation);
     37 federation_table: Table<TrustDomain, Federation>, plain(put_federation, remove_federation);
-    38 last_use_table: HotTable<NamespaceName, LastUse>, custom(State::put_last_use);
+    38 last_use_table: HotTable<NamespaceName, LastUse>, plain(put_last_use);
     /// Empty until the first leader has generated the API root.
     39 api_tls_row: HotTable<(), ApiTls>, single(put_api_tls);
     /// Only logs that were pruned, archived or closed have a row.

@@ -5,16 +5,14 @@ use std::sync::Arc;
 
 use kms::key::ChangeStamp;
 use types::{
-    AgentName, AliasName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal, RequestId,
-    Revision, SpkiHash,
+    AgentName, AliasName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal, Revision,
+    SpkiHash,
 };
 
 use super::State;
 use super::indexes::edit::{decrement, increment};
 use super::indexes::memory::key_bytes;
-use crate::model::{
-    Agent, Alias, Destruction, IdempotencyRecord, LastUse, Namespace, Node, Operator, Progress, RoleGrant, VersionKey,
-};
+use crate::model::{Agent, Alias, Destruction, Namespace, Node, Operator, Progress, RoleGrant, VersionKey};
 
 impl State {
     pub(crate) const fn progress_mut(&mut self) -> &mut Progress {
@@ -164,13 +162,6 @@ impl State {
         }
     }
 
-    /// Stores a namespace's most recent key use, unless a later one is already stored.
-    pub(crate) fn put_last_use(&mut self, namespace: NamespaceName, row: LastUse) {
-        if self.last_use_table.get(&namespace).is_none_or(|stored| *stored < row) {
-            self.last_use_table.put(namespace, row);
-        }
-    }
-
     pub(crate) fn put_entry(&mut self, namespace: NamespaceName, name: EntryName, row: ca::Entry) {
         self.remove_entry(&namespace, &name);
         let row = Arc::new(row);
@@ -190,17 +181,6 @@ impl State {
 
     pub(crate) fn remove_authority(&mut self, key: &SpkiHash) {
         self.authority_table.remove(key);
-    }
-
-    pub(crate) fn put_idempotency_record(&mut self, key: (RequestId, Principal), row: IdempotencyRecord) {
-        self.indexes.request_shares.add(&key.1, key.0);
-        self.idempotency_table.put(key, row);
-    }
-
-    pub(crate) fn remove_idempotency_record(&mut self, key: &(RequestId, Principal)) {
-        if self.idempotency_table.remove(key).is_some() {
-            self.indexes.request_shares.remove(&key.1, key.0);
-        }
     }
 
     pub(crate) fn put_destruction(&mut self, revision: Revision, row: Destruction) {

@@ -235,15 +235,14 @@ fn restore_without_log(cluster: &mut Cluster) {
     let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
     let new = new_generation(generation, spki, Some(QuarantineReason::NoLog));
     cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
-    // Request IDs from the moment of the restore may belong to the previous generation and are refused.
-    cluster.advance_to(cluster.state.time().after(Millis(1)));
 }
 
 /// Simulates node clocks that ran half an hour ahead and were then corrected.
 fn run_clocks_ahead(cluster: &mut Cluster) {
     let correct_time = cluster.state.time();
     cluster.advance_to(correct_time.after(Millis::from_secs(1_800)));
-    cluster.advance_to(correct_time);
+    let nodes: Vec<_> = cluster.state.nodes().map(|(node, _)| node).collect();
+    nodes.into_iter().for_each(|node| cluster.report(node, correct_time));
 }
 
 fn cancel_root_rotation(cluster: &mut Cluster) {
@@ -327,6 +326,32 @@ fn approval_requires_signature_of_current_admin() {
         Some(Reason::ApprovalRequired),
         "replacing an admin's key needs approval"
     );
+}
+
+#[test]
+fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
+    let ApprovalFixture { mut cluster, .. } = ApprovalFixture::with_threshold(1);
+    let now = cluster.state.time().after(Millis::from_days(400));
+    cluster.advance_to(now);
+    let is_due = |item: &state::Expiry| item.kind == state::ExpiryKind::LastAdmin && item.is_due(now);
+    assert!(cluster.state.expiries(now).iter().any(is_due), "the warning outlasts the last admin");
+    let (rescue, expires) = (operator_name("rescue"), now.after(Millis::from_days(90)));
+    let seal_proof =
+        state::SealProof { node: types::NodeId(1), slot: 0, kind: state::SealKind::File, description: String::new() };
+    let command =
+        OperatorCommand::Recover { name: rescue.clone(), spki: SpkiHash([77; 32]), expires, seal_proof, root_epoch: 1 };
+    let request = Some(IdempotencyKey { id: request_id(now, 1), body_hash: [1; 32] });
+    cluster.propose(Proposal { request, ..proposal(Principal::Seal, command.into()) }).reply.expect("recovers");
+    let revive = |cluster: &mut Cluster, actor: &OperatorName, name: &str| {
+        let (name, actor) = (operator_name(name), Principal::Operator(actor.clone()));
+        let spki = cluster.state.operator(&name).expect("an expired admin").spki;
+        refusal_reason(cluster.execute_as(actor, OperatorCommand::Enroll { name, spki, expires }).reply)
+    };
+    assert_eq!(revive(&mut cluster, &rescue, "alice"), None);
+    assert_eq!(revive(&mut cluster, &operator_name("alice"), "bob"), Some(Reason::ApprovalRequired));
+    assert_eq!(revive(&mut cluster, &rescue, "bob"), None);
+    assert_eq!(revive(&mut cluster, &rescue, "root"), Some(Reason::ApprovalRequired));
+    assert!(cluster.state.approval_rules().is_some());
 }
 
 #[test]

@@ -409,6 +409,22 @@ fn create_fleet_attestor(cluster: &mut Cluster) {
 }
 
 #[test]
+fn attested_agent_renews_its_enrollment_with_each_bundle() {
+    let mut cluster = cluster_with_two_namespaces();
+    create_fleet_attestor(&mut cluster);
+    admit_agent(&mut cluster, 1).expect("admit agent");
+    cluster.advance_to(cluster.state.time().after(Millis::from_hours(1)));
+    let now = cluster.state.time();
+    crate::time::publish_authority(&mut cluster, 1, Time(now.as_unix_seconds() * 1_000)).expect("publishes");
+    let sequence = cluster.state.bundle_sequence();
+    let ack = Command::Agent(AgentCommand::AckBundle { agent: agent("host-a"), sequence, tainted_replaced: true });
+    cluster.propose(proposal(Principal::Agent(agent("host-a")), ack)).reply.expect("acknowledges");
+    assert!(
+        cluster.state.agent(&agent("host-a")).expect("row exists").expires >= now.after(limits::ENROLLMENT_TTL_MAX)
+    );
+}
+
+#[test]
 fn reattestation_does_not_restore_revoked_roles() {
     let mut cluster = cluster_with_two_namespaces();
     create_fleet_attestor(&mut cluster);

@@ -4,11 +4,11 @@
 use access::provider::JwtConditions;
 use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings, QuarantineReason};
 use state::{
-    AccessTokenCommand, IdentityProviderCommand, LoginRoleCommand, OperatorCommand, RevocationAction, State,
-    TokenGrant, TokenOrigin,
+    AccessTokenCommand, Expiry, ExpiryKind, IdentityProviderCommand, LoginRoleCommand, OperatorCommand,
+    RevocationAction, State, TokenGrant, TokenOrigin,
 };
 use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
-use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, TokenId, UserId};
+use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId, UserId};
 
 use crate::common::{Cluster, default_ns, proposal, refusal_reason, root};
 use crate::restore::restore;
@@ -33,7 +33,7 @@ fn settings(jwt: Option<LoginJwts>) -> LoginRoleSettings {
         namespace: default_ns(),
         method: Some(LoginMethod { auth_path: "approle".to_owned(), role: "id".to_owned(), jwt }),
         token_ttl: Millis::from_secs(60),
-        token_max_ttl: Millis::from_secs(100),
+        token_max_ttl: Some(Millis::from_secs(100)),
         allowed_ip_ranges: Vec::new(),
     }
 }
@@ -107,6 +107,62 @@ fn renewal_stops_at_the_maximum_and_a_child_ends_with_its_parent() {
     jump_to(&mut cluster, at(70));
     assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN]);
     assert_eq!(renew(&mut cluster, LOGIN, 10), None, "an expired token stays expired");
+}
+
+#[test]
+fn periodic_credentials_last_while_they_are_renewed() {
+    let mut cluster = cluster_with_provider();
+    set(&mut cluster, LoginRoleSettings { token_max_ttl: None, ..settings(None) });
+    let holder = workload(&cluster);
+    let day = |days: u64| at(days * 86_400);
+    for (actor, number, origin) in [
+        (root(), SECRET_ID, TokenOrigin::SecretId { is_imported: false }),
+        (root(), FIXED_TOKEN, TokenOrigin::FixedToken),
+        (holder.clone(), LOGIN, TokenOrigin::SecretIdLogin(id(SECRET_ID))),
+    ] {
+        let (token, ttl) = (grant(holder.clone(), origin, 300 * 86_400), Millis::from_days(300));
+        let command = AccessTokenCommand::CreateRenewable { id: id(number), token, ttl, max_expires: Time::NEVER };
+        cluster.execute_as(actor, command).reply.expect("creates a periodic credential");
+    }
+    let renew = |cluster: &mut Cluster, number| {
+        let command = AccessTokenCommand::Renew { id: id(number), ttl: Some(Millis::from_days(700)) };
+        cluster.execute_as(holder.clone(), command).reply.is_ok()
+    };
+    for days in (200..=4_000).step_by(200) {
+        cluster.advance_to(day(days));
+        assert!(renew(&mut cluster, FIXED_TOKEN) && renew(&mut cluster, LOGIN), "day {days}");
+        assert!(due_tokens(&cluster).is_empty());
+    }
+    assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN, LOGIN]);
+    cluster.advance_to(day(4_300));
+    assert!(working(&cluster).is_empty() && !renew(&mut cluster, FIXED_TOKEN));
+    assert_eq!(due_tokens(&cluster), [ExpiryKind::SecretId, ExpiryKind::FixedToken]);
+}
+
+fn due_tokens(cluster: &Cluster) -> Vec<ExpiryKind> {
+    let (now, holder) = (cluster.state.time(), workload(cluster).to_string());
+    let items = cluster.state.expiries(now).into_iter();
+    items.filter(|item| item.is_due(now) && item.name == holder).map(|item| item.kind).collect()
+}
+
+#[test]
+fn expiry_warning_lasts_until_the_secret_is_replaced_or_revoked() {
+    let mut cluster = populated();
+    jump_to(&mut cluster, at(2 * 86_400));
+    assert_eq!(due_tokens(&cluster), [ExpiryKind::SecretId, ExpiryKind::FixedToken]);
+    let now = cluster.state.time();
+    let names_the_role = |may: bool| {
+        let warnings = Expiry::warnings(cluster.state.expiries(now), now, |_| may).join("\n");
+        warnings.contains("/login/app` expired at")
+    };
+    assert!(names_the_role(true) && !names_the_role(false));
+
+    let token = grant(workload(&cluster), TokenOrigin::FixedToken, 300 * 86_400);
+    cluster.execute(AccessTokenCommand::Create { id: id(9), token }).expect("replaces the token, and prunes");
+    assert_eq!(cluster.state.access_token(&id(FIXED_TOKEN)), None);
+    assert_eq!(due_tokens(&cluster), [ExpiryKind::SecretId]);
+    revoke(&mut cluster, SECRET_ID);
+    assert!(due_tokens(&cluster).is_empty());
 }
 
 #[test]

@@ -152,46 +152,13 @@ fn every_precondition_field_is_checked() {
 }
 
 #[test]
-fn future_request_ids_are_refused() {
+fn request_id_with_any_time_is_executed_once() {
     let mut cluster = Cluster::initialized();
-    let latest_allowed = INIT_TIME.after(types::limits::REQUEST_ID_FUTURE_MAX);
-    let too_far_ahead = request_id(latest_allowed.after(Millis(1)), 1);
-    assert_eq!(
-        refusal_reason(cluster.execute_with_id(too_far_ahead, 1, create_key("a", None))),
-        Some(Reason::RequestIdExpired)
-    );
-    assert_eq!(cluster.execute_with_id(request_id(latest_allowed, 1), 1, create_key("a", None)), Ok(Reply::Version(1)));
-}
-
-#[test]
-fn expired_request_ids_are_pruned_and_refused() {
-    let mut cluster = Cluster::initialized();
-    let old = request_id(INIT_TIME, 1);
-    assert_eq!(cluster.execute_with_id(old, 1, create_key("a", None)), Ok(Reply::Version(1)));
-    let day = INIT_TIME.after(types::limits::REQUEST_ID_PAST_MAX);
-    report(&mut cluster, 1, Time(day.0 - 1), 0).expect("report is accepted");
-    assert_eq!(
-        cluster.execute_with_id(old, 1, create_key("a", None)),
-        Ok(Reply::Version(1)),
-        "idempotency record should still exist"
-    );
-    assert_eq!(cluster.execute_with_id(request_id(INIT_TIME, 2), 1, create_key("b", None)), Ok(Reply::Version(1)));
-
-    report(&mut cluster, 1, day, 0).expect("report is accepted");
-    assert_eq!(
-        refusal_reason(cluster.execute_with_id(request_id(INIT_TIME, 3), 1, create_key("c", None))),
-        Some(Reason::RequestIdExpired)
-    );
-    assert!(cluster.state.idempotency_record(&root(), old).is_some(), "a refused request should not prune records");
-    assert_eq!(cluster.execute_with_id(request_id(day, 1), 1, create_key("c", None)), Ok(Reply::Version(1)));
-    for expired_id in [old, request_id(INIT_TIME, 2)] {
-        assert_eq!(cluster.state.idempotency_record(&root(), expired_id), None);
-        assert_eq!(
-            refusal_reason(cluster.execute_with_id(expired_id, 1, create_key("a", None))),
-            Some(Reason::RequestIdExpired)
-        );
+    for (name, at) in [("past", Time::EPOCH), ("future", INIT_TIME.after(Millis::from_days(4_000)))] {
+        for _ in 0..2 {
+            assert_eq!(cluster.execute_with_id(request_id(at, 1), 1, create_key(name, None)), Ok(Reply::Version(1)));
+        }
     }
-    cluster.state.check().expect("indexes should match the rows");
 }
 
 #[test]

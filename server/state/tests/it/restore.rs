@@ -2,9 +2,7 @@
 //! version number is reused, and a quarantined namespace is unusable until it is released.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{
-    Cluster, INIT_TIME, default_ns, join_token, new_generation, orders, proposal, refusal_reason, request_id,
-};
+use crate::common::{Cluster, INIT_TIME, default_ns, join_token, new_generation, orders, proposal, refusal_reason};
 use kms::RotationCause;
 use state::rows::QuarantineReason;
 use state::{
@@ -185,24 +183,20 @@ fn two_restores_of_one_backup_use_disjoint_numbers() {
 }
 
 #[test]
-fn request_ids_from_before_restore_are_refused() {
-    let mut cluster = populated_cluster();
-    propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opened");
-    let execute_at = |cluster: &mut Cluster, at: Time| {
-        let command = Command::Key(KeyCommand::SetEnabled {
-            namespace: default_ns(),
-            name: orders(),
-            version: None,
-            enabled: true,
-        });
-        cluster.execute_with_id(request_id(at, 1), 1, command)
-    };
-    assert_eq!(refusal_reason(execute_at(&mut cluster, RESTORE_TIME)), Some(Reason::RequestIdExpired));
-    assert_eq!(
-        refusal_reason(execute_at(&mut cluster, RESTORE_TIME.before(Millis(1)))),
-        Some(Reason::RequestIdExpired)
-    );
-    assert_eq!(execute_at(&mut cluster, RESTORE_TIME.after(Millis(1))), Ok(Reply::Done));
+fn restore_moves_time_backward_only_to_a_trusted_clock() {
+    let wrong = RESTORE_TIME.after(Millis::from_days(366));
+    for (trusted_clock, expected) in [(None, wrong), (Some(RESTORE_TIME), RESTORE_TIME)] {
+        let mut cluster = populated_cluster();
+        cluster.advance_to(wrong);
+        assert_eq!(rotate(&mut cluster, 2), Ok(Reply::Version(3)));
+        let mut command = open_generation_command(2, None);
+        let Command::Cluster(ClusterCommand::OpenGeneration(new)) = &mut command else { panic!("opens a generation") };
+        new.trusted_clock = trusted_clock;
+        propose_restore(&mut cluster, command).reply.expect("restores");
+        assert_eq!(cluster.state.time(), expected);
+        let version = cluster.state.key_version(&KeyId([8; 16]), 3).expect("exists");
+        assert_eq!(version.created <= RESTORE_TIME, trusted_clock.is_some());
+    }
 }
 
 #[test]

@@ -237,10 +237,10 @@ fn pending_clock_jump_needs_one_confirmation() {
     cluster.advance_to(jumped_to);
     cluster.execute(ClusterCommand::ConfirmTime { to: jumped_to }).expect("confirmed");
     cluster.advance_to(jumped_to.after(Millis::from_secs(60)));
-    assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_none());
+    assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
 }
 
-/// An admin resets time, but the reset undoes only one second of the jump.
+/// An admin resets time, but the reset undoes only one minute of the jump.
 #[test]
 fn partial_time_reset_leaves_jump_unconfirmed() {
     let mut cluster = cluster_with_key();
@@ -249,17 +249,17 @@ fn partial_time_reset_leaves_jump_unconfirmed() {
     cluster.execute(destroy(Some(1))).expect("scheduled");
     let jumped_to = INIT_TIME.after(Millis::from_days(30));
     cluster.advance_to(jumped_to);
-    let second = cluster.state.nodes().map(|(node, _)| node).last().expect("should be present");
-    cluster.report(second, Time(jumped_to.0 - 1_000));
-    cluster.execute(ClusterCommand::ResetTime).expect("reset by one second");
-    assert_eq!(cluster.state.time(), Time(jumped_to.0 - 1_000));
+    let earlier = jumped_to.before(Millis::from_secs(60));
+    cluster.advance_to(earlier);
+    cluster.execute(ClusterCommand::ResetTime).expect("reset by one minute");
+    assert_eq!(cluster.state.time(), earlier);
     assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_some());
     assert_eq!(
         (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
         (0, Some(Reason::NotDue))
     );
     // Undoing the whole jump leaves nothing to confirm.
-    cluster.report(second, INIT_TIME.after(Millis::from_secs(2)));
+    cluster.advance_to(INIT_TIME.after(Millis::from_secs(2)));
     cluster.execute(ClusterCommand::ResetTime).expect("should succeed");
     assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
 }

@@ -13,7 +13,7 @@ const HOUR: Millis = Millis::from_hours(1);
 const MINUTE: Millis = Millis::from_secs(60);
 
 /// Returns a cluster of three nodes that have all reported.
-fn three_node_cluster() -> Cluster {
+pub(crate) fn three_node_cluster() -> Cluster {
     let mut cluster = Cluster::initialized();
     for node in 2..=3 {
         let (id, hash) = (TokenId([node; 16]), [node; 32]);
@@ -159,34 +159,22 @@ fn time_reset_rewinds_and_invalidates_preconditions() {
     assert_eq!(cluster.state.time(), correct_time.after(MINUTE));
 }
 
-/// If an idempotency record was pruned while time was ahead, its request must not execute again after a time reset.
 #[test]
-fn pruned_requests_stay_refused_after_time_reset() {
+fn idempotency_records_survive_a_clock_jump_and_its_reset() {
     let mut cluster = three_node_cluster();
-    let id = request_id(INIT_TIME, 1);
     let command = Command::Namespace(NamespaceCommand::Update { name: name().0, settings: default_settings() });
-    cluster.execute_with_id(id, 1, command.clone()).expect("execute request");
-    let far_ahead = INIT_TIME.after(Millis::from_days(2));
+    let (far_ahead, correct) = (INIT_TIME.after(Millis::from_days(200)), INIT_TIME.after(MINUTE));
+    let ids = [request_id(INIT_TIME, 1), request_id(far_ahead, 2), request_id(correct, 3)];
+    cluster.execute_with_id(ids[0], 1, command.clone()).expect("execute request");
     report_all_clocks(&mut cluster, far_ahead);
-    // No idempotency records are pruned while the clock jump is pending. Pruning resumes once a majority of the wrong
-    // clocks has agreed for long enough.
-    cluster.execute_with_id(request_id(far_ahead, 2), 2, command.clone()).expect("execute request");
-    assert!(
-        cluster.state.idempotency_record(&crate::common::root(), id).is_some(),
-        "record was pruned during a pending clock jump"
-    );
-    for second in 0..700 {
-        let now = far_ahead.after(Millis::from_secs(second));
-        [1, 2].into_iter().for_each(|node| report_clock(&mut cluster, node, now));
-    }
-    assert_eq!(cluster.state.pending_clock_jump(), None);
-    cluster.execute_with_id(request_id(far_ahead, 3), 3, command.clone()).expect("execute request");
-    assert!(cluster.state.idempotency_record(&crate::common::root(), id).is_none());
-    report_all_clocks(&mut cluster, INIT_TIME.after(MINUTE));
+    cluster.execute_with_id(ids[1], 1, command.clone()).expect("execute request");
+    report_all_clocks(&mut cluster, correct);
     cluster.execute(ClusterCommand::ResetTime).expect("reset time");
-    assert_eq!(refusal_reason(cluster.execute_with_id(id, 1, command.clone())), Some(Reason::RequestIdExpired));
-    let fresh = request_id(INIT_TIME.after(MINUTE), 4);
-    cluster.execute_with_id(fresh, 4, command).expect("new requests are executed");
+    cluster.execute_with_id(ids[2], 1, command).expect("new requests are executed");
+    for id in ids {
+        let record = cluster.state.idempotency_record(&crate::common::root(), id).expect("is kept");
+        assert!(record.stored <= Some(correct), "{record:?}");
+    }
 }
 
 fn default_settings() -> state::NamespaceSettings {

@@ -135,6 +135,35 @@ async fn agent_is_unhealthy_while_it_cannot_list_pods() {
 }
 
 #[tokio::test]
+async fn svids_follow_the_cluster_time_and_health_reports_the_difference() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let (agent, socket) = (start(dir.path(), Some(node.token())), dir.path().join("agent.sock"));
+    for (days, health) in [
+        (200, agent::HealthStatus::ClockSkewed),
+        (-200, agent::HealthStatus::ClockSkewed),
+        (0, agent::HealthStatus::Healthy),
+    ] {
+        node.cluster.set_days_ahead(days);
+        eventually("the SVID is valid at the cluster's time", || async {
+            let validity = ca::keys::validity(&agent.wait_for_svid(dir.path()).await.x509_svid).expect("parses");
+            validity.contains(&node.cluster.now()).then_some(())
+        })
+        .await;
+        let audience = ["db".to_owned()];
+        let tokens = chancery_client::workload::fetch_jwt(&socket, &audience, None).await.expect("fetches");
+        ca::jwt::verify(&tokens[0].token, "db", &[&node.cluster.bundle()], node.cluster.now()).expect("is valid");
+        let validated = chancery_client::workload::validate_jwt(&socket, "db", &tokens[0].token).await;
+        let is_blamed = validated.map_err(|error| error.to_string().contains("this host's clock shows")).err();
+        assert_eq!(is_blamed, (days < 0).then_some(true), "a token should expire by the later clock");
+        eventually("the health check compares the clocks", || async {
+            (agent::check_health(&socket).await.ok()? == health).then_some(())
+        })
+        .await;
+    }
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn client_reconnects_and_keeps_spiffe_id() {
     let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
     let agent = start(dir.path(), Some(node.token()));

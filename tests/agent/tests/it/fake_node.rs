@@ -156,6 +156,7 @@ impl Node {
                 external_document: external.unwrap_or_default(),
                 ..Default::default()
             }),
+            current_time: timestamp(self.cluster.now()),
             ..ca_wire::WatchResponse::default()
         }
     }

@@ -1,5 +1,4 @@
-//! Infers from an SVID's expiry time which clock signed it. Only a correct clock, or the clock shared by a majority of
-//! nodes, is acceptable.
+//! Infers from an SVID's expiry time which clock signed it. Only a correct clock is acceptable.
 
 use types::limits::{CLOCK_SKEW_MAX, SVID_TTL_DEFAULT};
 use types::{Millis, Time};
@@ -12,9 +11,6 @@ const APPARENT_SKEW_MAX: Millis = Millis(CLOCK_SKEW_MAX.0 + 3_000);
 pub struct ExpiryCheck {
     /// Earliest expiry time of any authority.
     pub issuer_expiry: Time,
-    /// Clock offset of the majority of nodes, in milliseconds. The cluster cannot tell a majority's clock from a
-    /// correct one, so SVIDs may be dated by it.
-    pub majority_offset_ms: i64,
 }
 
 impl ExpiryCheck {
@@ -27,9 +23,7 @@ impl ExpiryCheck {
             return Err(format!("SVID expires at {expiry}, after an authority expires at {}", self.issuer_expiry));
         }
         let signed_at = expiry.before(SVID_TTL_DEFAULT);
-        let skew = |clock: Time| signed_at.since(clock).max(clock.since(signed_at));
-        let majority_now = Time(now.0.saturating_add_signed(self.majority_offset_ms));
-        if skew(now).min(skew(majority_now)) <= APPARENT_SKEW_MAX {
+        if signed_at.since(now).max(now.since(signed_at)) <= APPARENT_SKEW_MAX {
             return Ok(());
         }
         Err(format!("SVID expiring at {expiry} was signed by a clock that read {signed_at} at {now}"))
@@ -43,27 +37,11 @@ mod tests {
     const NOW: Time = Time(1_800_000_000_000);
 
     #[test]
-    fn rejects_skewed_signer_unless_majority_shares_skew() {
-        for (signer, majority, is_valid) in [
-            (0, 0, true),
-            (30, 0, true),
-            (-30, 0, true),
-            (34, 0, false),
-            (-34, 0, false),
-            (3_660, 0, false),
-            (-172_800, 0, false),
-            (3_660, 3_660, true),
-            (0, 3_660, true),
-            (-3_600, -3_600, true),
-            (3_660, -3_600, false),
-        ] {
-            let expiry_check = ExpiryCheck { issuer_expiry: Time::NEVER, majority_offset_ms: majority * 1_000 };
+    fn rejects_skewed_signer() {
+        for (signer, is_valid) in [(0, true), (30, true), (-30, true), (34, false), (-34, false), (-172_800, false)] {
+            let expiry_check = ExpiryCheck { issuer_expiry: Time::NEVER };
             let expiry = Time(NOW.0.saturating_add_signed(signer * 1_000)).after(SVID_TTL_DEFAULT);
-            assert_eq!(
-                expiry_check.check(expiry, NOW).is_ok(),
-                is_valid,
-                "signer offset {signer} s, majority offset {majority} s"
-            );
+            assert_eq!(expiry_check.check(expiry, NOW).is_ok(), is_valid, "signer offset {signer} s");
         }
     }
 
@@ -71,11 +49,7 @@ mod tests {
     fn rejects_svid_that_outlives_authority() {
         let expiry = NOW.after(SVID_TTL_DEFAULT);
         for (issuer_expiry, is_valid) in [(expiry, true), (expiry.before(Millis(1)), false)] {
-            assert_eq!(
-                ExpiryCheck { issuer_expiry, majority_offset_ms: 0 }.check(expiry, NOW).is_ok(),
-                is_valid,
-                "{issuer_expiry}"
-            );
+            assert_eq!(ExpiryCheck { issuer_expiry }.check(expiry, NOW).is_ok(), is_valid, "{issuer_expiry}");
         }
     }
 }

@@ -1,22 +1,21 @@
 //! Makes clocks jump on running nodes: first on the leader, then on a majority, then back to the correct time.
 //!
-//! A node whose clock disagrees with the majority must not sign. The majority's clock is trusted, because the cluster
-//! cannot tell it from a correct one. Even so, a jump of that clock must not by itself destroy or rotate a key.
+//! A node whose clock alone is wrong must step aside. The majority's clocks must not move cluster time, date an SVID,
+//! or destroy or rotate a key. Once the clocks are correct, every node must serve again without an admin.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use launcher::{now, status, wait_until};
+use launcher::{now, status, wait_for, wait_until};
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use transport::https::{self, GetRequest, HttpsError};
-use types::Time;
 use types::limits::CLOCK_SKEW_MAX;
 
 use crate::BoxError;
 use crate::cluster::{ClusterClients, sleep_for};
-use crate::probes::{Outage, ProbeKind};
+use crate::probes::{ProbeKind, timestamp_to_time};
 use crate::report::ScenarioReport;
 use crate::workload::versions;
 
@@ -24,14 +23,12 @@ use super::clocks::NodeClocks;
 use super::harness::Harness;
 use super::scheduled_rotation::ScheduledKey;
 
-/// Clock jumps in seconds: ahead, behind and far behind. A jump of up to an hour is accepted immediately, so the first
-/// one is a minute longer.
-const JUMPS_SECS: [i64; 3] = [3_660, -3_600, -172_800];
+/// Clock jumps in seconds: ahead, behind, and far in both directions.
+const JUMPS_SECS: [i64; 4] = [3_660, -3_600, 172_800, -172_800];
 /// Time that the majority's clocks stay wrong. The leader checks for due work several times in this period.
 const SKEW_DURATION: Duration = Duration::from_secs(2);
 /// Delay for scheduled actions that must not become due during this scenario.
 const HOUR: Duration = Duration::from_secs(3_600);
-const ALL_PROBES: [ProbeKind; 2] = [ProbeKind::Decrypt, ProbeKind::Issue];
 const PLAINTEXT: &[u8] = b"attack at dawn";
 
 pub(super) async fn run(
@@ -41,29 +38,46 @@ pub(super) async fn run(
 ) -> Result<(), BoxError> {
     let clients = harness.cluster.clients.clone();
     let nodes = clients.per_node.len();
-    reset_clocks(harness, clocks).await?;
     let schedule = ScheduledKey::create(&clients, "jumping").await?;
     let pending_keys = PendingKeys::create(&clients).await?;
     for offset_secs in JUMPS_SECS {
-        let leader = harness.cluster.leader().await?;
-        jump(harness, clocks, &[leader], offset_secs, &ALL_PROBES).await?;
-        harness.wait_for_writes(20).await?;
-        let others: Vec<usize> = (1..=nodes / 2).map(|next| (leader + next) % nodes).collect();
-        harness.probes.set_majority_offset(offset_secs);
-        // Wait only for the decryption probe: if the majority's clock is earlier than every authority's NotBefore, no
-        // node can sign.
-        jump(harness, clocks, &others, offset_secs, &[ProbeKind::Decrypt]).await?;
-        if offset_secs > 0 {
-            wait_until("the clock jump to be reported as pending", async || {
-                status(&clients.all).await.is_some_and(|cluster_status| {
-                    cluster_status.pending_clock_jump.is_some() && cluster_status.unconfirmed_clock_jump.is_some()
-                })
+        let (leader, from) = (harness.cluster.leader().await?, Instant::now());
+        clocks.set(leader, offset_secs)?;
+        // A single node is its own majority.
+        if nodes > 1 {
+            wait_until("the leader to step aside", async || {
+                let is_refusing = harness.probes.is_refusing(leader, "NODE_NOT_READY");
+                is_refusing && clients.leader().await.is_some_and(|new| new != leader)
             })
             .await?;
+            harness.wait_for_writes(20).await?;
+        }
+        let majority_from = Instant::now();
+        for next in 1..=nodes / 2 {
+            clocks.set((leader + next) % nodes, offset_secs)?;
+        }
+        wait_until("the status to show the majority's clocks", async || {
+            status(&clients.all).await.is_some_and(|status| status.warnings.iter().any(|text| text.contains("clocks")))
+        })
+        .await?;
+        // Keys must work on every node. If the clocks are behind, no node signs.
+        let since = Instant::now();
+        for node in 0..nodes {
+            harness.probes.wait_for_success(node, &[ProbeKind::Decrypt], since).await?;
         }
         sleep_for(SKEW_DURATION).await;
         harness.wait_for_writes(20).await?;
-        reset_clocks(harness, clocks).await?;
+        check_cluster_time(&clients, report).await?;
+        for node in 0..nodes {
+            clocks.set(node, 0)?;
+        }
+        wait_until("the status to show correct clocks", async || {
+            status(&clients.all).await.is_some_and(|status| !status.warnings.iter().any(|text| text.contains("clocks")))
+        })
+        .await?;
+        for node in 0..nodes {
+            harness.wait_recovered(node, if node == leader { from } else { majority_from }).await?;
+        }
     }
     report.record("clock jumps", format!("one node, then {} of {nodes}, by {JUMPS_SECS:?} s, and back", nodes / 2 + 1));
     schedule.wait_for_rotation(&clients).await?;
@@ -72,47 +86,14 @@ pub(super) async fn run(
     check_node_certificates(&clients, report).await
 }
 
-/// Sets the clocks of running nodes and waits until they pass the given probes again. A clock change invalidates a
-/// node's lease.
-async fn jump(
-    harness: &mut Harness,
-    clocks: &NodeClocks,
-    nodes: &[usize],
-    offset_secs: i64,
-    kinds: &[ProbeKind],
-) -> Result<(), BoxError> {
-    let from = Instant::now();
-    for node in nodes {
-        clocks.set(*node, offset_secs)?;
-    }
-    let since = Instant::now();
-    for node in nodes {
-        harness.probes.wait_for_success(*node, kinds, since).await?;
-        harness.outages.push(Outage { node: *node, from, until: Instant::now() });
+/// Checks that cluster time has not followed the wrong clocks.
+async fn check_cluster_time(clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let status = wait_for("the status", async || status(&clients.all).await).await?;
+    let (time, now) = (timestamp_to_time(status.cluster_time.as_ref()), now());
+    if time.since(now).max(now.since(time)) > CLOCK_SKEW_MAX {
+        report.fail(format!("cluster time is {time} at {now}"));
     }
     Ok(())
-}
-
-/// Corrects every clock, then resets cluster time if it has run ahead, as an admin would (docs/operate/cluster.md).
-/// Even before the reset, every node must serve and must date SVIDs by its wall clock.
-async fn reset_clocks(harness: &mut Harness, clocks: &NodeClocks) -> Result<(), BoxError> {
-    let all: Vec<usize> = (0..harness.cluster.nodes.len()).collect();
-    jump(harness, clocks, &all, 0, &ALL_PROBES).await?;
-    harness.probes.set_majority_offset(0);
-    let admin = &harness.cluster.clients.all;
-    wait_until("cluster time to be correct", async || {
-        let Some(cluster_status) = status(admin).await else { return false };
-        let cluster_time =
-            cluster_status.cluster_time.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();
-        let is_ahead = Time(cluster_time * 1_000).since(now()) > CLOCK_SKEW_MAX;
-        if is_ahead || cluster_status.pending_clock_jump.is_some() || cluster_status.unconfirmed_clock_jump.is_some() {
-            // This fails until a majority of nodes have reported their clocks.
-            let _ = admin.cluster().reset_time(cluster::ResetTimeRequest::default()).await;
-            return false;
-        }
-        true
-    })
-    .await
 }
 
 /// Checks that each node presents a TLS certificate under the API root that passes validation, including its dates.

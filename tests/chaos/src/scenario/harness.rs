@@ -31,8 +31,6 @@ pub(super) struct Harness {
     pub(super) cluster: Cluster,
     pub(super) probes: Probes,
     pub(super) outages: Vec<Outage>,
-    /// Substrings of the errors that a node may return even outside an outage.
-    pub(super) expected_errors: &'static [&'static str],
     workload: Workload,
     schedule: ScheduledKey,
     gaps: Vec<Duration>,
@@ -69,17 +67,7 @@ impl Harness {
             gap_clients.push(cluster.clients.new_client(first).await?);
         }
         let (outages, gaps, next_gap_key) = (Vec::new(), Vec::new(), AtomicU32::new(0));
-        let harness = Self {
-            cluster,
-            probes,
-            outages,
-            expected_errors: &[],
-            workload,
-            schedule,
-            gaps,
-            gap_clients,
-            next_gap_key,
-        };
+        let harness = Self { cluster, probes, outages, workload, schedule, gaps, gap_clients, next_gap_key };
         harness.wait_for_writes(20).await?;
         Ok(harness)
     }
@@ -128,18 +116,10 @@ impl Harness {
         }
         let results = self.probes.stop().await?;
         let (errors, probe_count) = errors_outside_outages(&results, &self.outages);
-        let is_expected = |error: &ProbeResult| {
-            let message = error.error.as_deref().unwrap_or_default();
-            self.expected_errors.iter().any(|expected| message.contains(*expected))
-        };
-        let (tolerated, errors): (Vec<_>, Vec<_>) = errors.into_iter().partition(is_expected);
         report.record(
             "decrypt and issuance probes on healthy nodes",
             format!("{} errors in {probe_count} calls", errors.len()),
         );
-        if !self.expected_errors.is_empty() {
-            report.record(&format!("expected errors ({})", self.expected_errors.join(" or ")), tolerated.len());
-        }
         for result in results.iter().filter(|result| result.is_incorrect).take(3) {
             let message = result.error.as_deref().unwrap_or_default();
             report.fail(format!(

@@ -381,13 +381,16 @@ async fn expiring_credentials_are_reported_and_renewable() {
         let text = root.ok(line);
         assert!(text.contains("your credential expires") && text.contains("auth operator renew"), "{line}: {text}");
     }
-    assert!(metrics().contains("chancery_admin_credentials_expiring 1\n"));
+    assert!(root.ok("cluster status").contains("warning: the credential of operator `root` expires at"));
+    let last_admin =
+        || metrics().lines().find(|line| line.contains("{kind=\"last_admin\"")).expect("a sample").to_owned();
+    let before = last_admin();
     wait_until("a warning in the log", async || cluster.nodes[0].log().contains("chancery auth operator renew root"))
         .await;
 
     let renewed = root.ok("auth operator renew");
     assert!(renewed.contains("renewed operators/root") && !renewed.contains("warning"), "{renewed}");
-    assert!(metrics().contains("chancery_admin_credentials_expiring 0\n"));
+    assert!(last_admin() > before && !root.ok("cluster status").contains("expires at"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

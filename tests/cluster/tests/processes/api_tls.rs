@@ -129,7 +129,7 @@ fn handshake(node: &Node, pem: &str, server_name: &str) -> std::io::Result<Vec<u
 fn company_certificate() -> (String, String, String) {
     let (root_key, key) = (P256Signer::generate(), P256Signer::generate());
     let serial = || ca::Serial::from_random(crypto::entropy::array());
-    let (root, _) = ca::generate_api_root(&root_key, serial(), now()).expect("should generate a root");
+    let root = ca::generate_api_root(&root_key, serial()).expect("should generate a root");
     let signing_request = ca::NodeSigningRequest {
         node: NodeId(1),
         key: &ca::RequestedKey::from_csr(&ca::certificate_request(&key).expect("should create a CSR"))

@@ -10,7 +10,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::crash_under_load::{LoadState, check_versions, start_readers, write};
-use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_for_refusal, wait_until};
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_until};
 
 /// Number of leadership transfers to make.
 const TRANSFERS: usize = 12;
@@ -87,7 +87,7 @@ async fn rolling_restart_causes_no_client_errors() {
         let drained = cluster.cli(&cluster.root, &["cluster", "drain", &number]);
         assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
         assert_ne!(cluster.leader(&client).await, node, "drained node should not be the leader");
-        wait_for_refusal(Reason::Draining, async || node_clients[node].keys().list(list_request()).await).await;
+        node_clients[node].keys().list(list_request()).await.expect("a draining node should still serve");
         let cluster_status = status(&client).await.expect("should get the cluster status");
         assert!(
             cluster_status.nodes.iter().all(|other| other.draining == (other.node == node as u64 + 1)),
@@ -126,11 +126,15 @@ async fn drain_is_reversible_and_refuses_sole_voter() {
     let client = cluster.client().await;
     let leader = cluster.leader(&client).await;
     let number = leader as u64 + 1;
-    let node_client = cluster.short_timeout_client(leader).await;
     let drain = |undo| wire::DrainNodeRequest { node: number, undo, ..Default::default() };
     let new_leader = client.cluster().drain_node(drain(false)).await.expect("drains").leader;
     assert!(new_leader != 0 && new_leader != number, "{new_leader}");
-    wait_for_refusal(Reason::Draining, async || node_client.keys().list(list_request()).await).await;
+    assert!(!cluster.nodes[leader].is_ready());
+    // A client that knows other nodes moves to one of them.
+    let addresses = [leader, (leader + 1) % 3].map(|node| cluster.nodes[node].api_address());
+    let moved = client.for_addresses(&addresses).expect("valid addresses");
+    let tail = moved.audit().tail(proto::audit::v1::TailRequest::default()).await.expect("opens a stream");
+    assert_eq!(tail.address(), &addresses[1]);
     assert_eq!(
         client.cluster().drain_node(drain(false)).await.expect("repeated drain should succeed").leader,
         new_leader
@@ -140,7 +144,7 @@ async fn drain_is_reversible_and_refuses_sole_voter() {
     let (reason, text) = expect_refusal(client.cluster().transfer_leader(transfer_back).await);
     assert_eq!((reason, text.contains("draining")), (Reason::PreconditionFailed, true), "{text}");
     client.cluster().drain_node(drain(true)).await.expect("should undo the drain");
-    cluster.node_client(leader).await.keys().list(list_request()).await.expect("node should serve again");
+    wait_until("the node to be ready again", async || cluster.nodes[leader].is_ready()).await;
     client.cluster().transfer_leader(transfer_back).await.expect("node should be able to lead again");
 
     let single_node_cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;

@@ -38,7 +38,7 @@ messages! {
         RevokeAgentRequest WatchRequest WatchResponse AckBundleRequest IssueX509SvidRequest IssueX509SvidResponse GetBundleRequest;
     cluster: InitRequest GetStatusRequest ClusterStatus CreateJoinTokenRequest ListJoinTokensRequest RevokeJoinTokenRequest RedeemNodeTokenRequest RedeemNodeTokenResponse SetLeaseRequest
         ResetTimeRequest TrustDocument TrustStatement TransferLeaderRequest DrainNodeRequest RemoveNodeRequest PromoteNodeRequest UpgradeRequest
-        UnsealRequest SealRequest AddSealRequest DeleteSealRequest RotateRootKeyRequest RecoverOperatorRequest SetPeerUnsealRequest ApproveUnsealRequest
+        UnsealRequest SealRequest AddSealRequest DeleteSealRequest RotateRootKeyRequest RecoverOperatorRequest RecoverTimeRequest SetPeerUnsealRequest ApproveUnsealRequest
         CreateNamespaceRequest UpdateNamespaceRequest ReleaseNamespaceRequest CreateBackupRequest EnrollOperatorRequest RevokeOperatorRequest
         GrantRoleRequest RevokeRoleRequest ListBindingsRequest;
     audit: ListRecordsRequest TailRequest SearchRequest Record GetHeadsRequest GetInclusionProofRequest InclusionProof

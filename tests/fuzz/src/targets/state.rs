@@ -92,7 +92,7 @@ fn proposal(command: Command) -> Proposal {
         | Command::Usage(UsageCommand::Lease { .. })
         | Command::Usage(UsageCommand::Count { .. })
         | Command::Audit(_)
-        | Command::Cluster(ClusterCommand::SettleLease { .. }) => {
+        | Command::Cluster(ClusterCommand::SettleLease { .. } | ClusterCommand::FollowClocks) => {
             return Proposal {
                 actor: Principal::Node(NodeId(1)),
                 at: INIT_TIME,
@@ -139,7 +139,8 @@ fn commands() -> Vec<Command> {
     let root = || OperatorName::parse("root").unwrap();
     let report = NodeReport {
         node: NodeId(1),
-        clock: INIT_TIME.after(Millis::from_secs(1)),
+        clock: INIT_TIME.after(Millis::from_hours(2)),
+        steady: Some(::state::SteadyTime { time: INIT_TIME.after(Millis::from_secs(1)), epoch: Revision::NONE }),
         audit_size: 3,
         audit_root: [1; 32],
         api_address: "127.0.0.1:7443".to_owned(),
@@ -350,6 +351,7 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
         Command::Cluster(ClusterCommand::RaiseVersion { version: 1 }),
         Command::Cluster(ClusterCommand::SetLease { duration: Millis::from_secs(10) }),
         Command::Cluster(ClusterCommand::SettleLease { revision: Revision(1) }),
+        Command::Cluster(ClusterCommand::FollowClocks),
         Command::Cluster(ClusterCommand::ResetTime),
         Command::Cluster(ClusterCommand::SetLimits(state::ClusterLimits { agents: 200_000, ..Default::default() })),
         Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
@@ -360,6 +362,7 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             quarantine: None,
             replayed_count: 0,
             audit_copies: Vec::new(),
+            trusted_clock: None,
         })),
         Command::Namespace(NamespaceCommand::Release { name: namespace() }),
         Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(u64::MAX) }),

@@ -148,7 +148,7 @@ fn provider_command(rng: &mut Rng, view: &State) -> IdentityProviderCommand {
 }
 
 fn token_command(rng: &mut Rng, view: &State, clock: Time) -> AccessTokenCommand {
-    let active = view.active_access_tokens(view.time(), None, usize::MAX).items;
+    let active = view.listed_access_tokens(view.time(), None, usize::MAX).items;
     let existing = active.get(rng.index(active.len())).map_or(TokenId([0; 16]), |(id, _)| **id);
     let (principal, origin) = match rng.below(8) {
         0 => return AccessTokenCommand::Logout { id: existing },

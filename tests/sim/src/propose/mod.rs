@@ -6,7 +6,8 @@ use state::{
     AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, AuthorityStep, CertificateCommand, ClusterCommand,
     Command, DestructionDue, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand,
     KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
-    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SubjectCommand, UsageCommand,
+    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SteadyTime, SubjectCommand,
+    UsageCommand,
 };
 use types::{
     AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, GroupName, IdentityProviderName, KeyId, KeyName,
@@ -185,7 +186,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         | Command::Audit(_)
         | Command::Certificate(CertificateCommand::RevokeDestroyed { .. } | CertificateCommand::Prune)
         | Command::Subject(SubjectCommand::CreateOnFirstUse { .. } | SubjectCommand::Prune { .. })
-        | Command::Cluster(ClusterCommand::SettleLease { .. })
+        | Command::Cluster(ClusterCommand::SettleLease { .. } | ClusterCommand::FollowClocks)
         | Command::Node(NodeCommand::SettleDeparture { .. })
         | Command::RootKey(RootKeyCommand::Stage { .. })
         | Command::RootKey(RootKeyCommand::Activate { .. })
@@ -199,7 +200,9 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
             Principal::Node(NodeId(1))
         }
         Command::Agent(AgentCommand::AckBundle { agent, .. }) => Principal::Agent(agent.clone()),
-        Command::Operator(OperatorCommand::Recover { .. }) => Principal::Seal,
+        Command::Operator(OperatorCommand::Recover { .. }) | Command::Cluster(ClusterCommand::RecoverTime(_)) => {
+            Principal::Seal
+        }
         // A join token can only be redeemed if an admin created it.
         Command::JoinToken(JoinTokenCommand::Create { .. }) if rng.chance(85) => {
             let bindings = view.bindings(None, usize::MAX).items;
@@ -222,6 +225,9 @@ fn command(world: &mut World, view: &State) -> Command {
     let behind = world.clock(1).since(view.time()) > Millis::from_secs(30);
     if behind && world.rng.chance(70) {
         return report(world, view);
+    }
+    if view.clock_offset().is_some() && world.rng.chance(20) {
+        return time_command(&mut world.rng, view);
     }
     if view.staged_root().is_some() && world.rng.chance(40) {
         return root_key_command(world, view);
@@ -295,13 +301,25 @@ fn settings_command(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
     match rng.below(6) {
         0..=1 => Command::Cluster(ClusterCommand::SetLease { duration: Millis(4_000 + rng.below(90_000_000)) }),
-        5 => {
-            let jump_target = view.unconfirmed_clock_jump().map_or(Time::EPOCH, |jump_target| jump_target.to);
-            Command::Cluster(ClusterCommand::ConfirmTime { to: jump_target })
-        }
         2 => Command::Cluster(ClusterCommand::SettleLease { revision: view.settings().revision }),
-        _ => Command::Cluster(ClusterCommand::ResetTime),
+        _ => time_command(rng, view),
     }
+}
+
+fn time_command(rng: &mut Rng, view: &State) -> Command {
+    let jump_target = view.unconfirmed_clock_jump().map_or(Time::EPOCH, |jump| jump.to);
+    let to = view.clock_offset().map_or(jump_target, |offset| offset.wall_at(view.time()));
+    Command::Cluster(match rng.below(4) {
+        0 => ClusterCommand::ConfirmTime { to },
+        1 => ClusterCommand::FollowClocks,
+        2 => ClusterCommand::RecoverTime(seal_proof(NodeId(1))),
+        _ => ClusterCommand::ResetTime,
+    })
+}
+
+/// Returns the proof that the file seal of `node` was presented.
+pub(crate) fn seal_proof(node: NodeId) -> SealProof {
+    SealProof { node, slot: 1, kind: state::SealKind::File, description: "file".to_owned() }
 }
 
 fn report(world: &mut World, view: &State) -> Command {
@@ -309,6 +327,8 @@ fn report(world: &mut World, view: &State) -> Command {
     let unknown_node = nodes.is_empty() || world.rng.chance(4);
     let node = if unknown_node { NodeId(9) } else { *world.rng.pick(&nodes) };
     let clock = world.clock(node.0);
+    // The scenario `years` has real steady clocks. Here, one shows true time, and its epoch may be stale.
+    let steady = world.rng.chance(50).then(|| SteadyTime { time: world.now, epoch: view.time_epoch() });
     let (known_size, known_root) = world.audit_heads.get(&node.0).copied().unwrap_or_default();
     let rng = &mut world.rng;
     // Occasionally report a truncated or forked audit log.
@@ -327,6 +347,7 @@ fn report(world: &mut World, view: &State) -> Command {
     Command::Node(NodeCommand::Report(NodeReport {
         node,
         clock,
+        steady,
         audit_size,
         audit_root,
         api_address,
@@ -625,9 +646,7 @@ fn principal_command(world: &mut World, view: &State) -> Command {
     match rng.below(7) {
         0 => Command::Operator(OperatorCommand::Enroll { name: operator(rng), spki, expires }),
         6 => {
-            let by = "shamir, shares 1, 2".to_owned();
-            let seal_proof =
-                SealProof { node: NodeId(1 + rng.below(3)), slot: 1, kind: state::SealKind::File, description: by };
+            let seal_proof = seal_proof(NodeId(1 + rng.below(3)));
             let root_epoch = view.root_epoch() + u32::from(rng.chance(10));
             Command::Operator(OperatorCommand::Recover { name: operator(rng), spki, expires, seal_proof, root_epoch })
         }

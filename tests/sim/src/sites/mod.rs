@@ -249,26 +249,32 @@ impl Scenario {
             quarantine: None,
             replayed_count: 0,
             audit_copies: Vec::new(),
+            trusted_clock: None,
         };
         apply(&mut state, requests::by(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into()))?;
         Ok((recovery, state))
     }
 }
 
-/// Returns the state after the nodes have joined and recorded their placements.
-fn form(rng: &mut Rng, nodes: &[Node], destination_site: Option<&str>) -> Result<State, String> {
+/// Returns the state after node 1 was initialized and the others have joined, each as a voter or not.
+pub(crate) fn join_nodes(rng: &mut Rng, others: impl Iterator<Item = (NodeId, bool)>) -> Result<State, String> {
     let mut state = State::new();
     apply(&mut state, propose::init_at(rng, START_TIME))?;
-    for node in nodes.iter().skip(1) {
+    for (node, is_voter) in others {
         let (id, secret_hash, expires) = (TokenId(rng.bytes()), rng.bytes(), START_TIME.after(Millis::from_secs(60)));
         let allowed_namespaces = Vec::new();
         let create = JoinTokenCommand::Create { id, secret_hash, kind: JoinKind::Node, expires, allowed_namespaces };
         let create = requests::by_admin(&state, create.into());
         apply(&mut state, create)?;
-        let redeem =
-            NodeCommand::RedeemToken { token: id, secret_hash, info: node_info(node.id), learner: !node.is_voter };
+        let redeem = NodeCommand::RedeemToken { token: id, secret_hash, info: node_info(node), learner: !is_voter };
         apply(&mut state, requests::by(Principal::JoinToken, redeem.into()))?;
     }
+    Ok(state)
+}
+
+/// Returns the state after the nodes have joined and recorded their placements.
+fn form(rng: &mut Rng, nodes: &[Node], destination_site: Option<&str>) -> Result<State, String> {
+    let mut state = join_nodes(rng, nodes.iter().skip(1).map(|node| (node.id, node.is_voter)))?;
     for node in nodes {
         let destination_site = destination_site.map(str::to_owned);
         let change = NodeChange::Placement(Placement { site: node.site.to_owned(), destination_site, seal_site: None });
@@ -287,7 +293,7 @@ fn apply(state: &mut State, proposal: Proposal) -> Result<(), String> {
     state.apply(&entry).reply.map(drop).map_err(|refusal| format!("{entry:?} was refused: {refusal}"))
 }
 
-fn node_info(node: NodeId) -> NodeInfo {
+pub(crate) fn node_info(node: NodeId) -> NodeInfo {
     NodeInfo {
         spki: SpkiHash(crypto::hash::sha256(&node.0.to_be_bytes())),
         peer_address: format!("node-{}:7444", node.0),

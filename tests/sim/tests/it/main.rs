@@ -4,3 +4,4 @@ mod certificates;
 mod recorded_log;
 mod seeds;
 mod sites;
+mod years;

@@ -14,7 +14,6 @@ use audit::archive::{ArchiveObject, MANIFEST_NAME, directory_name, object_name};
 use audit::manifest::Manifest;
 use audit::{Chunk, Gap, GapCause, Head, LogName, Record};
 use config::ArchiveConfig;
-use kernel::common::clock;
 use kernel::controllers::leader_tick::next_leader_tick;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::unsealed::UnsealedNode;
@@ -86,7 +85,9 @@ struct LogProgress {
 #[derive(Clone, Copy)]
 struct Sample {
     start: u64,
-    oldest: Time,
+    /// When it was read, and the age of the oldest record then.
+    taken: Instant,
+    age: Duration,
     average_bytes: u64,
 }
 
@@ -180,13 +181,16 @@ impl Archiver {
         let progress = self.logs.entry(log).or_default();
         let sample = match progress.sample.filter(|sample| sample.start == start) {
             Some(sample) => sample,
-            None => *progress.sample.insert(Sample::of(&read(&self.unsealed, log, start, end, SAMPLE_BYTES).await?)),
+            None => {
+                let chunk = read(&self.unsealed, log, start, end, SAMPLE_BYTES).await?;
+                *progress.sample.insert(Sample::of(&chunk, self.unsealed.now()))
+            }
         };
         let records = end - start;
         let disk = audit_logs::status(&self.unsealed);
         let is_under_pressure = disk.used_bytes >= disk.budget_bytes / 100 * PRESSURE_PERCENT;
         Ok(records.saturating_mul(sample.average_bytes) >= OBJECT_BYTES as u64
-            || clock::now().since(sample.oldest) >= self.config.interval
+            || sample.age.saturating_add(sample.taken.elapsed()) >= self.config.interval.to_std()
             || state.audit_log(log).closed.is_some()
             || (is_under_pressure && records >= PRESSURE_RECORDS))
     }
@@ -245,7 +249,7 @@ impl Archiver {
         }
         let mut before_gaps = state.audit_heads_before_lost();
         before_gaps.retain(|before| heads.iter().any(|head| head.log == before.log && before.size < head.size));
-        Manifest { cluster: self.unsealed.cluster, at: clock::now(), heads, gaps, before_gaps }
+        Manifest { cluster: self.unsealed.cluster, at: self.unsealed.now(), heads, gaps, before_gaps }
     }
 
     /// Returns the head of the first `size` records, if this node has the last of them.
@@ -281,12 +285,12 @@ impl Archiver {
 }
 
 impl Sample {
-    fn of(chunk: &Chunk) -> Self {
+    fn of(chunk: &Chunk, now: Time) -> Self {
         let first = chunk.leaves.first().and_then(|leaf| Record::from_leaf(leaf).ok());
         Self {
             start: chunk.start.size(),
-            // Another node's clock may be ahead, which must not postpone the upload.
-            oldest: first.map_or(Time(0), |record| record.event.at.min(clock::now())),
+            taken: Instant::now(),
+            age: now.since(first.map_or(Time::EPOCH, |record| record.event.at)).to_std(),
             average_bytes: (leaf_bytes(chunk) / chunk.leaves.len().max(1)) as u64,
         }
     }

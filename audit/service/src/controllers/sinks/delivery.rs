@@ -7,7 +7,6 @@ use audit::ocsf::OcsfError;
 use audit::{Gap, GapCause, Head, LogName};
 use audit_store::ReadError;
 use config::SinkTarget;
-use kernel::common::clock;
 use kernel::node::audit_logs::AuditLogs;
 use kernel::node::unsealed::UnsealedNode;
 use state::{AuditCommand, Command, State};
@@ -188,7 +187,7 @@ async fn read_batch(
 ) -> Result<Option<Batch>, String> {
     let (cluster, log) = (unsealed.cluster, head.log);
     let skip = |end: u64, cause: GapCause| -> Result<Option<Batch>, String> {
-        let message = encoder.gap(cluster, Gap { log, start: from, end, cause }, clock::now());
+        let message = encoder.gap(cluster, Gap { log, start: from, end, cause }, unsealed.now());
         let message = message.map_err(|error| error.to_string())?;
         Ok(Some(Batch { messages: vec![message], end, skipped: end.saturating_sub(from) }))
     };

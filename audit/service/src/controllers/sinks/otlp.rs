@@ -105,7 +105,7 @@ pub(super) fn http_client(headers_file: Option<&Path>, tls: Option<&SinkTls>) ->
 /// Returns the error for a response whose status is not a success.
 pub(super) fn status_error(response: &Response) -> SinkError {
     let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let retry_after = header.and_then(|text| parse_retry_after(text, clock::now())).unwrap_or_default();
+    let retry_after = header.and_then(|text| parse_retry_after(text, clock::wall())).unwrap_or_default();
     SinkError { reason: format!("the receiver returned HTTP status {}", response.status()), retry_after }
 }
 

@@ -107,7 +107,7 @@ impl Sender {
     }
 
     async fn post(&self, id: &str, body: Vec<u8>) -> Result<Response, SinkError> {
-        let timestamp = clock::now().as_unix_seconds().to_string();
+        let timestamp = clock::wall().as_unix_seconds().to_string();
         let request = self
             .client
             .post(self.url.clone())

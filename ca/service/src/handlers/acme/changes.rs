@@ -124,7 +124,7 @@ async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) ->
     if request.mutation() != Some(Action::FinalizeAcmeOrder) {
         return Ok(Prepared::default());
     }
-    let now = unsealed.clock_monitor.signing_time()?;
+    let now = unsealed.signing_time()?;
     let namespace = request.namespace().clone();
     prepare_command(unsealed, Some(&namespace), Box::new(move |keyring, state| finalize(keyring, state, &request, now)))
         .await

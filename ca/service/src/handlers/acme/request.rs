@@ -5,7 +5,7 @@ use ca::acme::{AccountKey, AcmePath, Binding, Operation, ProblemType, Resource, 
 use ca::pki::CertificateInfo;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::effective_time;
+use kernel::node::unsealed::{effective_time, expiry_time};
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::target::Target;
 use state::State;
@@ -212,7 +212,7 @@ impl AcmeRequest {
         if !binding.is_signed_with(key_secret(keyring, state, namespace, binding.key)?.expose()) {
             return Err(Binding::rejected());
         }
-        state.usable_acme_key(namespace, profile, binding.key, effective_time(state))?;
+        state.usable_acme_key(namespace, profile, binding.key, expiry_time(state))?;
         state.check_can_add_acme_account(namespace)?;
         let request_id =
             self.signed.request_id().ok_or_else(|| ProblemType::BadNonce.refusal("the nonce is invalid"))?;

@@ -1,21 +1,25 @@
 //! Builds an agent's `AgentWatch` stream: the entries it serves, the trust bundles and the revocations. The cost of an
 //! update depends on the size of the change, not on the number of entries or agents.
 
-use kernel::node::unsealed::effective_time;
-use kernel::pipeline::authn::Caller;
+use kernel::pipeline::authn::{Caller, check_unexpired};
 use kernel::pipeline::watch_stream::StreamEnd;
+use kernel::wire::time::timestamp;
 use proto::ca::v1 as wire;
 use state::{DeliveryDiff, DeliverySnapshot, State};
-use types::{AgentName, EntryName, NamespaceName, Reason, Refusal};
+use types::{AgentName, EntryName, Millis, NamespaceName, Reason, Refusal, Time};
 
 use crate::handlers::identity::update_builder::UpdateBuilder;
 use crate::wire::identity as ca;
+
+/// An agent is sent the time again once it has changed by this much, in either direction.
+const TIME_INTERVAL: Millis = Millis::from_secs(60);
 
 /// The state of one agent's `AgentWatch` stream.
 pub(super) struct AgentWatch {
     agent: AgentName,
     caller: Caller,
     last_sent: Option<SentState>,
+    time_sent: Time,
 }
 
 /// The state most recently sent to an agent.
@@ -26,7 +30,7 @@ struct SentState {
 
 impl AgentWatch {
     pub(super) fn new(agent: AgentName, caller: Caller) -> Self {
-        Self { agent, caller, last_sent: None }
+        Self { agent, caller, last_sent: None, time_sent: Time::EPOCH }
     }
 
     /// Returns the messages to send for `state`: a full snapshot on the first call, then only the changes, which may be
@@ -39,12 +43,17 @@ impl AgentWatch {
     pub(super) fn next_messages(
         &mut self,
         state: &State,
+        now: Time,
     ) -> Result<Vec<wire::WatchResponse>, StreamEnd<wire::WatchResponse>> {
-        // Look up by key, because another agent may have enrolled under the same name.
-        let current_principal = self.caller.spki.map(|spki| state.principal_by_spki(&spki, effective_time(state)));
-        if !matches!(&current_principal, Some(Ok(principal)) if *principal == self.caller.principal) {
-            tracing::info!(agent = %self.agent, ?current_principal, "closed an agent's watch stream");
-            let refusal = Refusal::new(Reason::CredentialRejected, "the credential was revoked or has expired");
+        let is_enrolled = check_unexpired(state, |at| {
+            // Look up by key, because another agent may have enrolled under the same name.
+            match self.caller.spki.map(|spki| state.principal_by_spki(&spki, at)) {
+                Some(Ok(principal)) if principal == self.caller.principal => Ok(()),
+                _ => Err(Refusal::new(Reason::CredentialRejected, "the credential was revoked or has expired")),
+            }
+        });
+        if let Err(refusal) = is_enrolled {
+            tracing::info!(agent = %self.agent, %refusal, "closed an agent's watch stream");
             let is_revoked = state.agent(&self.agent).is_some_and(|agent| agent.revoked.is_some());
             if !is_revoked || self.last_sent.is_none() {
                 return Err(refusal.into());
@@ -52,7 +61,13 @@ impl AgentWatch {
             let empty_snapshot = wire::WatchResponse { revision: state.index(), ..wire::WatchResponse::default() };
             return Err(StreamEnd { final_messages: vec![empty_snapshot], refusal });
         }
-        let messages = messages(state, &self.agent, self.last_sent.as_ref())?;
+        let mut messages = messages(state, &self.agent, self.last_sent.as_ref())?;
+        if messages.is_empty() && now.0.abs_diff(self.time_sent.0) >= TIME_INTERVAL.0 {
+            messages.push(wire::WatchResponse { revision: state.index(), incremental: true, ..Default::default() });
+        }
+        if let Some(first) = messages.first_mut() {
+            (first.current_time, self.time_sent) = (timestamp(now), now);
+        }
         self.last_sent = Some(SentState {
             bundle_sequence: state.bundle_sequence(),
             deliveries: state.delivery_snapshot(&self.agent),

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use audit::Detail;
-use kernel::common::{clock, resource_name};
-use kernel::node::unsealed::StateView;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::agent_calls::calling_agent;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
@@ -52,7 +52,7 @@ impl Mutation<CaFeature> for wire::RedeemTokenRequest {
             token: token.id,
             secret_hash: crypto::hash::sha256(token.secret.expose()),
             spki,
-            expires: context.state.time().max(clock::now()).after(limits::ENROLLMENT_TTL_MAX),
+            expires: effective_time(context.state).after(limits::ENROLLMENT_TTL_MAX),
         }))
     }
 
@@ -176,7 +176,7 @@ impl Query<CaFeature, ServerStreaming> for wire::WatchRequest {
         let stream = watch_stream(context, None, move |check| {
             // The agent counts as connected for as long as the stream has this closure.
             let _registration = &registration;
-            watch.next_messages(&check.state)
+            watch.next_messages(&check.state, check.unsealed.now())
         });
         Ok((stream.await?, Detail::new()))
     }

@@ -1,7 +1,6 @@
 //! Operations on the API root and the extra API names. The RPCs belong to `AuthorityService`.
 
 use audit::Detail;
-use kernel::common::clock;
 use kernel::keystore::api_root;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Caller;
@@ -37,7 +36,7 @@ impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        let root = api_root::generate(context.keyring, context.state, clock::now())?;
+        let root = api_root::generate(context.keyring, context.state)?;
         Ok(Command::ApiTls(ApiTlsCommand::Prepare(root)))
     }
 

@@ -155,7 +155,7 @@ impl Query<CaFeature> for wire::IssueJwtSvidRequest {
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::JwtSvid)?;
             let IssuableIdentity { identity, agent, serial, .. } = &issuable;
             let (grant, issuer, audience) = (issuable.grant(), issuer.as_deref(), self.audience.as_slice());
-            let (authority, now) = (active_authority(&state, unsealed.node)?, unsealed.clock_monitor.signing_time()?);
+            let (authority, now) = (active_authority(&state, unsealed.node)?, unsealed.signing_time()?);
             let jwt_request =
                 JwtSigningRequest { identity, agent: agent.as_ref(), grant, audience, issuer, serial: *serial, now };
             let key = jwt_key_hash(authority);

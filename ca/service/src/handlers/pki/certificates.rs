@@ -6,10 +6,10 @@ use audit::Detail;
 use ca::Serial;
 use ca::pki::RevocationReason;
 use kernel::common::errors::internal;
-use kernel::common::{clock, resource_name};
+use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::{Query, QueryContext, trim};
@@ -82,7 +82,7 @@ impl Query<CaFeature> for wire::ListCertificatesRequest {
         let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
         state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
         let within = self.expires_within.as_ref().map(|within| parse_duration("expires_within", within)).transpose()?;
-        let now = clock::now();
+        let now = context.unsealed.now();
         let after = page::parse_token(&self.page_token, parse_cursor)?.max(within.map(|_| (now, Serial::MIN)));
         let end = within.map_or(Time::NEVER, |within| now.after(within));
         let size = page::size(self.page_size)?;
@@ -172,7 +172,7 @@ pub(super) fn describe(state: &State, namespace: &NamespaceName, serial: Serial)
     Ok(wire::Certificate {
         certificate: row.der.clone(),
         chain: state.certificate_chain(row).map(|chain| chain.certificates().to_vec()).unwrap_or_default(),
-        ..certificate_summary(state, serial, row, clock::now())
+        ..certificate_summary(state, serial, row, effective_time(state))
     })
 }
 

@@ -74,7 +74,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             let issuance = Issuance::new(unsealed, state, self.clone(), true).await?;
             let (keyring, state, namespace) =
                 (Arc::clone(&unsealed.keyring), unsealed.state(), issuance.namespace.clone());
-            let now = unsealed.clock_monitor.signing_time()?;
+            let now = unsealed.signing_time()?;
             let sign = move || Ok((issuance.sign(&keyring, &state, now)?, issuance));
             unsealed.keyring.run_blocking(Some(&namespace), sign).await
         };
@@ -144,8 +144,9 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
             if !is_unchanged || !skips_inventory(&state, &issuance.request) {
                 return Err(Refusal::new(Reason::Conflict, "the profile changed during the request: try again"));
             }
-            let signed = issuance.sign(&unsealed.keyring, &state, unsealed.clock_monitor.signing_time()?)?;
-            describe_unstored(&state, &caller, &issuance, signed)
+            let now = unsealed.signing_time()?;
+            let signed = issuance.sign(&unsealed.keyring, &state, now)?;
+            describe_unstored(&state, &caller, &issuance, signed, now)
         };
         context.unsealed.keyring.run_blocking(Some(&namespace), sign).await
     }
@@ -215,6 +216,7 @@ fn describe_unstored(
     caller: &Caller,
     issuance: &Issuance,
     signed: SignedCertificate,
+    now: Time,
 ) -> Result<(wire::Certificate, Detail), Refusal> {
     let signer = state.certificate_issuer_key(&signed.issuer_key);
     let (issuer, issuer_version, version) = signer.ok_or_else(|| internal("the issuer's key is missing"))?;
@@ -238,7 +240,7 @@ fn describe_unstored(
         issuer: format!("certificateIssuers/{issuer}"),
         issuer_version,
         requester: caller.principal.to_string(),
-        create_time: timestamp(kernel::common::clock::now()),
+        create_time: timestamp(now),
         expire_time: timestamp(signed.not_after),
         certificate: signed.der,
         chain: version.chain.as_ref().map(|chain| chain.certificates().to_vec()).unwrap_or_default(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ca::pki::{Chain, IssuerKey, IssuerKeyType, Subject, read_crl};
-use kernel::common::clock::{self, ClockReading};
+use kernel::common::clock::ClockReading;
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
 use kernel::keystore::certificate_issuers;
@@ -46,8 +46,9 @@ pub(super) async fn builder(
     // The wrapping key may just have been created through another node. Using it needs the lease.
     unsealed.fresh_state().await?;
     unsealed.lease.check(ClockReading::now())?;
+    let now = unsealed.now();
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
-        let (key, now) = (unwrap_key(keyring, state, &wrapped, key_type)?, clock::now());
+        let key = unwrap_key(keyring, state, &wrapped, key_type)?;
         if !Chain::certifies(&files, key.spki_der())? {
             return Err(Refusal::invalid(
                 "none of the certificates is for the private key: pass the CA's own key and chain",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ca::Serial;
 use ca::pki::{Chain, IssuerKey, IssuerKeyType, Subject};
 use kernel::common::errors::internal;
-use kernel::common::{clock, resource_name};
+use kernel::common::resource_name;
 use kernel::keystore::certificate_issuers;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
@@ -104,8 +104,8 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        let (name, files) = (self.name.clone(), self.files.clone());
-        prepare_command(unsealed, None, Box::new(move |_, state| import(state, &name, &files, clock::now()))).await
+        let (name, files, now) = (self.name.clone(), self.files.clone(), unsealed.now());
+        prepare_command(unsealed, None, Box::new(move |_, state| import(state, &name, &files, now))).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -132,7 +132,7 @@ impl NewVersion {
         ttl: Option<&prost_types::Duration>,
     ) -> Result<Self, Refusal> {
         let root = match (self_signed, ttl.map(|ttl| parse_duration("ttl", ttl)).transpose()?) {
-            (true, ttl) => Some((ttl.unwrap_or(ISSUER_ROOT_TTL_DEFAULT), unsealed.clock_monitor.signing_time()?)),
+            (true, ttl) => Some((ttl.unwrap_or(ISSUER_ROOT_TTL_DEFAULT), unsealed.signing_time()?)),
             (false, None) => None,
             (false, Some(_)) => {
                 return Err(Refusal::invalid("`ttl` requires `self_signed`: otherwise the upstream CA sets it"));

@@ -17,10 +17,11 @@ use crypto::Secret;
 use http::header::{CONNECTION, HOST, LINK, RETRY_AFTER};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
-use kernel::common::{clock, grpc_status};
+use kernel::common::grpc_status;
 use kernel::http::error::HttpError;
 use kernel::http::{ApiConnection, HttpApi, has_media_type};
 use kernel::pipeline::context::RequestContext;
+use kernel::pipeline::mutation::generate_request_id;
 use proto::ca::v1::AcmeResponse;
 use types::limits::REQUEST_TIMEOUT;
 use types::{FrontEnd, Reason, Refusal};
@@ -50,7 +51,7 @@ pub(super) async fn serve(State(api): State<Arc<HttpApi>>, request: Request) -> 
     };
     let mut response = result.unwrap_or_else(|error| report(&api, &head, urls.as_ref().ok(), error));
     if let Ok(key) = nonce_key(&api) {
-        append_header(&mut response, REPLAY_NONCE, &nonce::encode(key.expose(), uuid::Uuid::now_v7()));
+        append_header(&mut response, REPLAY_NONCE, &nonce::encode(key.expose(), generate_request_id(api.node.now())));
     }
     if let Some(urls) = urls.ok().filter(|urls| urls.path.resource != Resource::Directory) {
         append_header(&mut response, LINK, &urls.link(Resource::Directory, "index"));
@@ -81,7 +82,7 @@ async fn call(api: &HttpApi, head: &Parts, urls: &Urls, body: Body) -> Result<Re
         return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     let nonce = SignedRequest::parse(&jws)?.nonce;
-    api.node.local::<nonce::UsedNonces>().consume(key.expose(), &nonce, clock::now())?;
+    api.node.local::<nonce::UsedNonces>().consume(key.expose(), &nonce, api.node.now())?;
     Ok(documents::resource(urls, execute(api, head, &urls.of(urls.path.resource), &jws).await?))
 }
 

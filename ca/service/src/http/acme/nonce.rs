@@ -42,17 +42,21 @@ impl UsedNonces {
     /// Returns a `badNonce` problem if the nonce is forged, expired or used.
     pub(super) fn consume(&self, key: &[u8], nonce: &str, now: Time) -> Result<(), Refusal> {
         let rejected = || ProblemType::BadNonce.refusal("the nonce is invalid, expired or used: retry with a new one");
+        // A nonce is in the future after cluster time was reset.
         let is_expired = |id: &Uuid| {
             let issued = u64::try_from(id.as_u128() >> 80).unwrap_or_default();
-            now.0.saturating_sub(issued) > ACME_NONCE_TTL.0
+            now.0.abs_diff(issued) > ACME_NONCE_TTL.0
         };
         let id = verify(key, nonce).filter(|id| !is_expired(id)).ok_or_else(rejected)?;
         let mut used = self.0.lock();
-        if id <= used.forgotten || !used.ids.insert(id) {
+        if (id <= used.forgotten && !is_expired(&used.forgotten)) || !used.ids.insert(id) {
             return Err(rejected());
         }
         while used.ids.first().is_some_and(is_expired) {
             used.ids.pop_first();
+        }
+        while used.ids.last().is_some_and(is_expired) {
+            used.ids.pop_last();
         }
         if used.ids.len() > USED_MAX {
             let oldest = used.ids.pop_first();
@@ -92,6 +96,14 @@ mod tests {
         let later = Time(NOW.0 + ACME_NONCE_TTL.0 + 1);
         assert!(!accepts(&encode(KEY, id(NOW.0, 1)), later));
         assert!(accepts(&encode(KEY, id(later.0, 0)), later));
+        assert_eq!(used.0.lock().ids.len(), 1);
+    }
+
+    #[test]
+    fn nonces_from_before_a_time_reset_are_dropped() {
+        let (used, future) = (UsedNonces::default(), id(2 * NOW.0, 0));
+        *used.0.lock() = Used { ids: [future].into(), forgotten: future };
+        assert_eq!(used.consume(KEY, &encode(KEY, id(NOW.0, 0)), NOW), Ok(()));
         assert_eq!(used.0.lock().ids.len(), 1);
     }
 

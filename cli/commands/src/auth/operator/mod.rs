@@ -21,7 +21,7 @@ use cli_common::input::values::{
 };
 use cli_common::output::fields::{cluster_key_hash, full_time, table_date};
 use cli_common::output::{Format, note};
-use cli_common::{Context, Exit, Failure, ResultExt as _};
+use cli_common::{Context, Exit, Failure, ResultExt as _, cluster_time};
 use crypto::password::Params;
 use crypto::sign::P256Signer;
 use serde_json::json;
@@ -282,9 +282,10 @@ async fn find_existing_enrollment(
     let filter = format!("name = \"operators/{}\"", request.operator_id);
     let page = client.operators().list(ListOperatorsRequest { filter, ..Default::default() }).await?;
     let key = SpkiHash(crypto::hash::sha256(&request.spki)).to_hex();
+    let now = cluster_time::fetch(client).await?;
     let is_current = |operator: &Operator| {
         let expires = operator.expire_time.as_ref().map(from_wire_time);
-        !operator.revoked && operator.spki_sha256 == key && expires.is_some_and(|expires| now() < expires)
+        !operator.revoked && operator.spki_sha256 == key && expires.is_some_and(|expires| now < expires)
     };
     Ok(page.operators.into_iter().find(is_current))
 }

@@ -2,40 +2,28 @@
 //!
 //! The caller connects to a node's admin socket and proves that it can unlock the node's seal.
 
-use std::path::PathBuf;
-
 use chancery_client::Error;
-use chancery_client::proto::cluster::v1::{RecoverOperatorRequest, SealServiceGetStatusRequest, SealStatus};
-use clap::Args;
-use cli_common::admin_socket::admin_channel;
+use chancery_client::proto::cluster::v1::RecoverOperatorRequest;
+use clap::{ArgGroup, Args};
+use cli_common::admin_socket::SealHolderArgs;
 use cli_common::enrollment::{Enrollment, KeyProtectionArgs, save_profile};
-use cli_common::input::passphrase;
 use cli_common::input::values::{parse_duration, to_wire_duration};
 use cli_common::output::fields::table_date;
 use cli_common::output::note;
 use cli_common::{Context, Exit, Failure};
-use crypto::SecretBytes;
 use proto::rpc::RpcChannel as _;
 use transport::credentials::CredentialsDir;
+use types::limits::RECOVERY_APPROVAL_WAIVER;
 use types::{Millis, OperatorName, Reason};
 
 /// Arguments of `auth operator recover`.
 #[derive(Args, Debug)]
+#[command(group(ArgGroup::new("node").required(true)))]
 pub(crate) struct RecoverArgs {
     /// Operator name that has never been used: lowercase letters, digits and hyphens
     name: OperatorName,
-    /// Data directory of an unsealed node on this machine, which contains its admin.sock
-    #[arg(long, value_name = "DIR", required_unless_present = "socket")]
-    data_dir: Option<PathBuf>,
-    /// Path of the admin socket, instead of --data-dir
-    #[arg(long, value_name = "PATH", conflicts_with = "data_dir")]
-    socket: Option<PathBuf>,
-    /// File (mode 0600) whose first line is the node's seal passphrase; prompts if omitted
-    #[arg(long, value_name = "FILE")]
-    seal_passphrase_file: Option<PathBuf>,
-    /// File (mode 0600) whose first line is one share of the node's seal; repeat for each share; prompts if omitted
-    #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
-    share_file: Vec<PathBuf>,
+    #[command(flatten)]
+    seal: SealHolderArgs,
     /// Lifetime of the enrollment, at most 365d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
@@ -45,21 +33,14 @@ pub(crate) struct RecoverArgs {
 
 /// Generates a key in the credentials directory and enrolls its public key as an admin.
 pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
-    let socket = args.socket.clone().or_else(|| args.data_dir.as_ref().map(|dir| dir.join("admin.sock")));
-    let channel = admin_channel(&socket.unwrap_or_default()).await?;
+    let channel = args.seal.connect().await?;
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
     if let Some(profile) = credentials_dir.profile()? {
         let message =
             format!("`{}` already holds the credentials of {}", credentials_dir.path().display(), profile.name);
         return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory with --credentials"));
     }
-    let status =
-        channel.unary(SealServiceGetStatusRequest {}).await.map_err(|status| recovery_failure(&status))?.into_inner();
-    if status.sealed {
-        let message = "cannot recover an operator: this node is sealed";
-        return Err(Failure::new(Exit::Unavailable, message).hint("chancery seal unseal"));
-    }
-    let (passphrase, shares) = read_seal_secrets(&args, &status)?;
+    let (passphrase, shares) = args.seal.read_secrets(&channel).await?;
     let signer = args.key.load_or_generate_key(&credentials_dir, context)?;
     let request = RecoverOperatorRequest {
         operator_id: args.name.to_string(),
@@ -86,6 +67,10 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
             credentials_dir.path().display()
         ),
     )?;
+    note(&format!(
+        "next: restore the other admins with `chancery auth operator enroll NAME --public-key-file FILE --role admin`; \
+         for {RECOVERY_APPROVAL_WAIVER} that needs no approval, until there are enough to approve each other's changes"
+    ));
     note(&recovery_advice(!shares.is_empty()));
     Ok(())
 }
@@ -96,29 +81,6 @@ fn recovery_advice(used_shares: bool) -> String {
     let replace_shares = "a person who saw the shares used for this recovery can unseal a node: replace them with \
                           `chancery seal rekey`";
     if used_shares { format!("{logged}\n{replace_shares}") } else { logged.to_owned() }
-}
-
-/// Reads the passphrase or shares that the node's seal requires. Both are empty for a seal that needs no secret.
-fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretBytes, Vec<SecretBytes>), Failure> {
-    let read_secret = |file: Option<&std::path::Path>, prompt: &str, file_option: &str| {
-        passphrase::read_existing(file, prompt, file_option).map_err(|reason| Failure::new(Exit::Denied, reason))
-    };
-    let empty = || SecretBytes::from_vec(Vec::new());
-    if !args.share_file.is_empty() {
-        let shares = args.share_file.iter().map(|file| read_secret(Some(file), "", "--share-file"));
-        return Ok((empty(), shares.collect::<Result<_, _>>()?));
-    }
-    let has_seal = |kind: &str| status.slots.iter().any(|slot| slot.seal_type == kind);
-    if args.seal_passphrase_file.is_none() && (has_seal("file") || has_seal("pkcs11") || has_seal("awskms")) {
-        return Ok((empty(), Vec::new()));
-    }
-    if args.seal_passphrase_file.is_some() || has_seal("passphrase") {
-        let secret = read_secret(args.seal_passphrase_file.as_deref(), "seal passphrase: ", "--seal-passphrase-file")?;
-        return Ok((secret, Vec::new()));
-    }
-    let needed = status.slots.iter().map(|slot| slot.threshold).find(|needed| *needed > 0).unwrap_or(0);
-    let shares = (1..=needed).map(|number| read_secret(None, &format!("share {number} of {needed}: "), "--share-file"));
-    Ok((empty(), shares.collect::<Result<_, _>>()?))
 }
 
 fn recovery_failure(status: &tonic::Status) -> Failure {

@@ -10,6 +10,7 @@ pub(super) const OPERATOR_COLUMNS: Columns<cluster::Operator> = &[
     ("STATE", |operator| {
         let state = match (&operator.recovery, operator.revoked) {
             (_, true) => "revoked".to_owned(),
+            _ if operator.expired => "expired".to_owned(),
             (Some(recovery), false) => format!("enrolled by {}", recovery_summary(recovery)),
             (None, false) => "enrolled".to_owned(),
         };

@@ -9,9 +9,9 @@ use std::io::{BufRead, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use cli_common::input::values::{now, parse_duration, parse_past_time};
+use cli_common::input::values::{TimeArg, parse_duration, parse_past_time};
 use cli_common::output::{counted, note, printable};
-use cli_common::{Context, Exit, Failure};
+use cli_common::{Context, Exit, Failure, cluster_time};
 use detect::{Config, Replay};
 use state::SimulatedCluster;
 use types::detection::Window;
@@ -32,8 +32,8 @@ pub(crate) struct ReplayArgs {
     /// A file with one OCSF event on each line, or - for stdin; needs no cluster
     file: Option<PathBuf>,
     /// Replay the cluster's audit records since this time (RFC 3339) or age (30d), with its current rules and settings
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, now()))]
-    since: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
+    since: Option<TimeArg>,
     /// Also run this Sigma file, or those in this directory; can be repeated
     #[arg(long, value_name = "PATH")]
     rules: Vec<PathBuf>,
@@ -74,7 +74,8 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), Fail
         None => {
             let client = context.client().await?;
             let (mut replay, learning_period) = start(cluster::fetch_setup(&client).await?, args, context)?;
-            cluster::read_logs(&client, args.since.unwrap_or_default(), &mut replay).await?;
+            let since = cluster_time::resolve(&client, args.since.unwrap_or(TimeArg::At(Time::EPOCH))).await?;
+            cluster::read_logs(&client, since, &mut replay).await?;
             (replay, learning_period, Vec::new())
         }
     };

@@ -8,7 +8,7 @@ use ::kms::{Ciphertext, UnaryCipher, invalid_ciphertext};
 use crypto::SecretBytes;
 use kernel::common::resource_name;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{StateView, node_proposal};
+use kernel::node::unsealed::StateView;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::admission::RECORD_OVERHEAD_BYTES;
 use kernel::pipeline::authn::Caller;
@@ -220,7 +220,7 @@ async fn create_keys(
     let (namespace, keys) = (context.target.namespace()?.clone(), keys.generate(subjects));
     let command = Command::Subject(SubjectCommand::CreateOnFirstUse { namespace, keys });
     // Try it on a copy first. Otherwise every call to a namespace that is over its quota would add a log entry.
-    let proposal = node_proposal(context.unsealed.node, command.clone());
+    let proposal = context.unsealed.node_proposal(context.unsealed.node, command.clone());
     State::clone(state).apply(&Entry { index: state.index() + 1, proposal }).reply?;
     // The entry's audit record names this node, but the caller causes it.
     context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
@@ -229,7 +229,7 @@ async fn create_keys(
         (context.unsealed.proposals.wait_for_turn(context.tenant(), bytes).await?, context.node.unsealed()?);
     kernel::pipeline::run_to_completion(async move {
         let _turn = turn;
-        unsealed.propose_own(command).await.map(drop)
+        unsealed.propose_own_with_retries(command).await.map(drop)
     })
     .await
 }

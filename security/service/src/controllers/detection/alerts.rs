@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use daemon::rate_limit::RateLimiter;
-use kernel::node::unsealed::{ProposalError, UnsealedNode, node_proposal};
+use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use parking_lot::Mutex;
 use state::{Command, FindingCommand, Reply};
 use tokio::time::sleep;
@@ -100,7 +100,7 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
 /// Proposes an alert. Returns true if it was committed or finally refused.
 async fn propose(unsealed: &UnsealedNode, metrics: &SecurityMetrics, alert: &Alert) -> bool {
     let command = Command::Finding(FindingCommand::Report(Box::new(alert.clone())));
-    let proposal = node_proposal(unsealed.node, command);
+    let proposal = unsealed.node_proposal(unsealed.node, command);
     let refusal = match unsealed.propose(&proposal).await {
         Ok(applied) if matches!(applied.reply, Ok(Reply::Finding(id)) if id == applied.index) => {
             metrics.findings.inc();

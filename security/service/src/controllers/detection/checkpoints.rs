@@ -31,6 +31,9 @@ pub(super) struct Position {
     pub(super) skipped_records: u64,
     /// Alerts about earlier events are not reported.
     pub(super) report_from: Time,
+    /// The latest time that the detector has run at.
+    #[serde(default)]
+    pub(super) latest: Time,
     /// The configuration that was in effect.
     pub(super) config: Config,
     /// The alerts about records before the cursors that were not committed yet.

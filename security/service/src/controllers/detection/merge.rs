@@ -31,7 +31,7 @@ const SKEW_MAX: Millis = Millis::from_secs(5);
 pub(super) struct Merger {
     logs: BTreeMap<LogName, Log>,
     /// When this node became the leader. Nodes cannot report while there is no leader.
-    started: Time,
+    pub(super) started: Time,
     /// The number of records that were pruned, lost or unreadable.
     pub(super) skipped: u64,
     /// Events before this time may be missing.
@@ -224,7 +224,7 @@ impl Committed {
             LogName::Cluster => None,
         };
         let (clock, last_seen) = match (report, state.audit_log(log).closed) {
-            (Some(report), _) => (report.clock, report.last_seen),
+            (Some(report), _) => (report.time(), report.last_seen),
             (None, Some(closed)) if closed.cause != CloseCause::Removed => (closed.last_seen, closed.last_seen),
             // The cluster log, and the log of a node that committed its final head, have no uncommitted tail.
             (None, _) => (now, now),

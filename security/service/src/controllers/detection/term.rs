@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kernel::common::clock;
 use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, effective_time};
 use parking_lot::Mutex;
@@ -27,6 +26,10 @@ use crate::metrics::SecurityMetrics;
 const IDLE_DELAY: Duration = Duration::from_millis(50);
 /// A detector without a checkpoint reports only alerts about events that are at most this old when it starts.
 const HISTORY_REPORTED: Millis = Millis::from_secs(5 * 60);
+/// The detector restarts when time has moved backward by more than this, because its progress is a set of times.
+const RESTART_AFTER_REWIND: Millis = Millis::from_secs(60);
+/// It also forgets what it has learned if that is dated this far in the future, where it would hide new events.
+const FORGET_AFTER_REWIND: Millis = Millis::from_hours(2);
 /// The status warns when records have waited this long.
 const LAG_WARNING: Millis = Millis::from_secs(30);
 /// How long the status warns about something that happened once.
@@ -56,6 +59,8 @@ struct Term<'a> {
     /// The state's detection revision when the configuration was last read.
     revision: Option<[u8; 32]>,
     report_from: Time,
+    /// The latest time that the detector has run at, also in earlier terms.
+    latest: Time,
     snapshot: Arc<Snapshot>,
     /// When the snapshot was taken, and the pause before the next one.
     snapshot_pace: Option<(Instant, Duration)>,
@@ -67,7 +72,7 @@ struct Term<'a> {
     problems: BTreeMap<&'static str, (Instant, String)>,
 }
 
-/// Runs the detector until this node is deposed, sealed or stopped, and then saves a checkpoint.
+/// Runs the detector until this node is deposed, sealed or stopped, or time is reset, and then saves a checkpoint.
 ///
 /// # Errors
 /// Fails if the detector cannot start, or panics outside the evaluation of events.
@@ -99,6 +104,7 @@ impl<'a> Term<'a> {
             configuration: Configuration::new(configuration::from_state(&state)),
             revision: None,
             report_from: now.before(HISTORY_REPORTED),
+            latest: now,
             snapshot: Arc::default(),
             snapshot_pace: None,
             next_save: Instant::now() + SAVE_SOON,
@@ -113,6 +119,16 @@ impl<'a> Term<'a> {
                 term.configuration = Configuration::new(position.config);
                 term.report_from = position.report_from.min(now);
                 term.enqueue(position.alerts);
+                if position.latest.since(now) > FORGET_AFTER_REWIND {
+                    term.worker.run(|engine| engine.detector = detect::Detector::default()).await?;
+                    term.merger.gap_end = now;
+                    term.warn(
+                        "restore",
+                        "baselines are being learned again, because cluster time was reset".to_owned(),
+                    );
+                } else {
+                    term.latest = position.latest.max(now);
+                }
                 let lost = term.worker.run(|engine| engine.detector.lost_parts().join(" and ")).await?;
                 if !lost.is_empty() {
                     term.merger.gap_end = now;
@@ -131,7 +147,13 @@ impl<'a> Term<'a> {
     }
 
     async fn run(mut self) -> io::Result<()> {
+        let mut highest = self.merger.started;
         while is_leading(self.unsealed) {
+            let cluster_time = self.unsealed.state().time();
+            highest = highest.max(cluster_time);
+            if highest.since(cluster_time) > RESTART_AFTER_REWIND {
+                break;
+            }
             let is_idle = self.run_round().await?;
             self.answer_lookups().await?;
             if Instant::now() >= self.next_save || self.unsaved_events >= SAVE_EVENTS {
@@ -158,6 +180,7 @@ impl<'a> Term<'a> {
         // The heads and the configuration come from the same state, so a canary is known before any later use of it.
         let state = self.unsealed.state();
         let now = effective_time(&state);
+        self.latest = self.latest.max(now);
         if self.revision != Some(state.detection_revision())
             || self.configuration.active.path_prefixes != *state.path_prefixes()
         {
@@ -218,7 +241,7 @@ impl<'a> Term<'a> {
             taken.elapsed() >= if has_changed { pause.min(SNAPSHOT_INTERVAL_MAX) } else { SNAPSHOT_INTERVAL_MAX }
         });
         if is_due {
-            let (started, now) = (Instant::now(), clock::now());
+            let (started, now) = (Instant::now(), self.unsealed.now());
             let snapshot = self.worker.run(move |engine| {
                 let (baselines, activity) =
                     (engine.detector.baseline_counts(), engine.detector.activity().summary(now));
@@ -240,6 +263,7 @@ impl<'a> Term<'a> {
             cursors: self.merger.cursors().into_iter().collect(),
             skipped_records: self.merger.skipped,
             report_from: self.report_from,
+            latest: self.latest,
             config: self.configuration.active.clone(),
             alerts: self.alerts.lock().to_vec(),
         };

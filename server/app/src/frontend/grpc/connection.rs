@@ -5,10 +5,10 @@
 //! responses at once. [`Router`] knows which methods run inline.
 
 use std::convert::Infallible;
-use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kernel::node::drain::Drain;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 use types::limits::{HEADER_LIST_BYTES_MAX, RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
@@ -30,6 +30,7 @@ use types::limits::{HEADER_LIST_BYTES_MAX, RAPID_RESETS_MAX, STREAMS_PER_CONNECT
 use super::Router;
 use super::idle::{IdleAction, IdleTimer};
 use super::poll_until_idle::poll_until_idle;
+use crate::frontend::listener::wait_to_close;
 
 /// Idle time after which a keepalive ping is sent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
@@ -38,21 +39,18 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a connection runs calls inline in one poll. Further calls get their own tasks, so that other
 /// connections are not starved.
 pub(crate) const INLINE_TIME_MAX: Duration = Duration::from_millis(5);
+/// A draining node sends no GOAWAY on a newer connection. Otherwise a client that keeps reaching this node would need a
+/// handshake for every call.
+const DRAIN_CONNECTION_AGE_MIN: Duration = Duration::from_secs(1);
 
-/// Serves connections until `stop` is canceled, then stops accepting calls and waits for those in progress.
-pub(in crate::frontend) async fn serve<Io>(
-    incoming: impl Stream<Item = io::Result<Io>>,
-    router: Router,
-    stop: CancellationToken,
-) where
+/// Serves the `incoming` connections until all have closed. Once their port closes, they accept no more calls.
+pub(in crate::frontend) async fn serve<Io>(incoming: impl Stream<Item = Io>, router: Router, drain: Arc<Drain>)
+where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let (router, connections) = (Arc::new(router), TaskTracker::new());
-    let accepting = incoming.take_until(stop.cancelled()).for_each(|accepted| {
-        match accepted {
-            Ok(io) => drop(connections.spawn(serve_connection(io, Arc::clone(&router), stop.child_token()))),
-            Err(error) => tracing::debug!(%error, "cannot accept a connection"),
-        }
+    let accepting = incoming.for_each(|io| {
+        connections.spawn(serve_connection(io, Arc::clone(&router), Arc::clone(&drain)));
         std::future::ready(())
     });
     accepting.await;
@@ -60,7 +58,7 @@ pub(in crate::frontend) async fn serve<Io>(
     connections.wait().await;
 }
 
-async fn serve_connection<Io>(io: Io, router: Arc<Router>, stop: CancellationToken)
+async fn serve_connection<Io>(io: Io, router: Arc<Router>, drain: Arc<Drain>)
 where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
@@ -85,11 +83,13 @@ where
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .serve_connection(TokioIo::new(io), service);
-    let (mut http, mut stop, mut streams) = (pin!(http), pin!(stop.cancelled().fuse()), FuturesUnordered::new());
+    let (mut http, mut streams) = (pin!(http), FuturesUnordered::new());
+    let (established, has_request) = (Instant::now(), AtomicBool::new(false));
+    let mut closing = pin!(wait_to_close(&drain, &has_request).fuse());
     let mut idle = IdleTimer::new();
     let result = poll_until_idle(|cx| {
         *shared.poll_started() = Instant::now();
-        if stop.as_mut().poll(cx).is_ready() {
+        if closing.as_mut().poll(cx).is_ready() {
             http.as_mut().graceful_shutdown();
         }
         if !streams.is_empty() {
@@ -103,8 +103,16 @@ where
         // Send ready responses before reading new requests.
         poll_streams(&mut streams, cx);
         let result = http.as_mut().poll(cx);
+        let accepted = new_streams.take();
+        if !accepted.is_empty() {
+            has_request.store(true, Ordering::Relaxed);
+            // GOAWAY precedes the response, so that the client's next call cannot cross it.
+            if drain.is_active() && established.elapsed() >= DRAIN_CONNECTION_AGE_MIN {
+                http.as_mut().graceful_shutdown();
+            }
+        }
         // A panic in one stream must not affect the others.
-        streams.extend(new_streams.take().into_iter().map(|stream| AssertUnwindSafe(stream).catch_unwind()));
+        streams.extend(accepted.into_iter().map(|stream| AssertUnwindSafe(stream).catch_unwind()));
         if !streams.is_empty() {
             idle.mark_busy();
         }

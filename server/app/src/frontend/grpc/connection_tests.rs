@@ -11,6 +11,7 @@ use hyper::body::Frame;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kernel::http::memory_budget::MemoryBudget;
+use kernel::node::drain::Drain;
 use kernel::pipeline::context;
 use kernel::pipeline::context::ResponseFuture;
 use tokio::net::UnixStream;
@@ -186,7 +187,7 @@ impl TestServer {
     async fn start() -> Self {
         let ((server_socket, client_socket), (calls_tx, calls)) =
             (UnixStream::pair().expect("sockets"), mpsc::unbounded_channel());
-        let incoming = futures::stream::iter([Ok(server_socket)]).chain(futures::stream::pending());
+        let incoming = futures::stream::iter([server_socket]);
         let methods = [
             ("Inline", MethodKind::Unary, true),
             ("Slow", MethodKind::Unary, true),
@@ -210,7 +211,7 @@ impl TestServer {
             recognize: Box::new(|_| None),
         };
         let stop = CancellationToken::new();
-        let serving = tokio::spawn(serve(incoming, router, stop.clone()));
+        let serving = tokio::spawn(serve(incoming, router, Drain::new(&stop)));
         let (client, connection) = handshake(TokioExecutor::new(), TokioIo::new(client_socket)).await.expect("HTTP/2");
         tokio::spawn(connection);
         Self { client, calls, stop, serving }

@@ -56,7 +56,7 @@ impl health_server::Health for Health {
                 }
                 tokio::select! {
                     () = sender.closed() => return,
-                    () = health.node.stop.cancelled() => return,
+                    () = health.node.drain.closing.cancelled() => return,
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             }

@@ -22,13 +22,14 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use kernel::common::grpc_status::status;
 use kernel::http::ApiConnection;
 use kernel::http::memory_budget::{KnownClient, MemoryBudget, Reservation};
 use kernel::node::Node;
+use kernel::pipeline::context::parse_grpc_timeout;
 use proto::descriptors;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -44,7 +45,6 @@ use self::operation::GrpcOperation;
 use self::request_buffer::{BufferUntil, BufferedBody};
 use crate::features::operations;
 
-static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Memory reserved per unauthenticated stream for responses that the client does not read.
 const OPEN_STREAM_BYTES: usize = 1_024 * 1_024;
 
@@ -230,23 +230,6 @@ fn spawn<T: Send + 'static>(
 /// Returns the time within which the response must start: the caller's timeout, capped at the node's limit.
 fn request_timeout(headers: &HeaderMap) -> Duration {
     parse_grpc_timeout(headers).unwrap_or(Duration::MAX).min(REQUEST_TIMEOUT.to_std())
-}
-
-/// Parses `grpc-timeout`: up to eight digits and a unit (gRPC over HTTP/2, "Requests"). Returns `None` if it is absent
-/// or invalid.
-fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let (unit, digits) = headers.get(&TIMEOUT_HEADER)?.as_bytes().split_last()?;
-    let count: u32 = str::from_utf8(digits).ok().filter(|digits| digits.len() <= 8)?.parse().ok()?;
-    let unit = match unit {
-        b'H' => Duration::from_secs(3_600),
-        b'M' => Duration::from_secs(60),
-        b'S' => Duration::from_secs(1),
-        b'm' => Duration::from_millis(1),
-        b'u' => Duration::from_micros(1),
-        b'n' => Duration::from_nanos(1),
-        _ => return None,
-    };
-    Some(unit.saturating_mul(count))
 }
 
 #[cfg(test)]

@@ -562,16 +562,26 @@ impl Cluster {
 
     /// Returns the HTTP response from a node's metrics endpoint.
     pub(crate) async fn metrics(&self, index: usize) -> String {
+        self.get_from_health_port(index, "/metrics").await
+    }
+
+    /// Returns the HTTP response for `path` on a node's health port.
+    pub(crate) async fn get_from_health_port(&self, index: usize, path: &str) -> String {
         let address = ("127.0.0.1", self.nodes[index].ports[2]);
         let mut connection = tokio::net::TcpStream::connect(address).await.expect("connects");
-        let request = b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
-        connection.write_all(request).await.expect("write_all should succeed");
+        let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
+        connection.write_all(request.as_bytes()).await.expect("write_all should succeed");
         let mut response = String::new();
         connection.read_to_string(&mut response).await.expect("reads");
         response
     }
 
-    /// Shuts down a node gracefully.
+    /// Makes a node drain as on SIGTERM, until [`Self::stop`].
+    pub(crate) fn drain(&self, index: usize) {
+        self.nodes[index].drain.cancel();
+    }
+
+    /// Shuts down a node gracefully, without a drain period.
     pub(crate) async fn stop(&mut self, index: usize) {
         let (stop, task) = self.nodes[index].running.take().expect("runs");
         stop.cancel();

@@ -32,6 +32,8 @@ pub(super) struct Node {
     /// IP address of the node's peer port.
     pub(super) peer_ip: [u8; 4],
     pub(super) running: Option<(CancellationToken, JoinHandle<Result<(), server::RunError>>)>,
+    /// Acts as SIGTERM. The drain period does not end during a test.
+    pub(super) drain: CancellationToken,
     /// Result of the most recent run, set when the node exits.
     pub(super) exit_result: Arc<OnceLock<String>>,
     /// Dedicated runtime, so that killing the node drops every task that it spawned.
@@ -67,6 +69,7 @@ impl Node {
             versions: state::SupportedVersions::CURRENT,
             peer_ip,
             running: None,
+            drain: CancellationToken::new(),
             exit_result: Arc::default(),
             runtime: None,
         }
@@ -105,6 +108,7 @@ impl Node {
             settings.web = WebSettings { listen: listen(self.ports[3]), ..web.clone() };
         }
         let mut resolved = Config::resolve(settings).expect("complete");
+        resolved.drain_period = 2 * super::WAIT_TIMEOUT;
         resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);
         Config { join_as_learner: self.learner, versions: self.versions, ..resolved }
@@ -115,7 +119,8 @@ impl Node {
         self.kill();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("build runtime");
-        let running = server::run(config, token, stop.clone());
+        self.drain = CancellationToken::new();
+        let running = server::run(config, token, self.drain.clone(), stop.clone());
         self.exit_result = Arc::default();
         let exit_result = Arc::clone(&self.exit_result);
         let task = runtime.spawn(async move {

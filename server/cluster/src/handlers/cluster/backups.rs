@@ -149,8 +149,7 @@ impl Query<ClusterFeature> for wire::ListBackupsRequest {
             (page::size(self.page_size)?, page::parse_token(&self.page_token, |text| Some(text.to_owned()))?);
         let config = settings.clone();
         let list_task = tokio::task::spawn_blocking(move || {
-            let destination =
-                Destination::open(&config).map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
+            let destination = Destination::open(&config).map_err(unusable_destination)?;
             list_backups(destination.as_ref(), &self.filter, size, after)
         });
         let page = list_task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
@@ -170,22 +169,26 @@ impl Query<ClusterFeature> for wire::ListBackupsRequest {
     }
 }
 
-/// Returns one page of the backups in a directory or bucket. Blocks, and reads only the backups on that page.
+fn unusable_destination(error: impl std::fmt::Display) -> Refusal {
+    let text = format!("this node cannot read the backup destination: {error}; repair it, or correct `[backup]`");
+    Refusal::new(Reason::PreconditionFailed, text)
+}
+
+/// Returns one page of the backups in a directory or bucket. Blocks.
 fn list_backups(
     destination: Option<&Destination>,
     filter: &str,
     size: usize,
     after: Option<String>,
 ) -> Result<Page<wire::Backup, String>, Refusal> {
-    let names = destination.map_or_else(|| Ok(Vec::new()), Destination::names_newest_first);
-    let names = names.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
+    let backups = destination.map_or_else(|| Ok(Vec::new()), Destination::latest_first);
+    let backups = backups.map_err(unusable_destination)?;
     list_page(filter, "chancery.cluster.v1.Backup", size, after, |after, size| {
-        let from = after.map_or(0, |after| names.partition_point(|name| name >= after));
-        let until = from.saturating_add(size).min(names.len());
-        let page_names = names.get(from..until).unwrap_or_default();
-        let next = page_names.last().filter(|_| until < names.len()).cloned();
-        let backups = destination.map(|destination| destination.describe(page_names)).unwrap_or_default();
-        Page { items: backups.into_iter().map(to_wire).collect(), next }
+        let from = after.map_or(0, |after| backups.partition_point(|backup| backup.sort_key() >= *after));
+        let until = from.saturating_add(size).min(backups.len());
+        let page = backups.get(from..until).unwrap_or_default();
+        let next = page.last().filter(|_| until < backups.len()).map(StoredBackup::sort_key);
+        Page { items: page.iter().cloned().map(to_wire).collect(), next }
     })
 }
 
@@ -223,11 +226,12 @@ mod tests {
             let page = list_backups(Some(&destination), filter, 2, after.map(str::to_owned)).expect("lists");
             (page.items.into_iter().map(|backup| backup.name).collect::<Vec<_>>(), page.next)
         };
-        let second = "b.chybackup".to_owned();
-        assert_eq!(page("", None), (vec!["c.chybackup".to_owned(), second.clone()], Some(second)));
-        assert_eq!(page("", Some("b.chybackup")), (vec!["a.chybackup".to_owned()], None));
+        let (names, next) = page("", None);
+        assert_eq!(names, ["c.chybackup", "b.chybackup"]);
+        assert_eq!(page("", next.as_deref()), (vec!["a.chybackup".to_owned()], None));
         // The last backup of the previous page has since been pruned.
-        assert_eq!(page("", Some("b-old.chybackup")).0, ["a.chybackup"]);
+        std::fs::remove_file(dir.path().join("b.chybackup")).expect("removes");
+        assert_eq!(page("", next.as_deref()).0, ["a.chybackup"]);
         assert_eq!(page("unreadable = false", None), (Vec::new(), None));
         assert_eq!(list_backups(None, "", 2, None).expect("lists").items, []);
     }

@@ -94,7 +94,7 @@ impl Query<ClusterFeature> for wire::DrainNodeRequest {
             }
             (true, true) => None,
             (true, false) => {
-                node.undrain();
+                node.drain.undo()?;
                 unsealed.raft.set_elections_enabled(true);
                 None
             }
@@ -116,13 +116,13 @@ fn check_not_only_voter(unsealed: &UnsealedNode) -> Result<(), Refusal> {
     let members = unsealed.raft.membership();
     if members.is_voter(unsealed.node) && members.voters.len() == 1 {
         let text =
-            "cannot drain the only voter, because its clients have no other node to use: stop it without draining";
+            "cannot drain the only voter, because its clients have no other node to use: stop it without this command";
         return Err(Refusal::new(Reason::PreconditionFailed, text));
     }
     Ok(())
 }
 
-/// Transfers leadership, then redirects clients to other nodes. This order ensures that a drained node is never left as
+/// Transfers leadership, then moves clients to other nodes. This order ensures that a drained node is never left as
 /// the leader.
 async fn drain(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<(), Refusal> {
     check_not_only_voter(unsealed)?;
@@ -134,7 +134,7 @@ async fn drain(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<(), Refusal>
         unsealed.raft.set_elections_enabled(true);
         return Err(refusal);
     }
-    node.drain();
-    tracing::info!("node drained; clients are redirected to other nodes until it stops");
+    node.drain.start();
+    tracing::info!("draining: clients move to other nodes until this one restarts");
     Ok(())
 }

@@ -13,6 +13,7 @@ use chancery_client::Address;
 use kernel::common::resource_name;
 use kernel::node::unsealed::{StateView, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials};
+use kernel::pipeline::authz::authorize;
 use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::{Consistency, Query};
@@ -22,7 +23,7 @@ use kernel::request_fields;
 use kernel::wire::{principals, time};
 use proto::cluster::v1 as wire;
 use raft::Members;
-use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
+use state::{Command, Expiry, ExpiryKind, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use transport::join_token::{JoinToken, TokenKind};
 use types::{AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
@@ -234,6 +235,7 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
             credential: authentication.kind.as_str().to_owned(),
             is_token: authentication.is_token,
             mfa: authentication.mfa,
+            current_time: time::timestamp(context.unsealed.now()),
         };
         Ok((response, Detail::new()))
     }
@@ -270,6 +272,8 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             let mut warnings =
                 [state.memory_warnings(), state.shared_agent_warnings(), state.certificate_warnings()].concat();
             warnings.extend(state.external_sync_warning(kernel::node::unsealed::effective_time(&state)));
+            warnings.extend(state.clock_offset().map(kernel::node::node_clock::majority_problem));
+            warnings.extend(state.quarantine_warning());
             if let Some(newest) = state.max_supported_version().filter(|newest| *newest > state.version()) {
                 warnings.push(format!(
                     "all nodes support cluster version {newest}, whose features and protections are off: run `chancery \
@@ -303,14 +307,32 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             limits: Some(self::settings::cluster_limits(&context.state)),
             pending_clock_jump: pending_clock_jump(&context.state),
             unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
+            clock_time: context
+                .state
+                .clock_offset()
+                .and_then(|offset| time::timestamp(offset.wall_at(context.state.time()))),
             recovered_operators: recovered_admins(&context.state),
-            certificate_issuer_warnings: context.node.app.renewal_warnings(&context.state),
+            expiry_warnings: expiry_warnings(context, &probes).await?,
             warnings: warnings.map_err(kernel::common::errors::log_internal)?,
             recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };
         Ok((response, Detail::new()))
     }
+}
+
+/// Returns the warnings about what a person must renew, including the certificates in each node's configuration.
+async fn expiry_warnings(context: &query::QueryContext<'_>, probes: &[NodeProbe<'_>]) -> Result<Vec<String>, Refusal> {
+    let (state, now) = (context.state.clone(), context.unsealed.now());
+    let items = tokio::task::spawn_blocking(move || state.expiries(now)).await;
+    let mut items = items.map_err(kernel::common::errors::log_internal)?;
+    for probe in probes {
+        items.extend(probe.hello.iter().flat_map(|hello| &hello.certificate_expiries).map(|(setting, at)| {
+            Expiry::new(ExpiryKind::SuppliedCertificate, format!("`{setting}` of {}", probe.id), types::Time(*at))
+        }));
+    }
+    let may = |action| authorize(context.unsealed, &context.state, context.caller, action, &Target::Cluster).is_ok();
+    Ok(Expiry::warnings(items, now, may))
 }
 
 /// Returns the admins whose only authority comes from break-glass recovery, up to a display limit.
@@ -338,6 +360,7 @@ fn node_status(state: &State, members: &Members, probe: &NodeProbe<'_>) -> wire:
         lag: hello.map_or(0, |hello| local_index.saturating_sub(hello.applied_index)),
         reachable: hello.is_some(),
         sealed: hello.is_some_and(|hello| hello.sealed),
+        damaged: hello.is_some_and(|hello| hello.damaged),
         authority_state: authority.map(|authority| authority.state.to_string()).unwrap_or_default(),
         authority_expire_time: authority.and_then(|authority| {
             let expiry = if authority.state == ca::AuthorityState::Active {

@@ -117,32 +117,55 @@ impl CustomRequest<ClusterFeature> for wire::DeleteSealRequest {
     }
 }
 
-/// Available only on the admin socket. Recovery must require both access to the host and the seal's secret. Remote
-/// access would also let an attacker guess that secret.
 impl CustomRequest<ClusterFeature> for wire::RecoverOperatorRequest {
     async fn handle(
         self,
         node: &Arc<Node>,
         context: RequestContext,
     ) -> Result<Response<wire::RecoverOperatorResponse>, Refusal> {
-        if !context.is_local() {
-            let text = "operator recovery is only available on a node's host: run `chancery auth operator recover --socket DATA_DIR/admin.sock`";
-            return Err(Refusal::new(Reason::PermissionDenied, text));
-        }
-        let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_lock_owned().map_err(|_| {
-            Refusal::new(
-                Reason::LimitExceeded,
-                "another unseal or recovery attempt is in progress on this node: try again in a moment",
-            )
-        })?;
-        let node = Arc::clone(node);
-        // The permit must be held until the attempt ends, even if the caller disconnects.
-        run_to_completion(async move {
-            let _permit = permit;
-            operator_recovery::recover(&node, self).await.map(Response::new)
-        })
-        .await
+        let owned = Arc::clone(node);
+        let recovery = async move { operator_recovery::recover(&owned, self).await };
+        serve_recovery(node, &context, "auth operator recover", recovery).await
     }
+}
+
+impl CustomRequest<ClusterFeature> for wire::RecoverTimeRequest {
+    async fn handle(
+        self,
+        node: &Arc<Node>,
+        context: RequestContext,
+    ) -> Result<Response<wire::ResetTimeResponse>, Refusal> {
+        let owned = Arc::clone(node);
+        let recovery = async move { operator_recovery::recover_time(&owned, self).await };
+        serve_recovery(node, &context, "cluster reset-time", recovery).await
+    }
+}
+
+/// Runs a recovery by the holder of a seal, one at a time and only on the admin socket. It must require both access to
+/// the host and the seal's secret. Remote access would also let an attacker guess that secret.
+async fn serve_recovery<T: Send + 'static>(
+    node: &Node,
+    context: &RequestContext,
+    command: &str,
+    recovery: impl Future<Output = Result<T, Refusal>> + Send + 'static,
+) -> Result<Response<T>, Refusal> {
+    if !context.is_local() {
+        let text =
+            format!("this is only available on a node's host: run `chancery {command} --socket DATA_DIR/admin.sock`");
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
+    let permit = Arc::clone(&node.local::<PhaseControl>().local_unseal).try_lock_owned().map_err(|_| {
+        Refusal::new(
+            Reason::LimitExceeded,
+            "another unseal or recovery attempt is in progress on this node: try again in a moment",
+        )
+    })?;
+    // The permit must be held until the attempt ends, even if the caller disconnects.
+    run_to_completion(async move {
+        let _permit = permit;
+        recovery.await.map(Response::new)
+    })
+    .await
 }
 
 /// Serves a query in its own task, so that it completes even if the caller disconnects. An interrupted call could leave
@@ -180,6 +203,7 @@ pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecor
         threshold: quorum.map_or(0, |quorum| quorum.threshold.into()),
         progress: shares_given.unwrap_or(0).into(),
         auto_unseal_error: node.local::<PhaseControl>().auto_unseal_error.lock().clone().unwrap_or_default(),
+        failure: node.unseal_failure().map(|failure| failure.to_string()).unwrap_or_default(),
     }
 }
 
@@ -228,7 +252,7 @@ impl Query<ClusterFeature> for wire::SealRequest {
 async fn record_local_seal(node: &Node, request: &wire::SealRequest) -> Result<wire::SealStatus, Refusal> {
     let unsealed = node.unsealed()?;
     let number = super::seal::slots::addressed_node(&unsealed, request.node)?;
-    let mut event = audit::Event::allowed(kernel::common::clock::now(), Principal::LocalAdmin, Action::Seal);
+    let mut event = audit::Event::allowed(unsealed.now(), Principal::LocalAdmin, Action::Seal);
     event.front_end = Some(types::FrontEnd::AdminSocket);
     if let Err(refusal) = unsealed.record_audit(event).await {
         tracing::error!(%refusal, "sealing without an audit record");

@@ -40,7 +40,8 @@ pub(crate) async fn request_unseal(node: Arc<Node>) {
         Ok(peers) => peers,
         Err(refusal) => return tracing::debug!(%refusal, "cannot ask any peer for the root key"),
     };
-    if peers.is_empty() {
+    // A root key would not help a damaged node.
+    if peers.is_empty() || node.is_damaged() {
         return;
     }
     let (mut backoff, mut logged) = (BACKOFF_INITIAL, BTreeSet::new());

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::Address;
-use kernel::common::clock;
 use kernel::keystore::root_key::Root;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, UnsealedNode, no_leader, node_proposal};
+use kernel::node::unsealed::{StateView, UnsealedNode, no_leader};
 use proto::member::v1::{EncryptedRootKey, UnsealPeerRequest, UnsealPeerResponse};
 use raft::PeerInfo;
 use state::{Command, KeyTransfer, PeerUnsealCommand};
@@ -74,8 +73,9 @@ async fn try_release(
     let at_home = is_at_registered_address(node, unsealed, &state, to, peer).await?;
     let address = peer.address.ip().to_string();
     let release = KeyTransfer { node: to, leader: unsealed.node, address, address_verified: at_home };
-    state.check_key_transfer(&release, clock::now())?;
-    let proposal = node_proposal(unsealed.node, Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(release)));
+    state.check_key_transfer(&release, unsealed.now())?;
+    let proposal =
+        unsealed.node_proposal(unsealed.node, Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(release)));
     unsealed.propose(&proposal).await.map_err(Refusal::from)?.reply?;
     // Another connection with the same identity key may have opened in the meantime.
     check_single_connection(peer)?;

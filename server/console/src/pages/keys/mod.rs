@@ -83,6 +83,8 @@ fn state(key: &Key) -> Cell {
         Cell::badge(Tone::Bad, "destruction scheduled")
     } else if !key.enabled {
         Cell::badge(Tone::Warning, "disabled")
+    } else if key.protection_pending {
+        Cell::badge(Tone::Warning, "waiting for backup")
     } else if key.primary_state() == VersionState::Enabled {
         Cell::badge(Tone::Good, "enabled")
     } else {

@@ -4,7 +4,7 @@
 
 use futures::future::join_all;
 use prost_types::Timestamp;
-use proto::ca::v1::{GetApiTlsRequest, ListAgentsRequest};
+use proto::ca::v1::ListAgentsRequest;
 use proto::cluster::v1::{ClusterStatus, ListNamespacesRequest, ListOperatorsRequest};
 use proto::kms::v1::ListKeysRequest;
 use types::{Action, Millis, Time};
@@ -35,15 +35,14 @@ pub(super) async fn fetch(context: &Context) -> Option<Deadlines> {
         return None;
     }
     let horizon = context.session.now.after(HORIZON);
-    let (keys, operators, agents, root, issuers) = futures::join!(
+    let (keys, operators, agents, issuers) = futures::join!(
         all_keys(context, horizon),
         operators(context, horizon),
         agents(context, horizon),
-        api_root(context),
         certificate_issuers(context)
     );
     let mut all = Deadlines::default();
-    for result in [keys, operators, agents, root, issuers] {
+    for result in [keys, operators, agents, issuers] {
         all.merge(result);
     }
     Some(all)
@@ -155,17 +154,6 @@ async fn agents(context: &Context, horizon: Time) -> Result<Deadlines, Failure> 
     let mut deadlines = Deadlines::of_page("the agents", &list.next_page_token);
     for agent in list.agents {
         deadlines.add(agent.expire_time, "Agent's enrollment expires", Cell::name(agent.name));
-    }
-    Ok(deadlines)
-}
-
-async fn api_root(context: &Context) -> Result<Deadlines, Failure> {
-    let mut deadlines = Deadlines::default();
-    // Every user may read the root, but it concerns only those who operate the cluster.
-    if context.access.allows(Action::GetClusterStatus, "") {
-        let tls = context.call(GetApiTlsRequest {}).await?;
-        let root = tls.active_root.unwrap_or_default();
-        deadlines.add(root.expire_time, "API root expires", Cell::name(root.id.chars().take(16).collect::<String>()));
     }
     Ok(deadlines)
 }

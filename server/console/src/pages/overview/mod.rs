@@ -63,6 +63,10 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
         Ok(status) => {
             let mut parts = vec![health_notice(status)];
             parts.extend(status.survival.as_ref().map(survival_notice));
+            if status.clock_time.is_some() {
+                let text = "Certificates and logins can fail. Run `chancery cluster status` for the next steps.";
+                parts.push(Part::notice(Tone::Warning, "The nodes' clocks differ from cluster time", text));
+            }
             if status.unconfirmed_clock_jump.is_some() {
                 let text = "Scheduled destructions are paused. Run `chancery cluster status` for the next steps.";
                 parts.push(Part::notice(Tone::Warning, "Cluster time has jumped", text));
@@ -75,6 +79,8 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
                 let text = "No other admin has confirmed it. Run `chancery cluster status` for details.";
                 parts.push(Part::notice(Tone::Warning, "Admin access was recovered with a seal", text));
             }
+            let renewals = status.expiry_warnings.iter().map(|warning| format!("{}.", capitalize(warning)));
+            parts.extend(renewals.map(|text| Part::notice(Tone::Warning, "Renewal is due", text)));
             parts
         }
         Err(failure) => failure.parts(),
@@ -116,6 +122,8 @@ fn survival_notice(survival: &Survival) -> Part {
 fn node_row(node: &NodeStatus) -> [Cell; 5] {
     let state = if !node.reachable {
         Cell::badge(Tone::Bad, "unreachable")
+    } else if node.damaged {
+        Cell::badge(Tone::Bad, "damaged").note(&node.unhealthy_reason)
     } else if node.sealed {
         Cell::badge(Tone::Warning, "sealed")
     } else if node.draining {

@@ -73,7 +73,7 @@ impl Port {
 
     fn check_dates(self, certified: &CertifiedKey) -> Result<(), String> {
         let valid = validity(certified).map_err(|reason| self.error(reason.message))?;
-        if valid.contains(&clock::now()) {
+        if valid.contains(&clock::wall()) {
             return Ok(());
         }
         Err(self.error(format!("the certificate is valid only from {} to {}", valid.start, valid.end)))

@@ -97,7 +97,7 @@ pub(super) async fn try_reserve<'a>(
 async fn lease_block(unsealed: &UnsealedNode, lease: BudgetLease) -> Result<(), Refusal> {
     let (account, budget) = (lease.account.clone(), lease.budget);
     let command = Command::Usage(UsageCommand::LeaseBudget { node: unsealed.node, lease });
-    let Reply::Budget { items, end } = unsealed.propose_own(command).await? else {
+    let Reply::Budget { items, end } = unsealed.propose_own_with_retries(command).await? else {
         return Err(Refusal::new(Reason::Internal, "unexpected reply to a request for a block of a budget"));
     };
     unsealed.local::<BudgetBlocks>().add(&account, (budget, end), items);

@@ -4,7 +4,7 @@
 //! operations.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use audit::Detail;
 use state::IdempotencyKey;
@@ -19,6 +19,7 @@ use crate::common::grpc_status::refusal;
 use crate::common::trace;
 use crate::node::Node;
 use crate::node::disks::Disk;
+use crate::node::election_wait::ElectionWait;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, no_leader};
 use crate::pipeline::admission::admit;
@@ -27,9 +28,6 @@ use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::context::{RequestContext, Response, ResponseFuture};
 use crate::pipeline::target::Target;
 use crate::pipeline::{approval, freshness, policy_time};
-
-/// How long to keep retrying while there is no leader. An election normally takes less.
-const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a mutation through the request pipeline.
 pub(in crate::pipeline) fn serve(
@@ -46,7 +44,7 @@ async fn accept_and_execute(
     mut message: AnyMutation,
 ) -> Result<Response<Vec<u8>>, Refusal> {
     let scope = AuditScope::new(node, message.action());
-    let credentials = context.credentials;
+    let RequestContext { credentials, wait, .. } = context;
     let pipeline = async {
         let unsealed = node.accept_request(message.action())?;
         ensure_request_id(message.request_id());
@@ -54,7 +52,7 @@ async fn accept_and_execute(
         let caller = authenticate_fresh(node, &unsealed, &message, &credentials).await;
         let caller = caller
             .inspect_err(|refusal| count_authn_failure(node, message.action(), &credentials, message.jwt(), refusal))?;
-        match execute_on_leader(node, &unsealed, &scope, &message, &caller).await {
+        match execute_on_leader(node, &unsealed, &scope, &message, &caller, wait).await {
             Err(refusal) if refusal.reason == Reason::ApprovalRequired && !message.validate_only() => {
                 let request = message.encode_for_approval();
                 Err(approval::request_approval(node, &unsealed, &caller, message.action(), request, refusal).await)
@@ -81,8 +79,9 @@ pub(in crate::pipeline) async fn execute_on_leader(
     scope: &AuditScope<'_>,
     message: &AnyMutation,
     caller: &Caller,
+    wait: ElectionWait,
 ) -> Result<Response<Vec<u8>>, Refusal> {
-    let deadline = Instant::now() + LEADER_WAIT_TIMEOUT;
+    let started = Instant::now();
     loop {
         let last_error = if unsealed.is_leader() {
             match execute(node, unsealed, message.clone(), caller.clone()).await {
@@ -97,10 +96,9 @@ pub(in crate::pipeline) async fn execute_on_leader(
                 Err(ForwardError::OutcomeUnknown(refusal)) => refusal,
             }
         };
-        if Instant::now() >= deadline || unsealed.check_alive().is_err() {
+        if !wait.pause(unsealed, started).await {
             return record_unknown_outcome(scope, unsealed, message.clone(), caller.clone(), last_error).await;
         }
-        unsealed.await_leader(deadline.saturating_duration_since(Instant::now())).await;
     }
 }
 
@@ -149,7 +147,10 @@ async fn forward(
     let mut request = Request::new(credentials.forward(message.action(), message.encode()));
     request.set_timeout(limits::CALL_TIMEOUT.to_std());
     let _span = trace::forward(request.metadata_mut());
-    let response = leader.forward(request).await;
+    let response = tokio::select! {
+        response = leader.forward(request) => response,
+        () = unsealed.leader_change() => return Err(ForwardError::OutcomeUnknown(no_leader())),
+    };
     let response = response.map_err(|error| match refusal(&error) {
         Some(refusal) => ForwardError::Refused(refusal),
         None => ForwardError::OutcomeUnknown(no_leader()),
@@ -207,7 +208,12 @@ pub(in crate::pipeline) async fn execute(
     let cost = message.cost(&state);
     let authorized = admit_mutation(node, unsealed, state, &mut caller, &message, target.as_ref().ok(), cost).await?;
     if let Some(response) = authorized.and_then(|state| message.redundant_response(&state, &caller)) {
-        return Ok((response, 0));
+        // Agents repeat their reports so often that the records would crowd out all others.
+        if matches!(caller.principal, types::Principal::Agent(_)) {
+            return Ok((response, 0));
+        }
+        let (request_id, result) = (key.ok().map(|key| key.id), Ok((response, Detail::new().count("changed", 0))));
+        return Ok((scope.finish(unsealed, &caller, target.as_ref().ok(), request_id, result).await?, 0));
     }
     // `apply` builds the record of a change from the request's fields, so the request's size is the estimate. Charge it
     // now, because a caller that cancels the call after the proposal would otherwise not pay.
@@ -221,6 +227,12 @@ pub(in crate::pipeline) async fn execute(
     };
     let (result, index) = match outcome {
         Err(ProposalError::NotLeader) => return Err(ProposalError::NotLeader),
+        // This node has lost leadership or is stopping, so the next leader can complete the request.
+        Err(ProposalError::Refused(Refusal { reason: Reason::NoQuorum | Reason::PropagationPending, .. }))
+            if !unsealed.is_leader() || unsealed.stop.is_cancelled() =>
+        {
+            return Err(ProposalError::NotLeader);
+        }
         Ok(Outcome::Applied { response, index }) => return Ok((response?, index)),
         // `apply` recorded none of the other outcomes, so their audit record is written below.
         Err(ProposalError::Refused(refusal)) => (Err(refusal), 0),

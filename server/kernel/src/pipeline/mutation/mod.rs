@@ -158,8 +158,8 @@ pub trait Mutation<F>:
         Cost::default()
     }
 
-    /// Returns the response if the request only repeats what the state already holds. Such a request gets no log entry
-    /// and no audit record, so implement this only for reports that neither grant nor reveal anything.
+    /// Returns the response if the request only repeats what the state already holds. Such a request gets no log entry.
+    /// An agent's gets no audit record either, so it must be a report that neither grants nor reveals anything.
     fn redundant_response(&self, _state: &State, _caller: &Caller) -> Option<Self::Output> {
         None
     }
@@ -213,8 +213,13 @@ pub async fn serve<F: 'static, M: Mutation<F>>(
 /// Generates a request ID if the caller sent none. Must run before forwarding, so that our own retries are idempotent.
 pub fn ensure_request_id(id: &mut String) {
     if id.is_empty() {
-        *id = uuid::Uuid::now_v7().to_string();
+        *id = generate_request_id(crate::common::clock::wall()).to_string();
     }
+}
+
+/// Generates a UUIDv7 with the time `at`. `Uuid::now_v7` would keep using a wrong time after the clock is set back.
+pub fn generate_request_id(at: types::Time) -> uuid::Uuid {
+    uuid::Builder::from_unix_timestamp_millis(at.0, &crypto::entropy::array()).into_uuid()
 }
 
 /// Encodes a request as approvers sign it: redacted and without its request ID.

@@ -19,10 +19,10 @@ use types::{Principal, Reason, Refusal, Revision, limits};
 use super::erased::AnyMutation;
 use super::turns::Turns;
 use super::{MutationContext, Prepared};
-use crate::common::{clock, trace};
+use crate::common::trace;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
-use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader, node_proposal};
+use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
 use crate::pipeline::admission::RECORD_OVERHEAD_BYTES;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::authorize_request;
@@ -244,7 +244,7 @@ impl<'a> Authorized<'a> {
         let caller = request.caller;
         let proposal = Proposal {
             actor: caller.principal.clone(),
-            at: clock::now(),
+            at: request.unsealed.now(),
             request: Some(request.key),
             preconditions: Some(preconditions),
             command,
@@ -288,7 +288,7 @@ impl<'a> Built<'a> {
         let reply = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.proposal }).reply?;
         if scratch.has_unprotected_material() {
             let advance = ProtectionCommand::Advance { stored: None, protected: Revision(scratch.index()) };
-            let proposal = node_proposal(self.request.unsealed.node, advance.into());
+            let proposal = self.request.unsealed.node_proposal(self.request.unsealed.node, advance.into());
             scratch.apply(&LogEntry { index: scratch.index() + 1, proposal });
         }
         self.request.response(&scratch, Prepared::default(), &reply)

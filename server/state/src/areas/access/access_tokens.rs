@@ -60,12 +60,13 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) -> HandlerResult {
     let (principal, count) = match command {
-        AccessTokenCommand::Create { id, token } => return create(ctx, *id, token, None),
+        AccessTokenCommand::Create { id, token } => return create(ctx, *id, token, None, None),
         AccessTokenCommand::CreateLink { id, token, code_hash } => return create_link(ctx, *id, token, *code_hash),
         AccessTokenCommand::RedeemLink { id, code_hash } => return redeem_link(ctx, *id, code_hash),
         AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires } => {
             let renewal = Renewal { ttl: *ttl, max_expires: *max_expires, last: ctx.leader_time };
-            return create_renewable(ctx, *id, token, renewal);
+            let create = if token.kind().is_long_lived() { create_periodic } else { create_renewable };
+            return create(ctx, *id, token, renewal);
         }
         AccessTokenCommand::Renew { id, ttl } => return renew(ctx, *id, *ttl),
         AccessTokenCommand::Logout { id } | AccessTokenCommand::Revoke { id } => {
@@ -98,7 +99,7 @@ pub(crate) fn revoke_matching(
     revoke_where(ctx, |_, grant| matches(&grant.principal, &grant.authentication))
 }
 
-/// Revokes the unexpired tokens that match, and returns their number.
+/// Revokes the tokens that match, like [`revoke`].
 pub(crate) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
     let rows = ctx.state.access_token_table().iter().filter(|(id, row)| matches(id, &row.grant));
     let ids: Vec<TokenId> = rows.map(|(id, _)| *id).collect();
@@ -115,17 +116,19 @@ fn with_descendants(state: &State, id: TokenId) -> Vec<TokenId> {
     ids
 }
 
-/// Revokes the unexpired tokens among `ids`, and returns their number.
+/// Revokes the tokens in `ids`, and returns the number of those that were unexpired or long-lived.
 fn revoke(ctx: &mut ApplyContext<'_>, ids: Vec<TokenId>) -> u64 {
     let mut count = 0;
     for id in ids {
-        let Some(row) = ctx.state.access_token(&id).filter(|row| row.is_active(ctx.now)).cloned() else { continue };
-        // A proposal's preconditions include its renewable token itself.
-        if row.renewal.is_none() {
+        // An expired token is revoked too, because a reset of cluster time could revive it.
+        let Some(row) = ctx.state.access_token(&id).filter(|row| row.revoked.is_none()).cloned() else { continue };
+        let now = ctx.state.earliest_time();
+        count += u64::from(row.is_active(now) || row.is_lapsed(now));
+        // A proposal's preconditions include its evictable token itself.
+        if !row.is_evictable() {
             ctx.bump_global_revision();
         }
         ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
-        count += 1;
     }
     count
 }
@@ -137,16 +140,17 @@ impl State {
         self.access_token_table().get(id)
     }
 
-    /// Returns a page of the logins and tokens that are neither revoked nor expired at `now`, ordered by ID.
+    /// Returns a page of the logins and tokens that are not revoked, ordered by ID. Of those that have expired at
+    /// `now`, it has only the long-lived ones.
     #[must_use]
-    pub fn active_access_tokens(
+    pub fn listed_access_tokens(
         &self,
         now: Time,
         after: Option<&TokenId>,
         size: usize,
     ) -> Page<(&TokenId, &AccessToken), TokenId> {
-        let rows = self.access_token_table().range(range_after(after)).filter(|(_, row)| row.is_active(now));
-        page(rows, size, |(id, _)| **id)
+        let rows = self.access_token_table().range(range_after(after));
+        page(rows.filter(|(_, row)| row.is_active(now) || row.is_lapsed(now)), size, |(id, _)| **id)
     }
 
     /// Returns why a login or token does not authenticate at `now`, as the cause in an audit record.
@@ -248,10 +252,11 @@ impl State {
             AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
         };
         checks::deadline(&format!("the {what}"), grant.expires, now, max_ttl)?;
-        if kind == AccessTokenKind::SecretId && self.access_token_table().contains(id) {
+        // Creating a token deletes the expired ones that it replaces.
+        let is_replaced = |row: &AccessToken| row.grant.principal == grant.principal && row.is_lapsed(now);
+        if kind == AccessTokenKind::SecretId && self.access_token(id).is_some_and(|row| !is_replaced(row)) {
             let message = format!(
-                "this secret ID was already imported as accessTokens/{id}: if that was revoked or has expired, create a \
-                 new one"
+                "this secret ID was already imported as accessTokens/{id}: if that was revoked, create a new one"
             );
             return refuse(Reason::AlreadyExists, message);
         }
@@ -260,13 +265,14 @@ impl State {
             AccessTokenKind::SecretId | AccessTokenKind::FixedToken => self.login_role_of(&grant.principal).is_some(),
             _ => self.grant_rejection(grant, now).is_none(),
         };
-        if self.access_token_table().contains(id) || !is_valid {
+        if (kind != AccessTokenKind::SecretId && self.access_token_table().contains(id)) || !is_valid {
             let message =
                 format!("the credential for this {what} was already used or is no longer valid: get a new one");
             return refuse(Reason::TokenRejected, message);
         }
         let (mut of_principal, mut of_tenant, mut total) = (0_usize, 0_usize, 0_usize);
-        let rows = self.access_token_table().iter().map(|(_, row)| row).filter(|row| row.renewal.is_none());
+        let rows =
+            self.access_token_table().iter().map(|(_, row)| row).filter(|row| !row.is_evictable() && !is_replaced(row));
         for row in rows.filter(|row| row.grant.kind() == kind && self.time() < row.prune_time()) {
             of_principal += usize::from(row.grant.principal == grant.principal);
             of_tenant += usize::from(is_same_tenant(self, &row.grant.principal, &grant.principal));
@@ -295,13 +301,42 @@ impl State {
     }
 }
 
-fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, link: Option<LoginLink>) -> HandlerResult {
+fn create(
+    ctx: &mut ApplyContext<'_>,
+    id: TokenId,
+    grant: &TokenGrant,
+    link: Option<LoginLink>,
+    renewal: Option<Renewal>,
+) -> HandlerResult {
     if !grant.kind().is_long_lived() {
         check_own(ctx, grant)?;
     }
     ctx.state.check_new_access_token(&id, grant, ctx.leader_time)?;
     prune(ctx);
-    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link, renewal: None })
+    if grant.kind().is_long_lived() {
+        remove_replaced(ctx, grant);
+    }
+    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link, renewal })
+}
+
+/// Deletes the holder's expired tokens of the same kind as its new one.
+fn remove_replaced(ctx: &mut ApplyContext<'_>, new: &TokenGrant) {
+    let now = ctx.state.earliest_time();
+    let rows = ctx.state.access_token_table().iter().filter(|(_, row)| {
+        row.grant.principal == new.principal && row.grant.kind() == new.kind() && row.is_lapsed(now)
+    });
+    for id in rows.map(|(id, _)| *id).collect::<Vec<_>>() {
+        ctx.state.remove_access_token(&id);
+    }
+}
+
+/// Stores a periodic secret ID or fixed token. It has the same limits as one that is not periodic.
+fn create_periodic(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, renewal: Renewal) -> HandlerResult {
+    if grant.kind() == AccessTokenKind::Scim || renewal.max_expires != Time::NEVER {
+        return refuse(Reason::InvalidArgument, "only a periodic secret ID or fixed token can be renewable");
+    }
+    checks::deadline("a period", renewal.last.after(renewal.ttl), renewal.last, LOGIN_ROLE_TTL_MAX)?;
+    create(ctx, id, grant, None, Some(renewal))
 }
 
 /// Stores a renewable token. Programs log in often and rarely log out, so a limit evicts the token that was renewed
@@ -313,7 +348,9 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
         AccessTokenKind::Created => ACCESS_TOKEN_TTL_MAX,
         _ => return refuse(Reason::InvalidArgument, "this kind of token cannot be renewable"),
     };
-    checks::deadline("the token", renewal.max_expires.max(grant.expires), ctx.leader_time, max_ttl)?;
+    let is_periodic = grant.kind() == AccessTokenKind::RoleLogin && renewal.max_expires == Time::NEVER;
+    let latest = if is_periodic { renewal.last.after(renewal.ttl) } else { renewal.max_expires };
+    checks::deadline("the token", latest.max(grant.expires), ctx.leader_time, max_ttl)?;
     if ctx.state.access_token_table().contains(&id) || ctx.state.grant_rejection(grant, ctx.leader_time).is_some() {
         return refuse(Reason::TokenRejected, "the credential for this token is no longer valid: get a new one");
     }
@@ -321,6 +358,7 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     // A parent that is in use must not be evicted for its own children.
     if let TokenOrigin::Parent(parent) = grant.origin
         && let Some(row @ AccessToken { renewal: Some(old), .. }) = ctx.state.access_token(&parent).cloned()
+        && row.is_evictable()
     {
         ctx.state.put_access_token(parent, AccessToken { renewal: Some(Renewal { last: renewal.last, ..old }), ..row });
     }
@@ -346,8 +384,8 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     if let TokenOrigin::JwtLogin { user, .. } = &grant.origin {
         ctx.audit_text("user", &format!("users/{user}"));
     }
-    let renewal = Some(renewal);
-    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link: None, renewal })
+    let grant = TokenGrant { expires: grant.expires.min(extend_secret_id(ctx, &grant.origin)), ..grant.clone() };
+    store(ctx, id, AccessToken { grant, created: ctx.leader_time, revoked: None, link: None, renewal: Some(renewal) })
 }
 
 /// Extends a token. It never shortens one, which would need a fence.
@@ -358,11 +396,27 @@ fn renew(ctx: &mut ApplyContext<'_>, id: TokenId, ttl: Option<Millis>) -> Handle
     let Some((mut row, renewal)) = row.and_then(|row| Some((row.clone(), row.renewal?))) else {
         return refuse(Reason::CredentialRejected, "the token is no longer valid: log in again");
     };
-    row.grant.expires = now.after(ttl.unwrap_or(renewal.ttl)).min(renewal.max_expires).max(row.grant.expires);
+    let max_expires = renewal.max_expires.min(extend_secret_id(ctx, &row.grant.origin));
+    let ttl = row.period().or(ttl).unwrap_or(renewal.ttl);
+    row.grant.expires = now.after(ttl).min(max_expires).max(row.grant.expires);
     row.renewal = Some(Renewal { last: now, ..renewal });
     ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
     ctx.state.put_access_token(id, row);
     Ok(Reply::Done)
+}
+
+/// Extends the secret ID of a login by its period, if it has one and is still valid. Returns the time that the login
+/// must not outlast: `auth operator revoke` finds a login through its secret ID.
+fn extend_secret_id(ctx: &mut ApplyContext<'_>, origin: &TokenOrigin) -> Time {
+    let TokenOrigin::SecretIdLogin(id) = origin else { return Time::NEVER };
+    let now = ctx.leader_time;
+    let Some(mut row) = ctx.state.access_token(id).cloned() else { return now };
+    let Some(renewal) = row.renewal.filter(|_| row.is_active(now)) else { return row.expires() };
+    let expires = row.grant.expires.max(now.after(renewal.ttl));
+    (row.grant.expires, row.renewal) = (expires, Some(Renewal { last: now, ..renewal }));
+    ctx.audit_text("secret_id_expires", &expires.to_rfc3339());
+    ctx.state.put_access_token(*id, row);
+    expires
 }
 
 fn check_own(ctx: &ApplyContext<'_>, grant: &TokenGrant) -> Result<(), Refusal> {
@@ -374,12 +428,13 @@ fn check_own(ctx: &ApplyContext<'_>, grant: &TokenGrant) -> Result<(), Refusal> 
 
 /// Deletes the old rows. Creating a token does this, so their number is bounded without a background task.
 fn prune(ctx: &mut ApplyContext<'_>) {
-    // Cluster time may be reset after a clock jump, and a long-lived token cannot be replaced without an admin.
-    let prunes_all = checks::no_clock_jump(ctx.state).is_ok();
-    let is_kept =
-        |id: &TokenId| !prunes_all && ctx.state.access_token(id).is_some_and(|row| row.grant.kind().is_long_lived());
-    let due = ctx.state.indexes().access_tokens.prune_times.iter().take_while(|(time, _)| *time <= ctx.now);
-    let due: Vec<TokenId> = due.map(|(_, id)| *id).filter(|id| !is_kept(id)).collect();
+    // An unconfirmed clock jump counts only if the table is full, and only for tokens that need no admin to replace.
+    let (earliest, is_full) = (ctx.state.earliest_time(), ctx.state.access_token_table().len() >= ACCESS_TOKENS_MAX);
+    let is_replaceable = |id: &TokenId| ctx.state.access_token(id).is_some_and(|row| !row.grant.kind().is_long_lived());
+    let last = if is_full { ctx.now } else { earliest };
+    let due = ctx.state.indexes().access_tokens.prune_times.iter().take_while(|(time, _)| *time <= last);
+    let due: Vec<TokenId> =
+        due.filter(|(time, id)| *time <= earliest || is_replaceable(id)).map(|(_, id)| *id).collect();
     for id in &due {
         ctx.state.remove_access_token(id);
     }
@@ -389,7 +444,9 @@ fn store(ctx: &mut ApplyContext<'_>, id: TokenId, row: AccessToken) -> HandlerRe
     ctx.audit_text("holder", &row.grant.principal.to_string());
     ctx.audit_text("kind", row.grant.kind().as_str());
     ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
-    if row.grant.kind().is_long_lived() {
+    if let Some(period) = row.period() {
+        ctx.audit_count("period_ms", period.0);
+    } else if row.grant.kind().is_long_lived() {
         ctx.audit_count("ttl_ms", row.grant.expires.since(row.created).0);
     }
     ctx.state.put_access_token(id, row);
@@ -401,7 +458,7 @@ fn create_link(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, code
         return refuse(Reason::InvalidArgument, "a login link can grant only an access token of its creator");
     }
     let expires = ctx.leader_time.after(LOGIN_LINK_TTL).min(grant.expires);
-    create(ctx, id, grant, Some(LoginLink { code_hash, expires, is_redeemed: false }))
+    create(ctx, id, grant, Some(LoginLink { code_hash, expires, is_redeemed: false }), None)
 }
 
 fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) -> HandlerResult {

@@ -199,7 +199,7 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
         return refuse(Reason::LimitExceeded, message);
     }
     // Use only cluster time here, so that a leader with a fast clock cannot delete pending requests.
-    let is_expired = |row: &PendingChange| ctx.now >= row.requested_at.after(APPROVAL_TTL);
+    let is_expired = |row: &PendingChange| ctx.state.time_since(row.requested_at) >= APPROVAL_TTL;
     let expired: Vec<_> =
         ctx.state.approval_table().iter().filter(|(_, row)| is_expired(row)).map(|(at, _)| *at).collect();
     for approval_id in expired {

@@ -6,11 +6,12 @@
 //! clear it. Users and members of groups cannot remove a mark, because the server lets only break-glass admins create
 //! or change a break-glass admin.
 
-use types::limits::{OPERATORS_MAX, RECOVERY_RESERVE};
+use types::limits::{OPERATORS_MAX, RECOVERY_APPROVAL_WAIVER, RECOVERY_RESERVE};
 use types::{Binding, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::ApprovalContext;
 use crate::model::{Effect, Operator, Recovery, Reply, RoleGrant, SealProof};
 use crate::store::State;
 
@@ -73,7 +74,7 @@ pub(crate) fn recover(
     let (now, revision) = (ctx.now, ctx.revision);
     ctx.state.put_operator(
         name.clone(),
-        Operator { spki, enrolled: now, expires, revoked: None, suspended_until: None, revision },
+        Operator { spki, enrolled: now, renewed: None, expires, revoked: None, suspended_until: None, revision },
     );
     ctx.state.put_binding(binding, RoleGrant { at: now, expires: None, revision, budget: None });
     ctx.state
@@ -84,6 +85,21 @@ pub(crate) fn recover(
     ctx.audit_text_change("expires", "", &expires.to_rfc3339());
     ctx.audit_text("role", Role::Admin.as_str());
     Ok(Reply::Done)
+}
+
+/// Returns whether the actor may add an admin without approval, because a seal has just recovered it, and the admins
+/// that were added since are too few to approve each other's changes. The seal's holders could add the same admins by
+/// repeating the recovery. Older admins do not count, because their keys may be lost.
+pub(super) fn is_restoring_quorum(ctx: &ApprovalContext<'_>) -> bool {
+    let (state, Principal::Operator(actor)) = (ctx.state, ctx.actor) else { return false };
+    let Some(mark) = state.recovery(actor).filter(|mark| mark.marked_by.is_none()) else { return false };
+    let is_added = |name: &&OperatorName| {
+        let revisions = [state.operator(name).map(|row| row.revision), state.recovery(name).map(|row| row.revision)];
+        *name != actor && revisions.into_iter().flatten().any(|revision| revision > mark.revision)
+    };
+    let threshold = state.approval_rules().and_then(|rules| rules.required.values().max().copied()).unwrap_or(0);
+    ctx.leader_time < mark.at.after(RECOVERY_APPROVAL_WAIVER)
+        && state.active_admins(ctx.leader_time).filter(is_added).count() <= threshold as usize
 }
 
 /// Updates the mark after an operator was enrolled or re-enrolled. `was_valid` is true if the operator was already

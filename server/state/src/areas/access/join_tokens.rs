@@ -55,18 +55,17 @@ impl State {
         self.token_table().get(id)
     }
 
-    /// Returns the expired join tokens, oldest first. Returns nothing during a pending clock jump.
-    pub fn expired_tokens(&self, now: Time) -> impl Iterator<Item = TokenId> {
-        let jump_pending = self.pending_clock_jump().is_some();
-        let expired =
-            self.indexes().token_expiries.iter().take_while(move |(expires, _)| !jump_pending && *expires <= now);
-        expired.map(|(_, id)| *id)
+    /// Returns the join tokens to delete, oldest first. A clock jump counts only if the table is full.
+    fn expired_tokens(&self) -> impl Iterator<Item = TokenId> {
+        let now = if self.token_table().len() >= JOIN_TOKENS_MAX { self.time() } else { self.earliest_time() };
+        self.indexes().token_expiries.iter().take_while(move |(expires, _)| *expires <= now).map(|(_, id)| *id)
     }
 
     /// Whether a token can be redeemed at `now`: it has not expired, and its creator could still create it.
     #[must_use]
     pub fn is_token_usable(&self, token: &Token, now: Time) -> bool {
         let Principal::Operator(creator) = &token.created_by else { return false };
+        let now = now.max(self.latest_time());
         now < token.expires && self.is_admin(creator) && self.check_credential(&token.created_by, now).is_ok()
     }
 
@@ -109,7 +108,7 @@ pub(crate) fn create(
     {
         return Err(Refusal::not_found(ResourceKind::Node, old));
     }
-    let expired = ctx.state.expired_tokens(ctx.now).take(PRUNED_PER_ENTRY).collect::<Vec<_>>();
+    let expired = ctx.state.expired_tokens().take(PRUNED_PER_ENTRY).collect::<Vec<_>>();
     checks::capacity("join tokens", ctx.state.token_table().len().saturating_sub(expired.len()), JOIN_TOKENS_MAX)?;
     let bindings = match kind {
         JoinKind::Agent(name) => missing_deliverer_bindings(ctx.state, name, allowed_namespaces)?,

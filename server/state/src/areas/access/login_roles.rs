@@ -165,15 +165,23 @@ fn allows_logins_of(new: &LoginRoleSettings, old: &LoginRoleSettings) -> bool {
         (Some(new), Some(old)) => new.provider == old.provider && new.conditions.includes(&old.conditions),
         _ => new.is_approle() && old.is_approle(),
     };
-    old.method.is_none() || (accepts_same && new.token_max_ttl >= old.token_max_ttl)
+    let lasts_as_long = match (new.token_max_ttl, old.token_max_ttl) {
+        (Some(new), old) => old.is_some_and(|old| new >= old),
+        (None, Some(_)) => true,
+        // A login keeps the period that it was created with.
+        (None, None) => new.token_ttl >= old.token_ttl,
+    };
+    old.method.is_none() || (accepts_same && lasts_as_long)
 }
 
 fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSettings) -> Result<(), Refusal> {
     let LoginRoleSettings { namespace, method, token_ttl, token_max_ttl, allowed_ip_ranges } = settings;
     let invalid = |message: String| refuse(Reason::InvalidArgument, message);
-    if *token_ttl < Millis::from_secs(1) || token_ttl > token_max_ttl || *token_max_ttl > LOGIN_ROLE_TTL_MAX {
+    let max_ttl = token_max_ttl.unwrap_or(LOGIN_ROLE_TTL_MAX);
+    if !(Millis::from_secs(1)..=max_ttl).contains(token_ttl) || max_ttl > LOGIN_ROLE_TTL_MAX {
         return invalid(format!(
-            "`token_ttl` must be between 1s and `token_max_ttl`, which can be at most {LOGIN_ROLE_TTL_MAX}"
+            "`token_ttl`, `token_max_ttl` and `token_period` must be between 1s and {LOGIN_ROLE_TTL_MAX}, and \
+             `token_ttl` at most `token_max_ttl`"
         ));
     }
     if allowed_ip_ranges.len() > LOGIN_ROLE_LIST_ITEMS_MAX {
@@ -218,7 +226,11 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
 fn values(settings: &LoginRoleSettings) -> Values {
     let (method, jwt) = (settings.method.as_ref(), settings.jwt());
     let conditions = jwt.map(|jwt| &jwt.conditions);
-    Values::new()
+    let lifetimes = match settings.token_max_ttl {
+        Some(max) => Values::new().count("token_ttl_ms", settings.token_ttl.0).count("token_max_ttl_ms", max.0),
+        None => Values::new().count("token_period_ms", settings.token_ttl.0),
+    };
+    lifetimes
         .text("namespace", settings.namespace.as_str())
         .list("auth_path", method.map(|method| &method.auth_path))
         .list(if jwt.is_some() { "vault_name" } else { "role_id" }, method.map(|method| &method.role))
@@ -228,7 +240,5 @@ fn values(settings: &LoginRoleSettings) -> Values {
         .list("required_claims", conditions.into_iter().flat_map(|conditions| &conditions.required_claims))
         .list("service_accounts", conditions.into_iter().flat_map(|conditions| &conditions.service_accounts))
         .list("long_lived_tokens", conditions.filter(|conditions| conditions.allows_long_lived).map(|_| "on"))
-        .count("token_ttl_ms", settings.token_ttl.0)
-        .count("token_max_ttl_ms", settings.token_max_ttl.0)
         .list("allowed_ip_ranges", &settings.allowed_ip_ranges)
 }

@@ -23,6 +23,11 @@ pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
         // Re-enrolling may shorten the expiry.
         OperatorCommand::Enroll { name, spki, expires } => {
             let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+                let keeps_key = ctx.state.operator(name).is_some_and(|row| row.spki == *spki);
+                let revives_admin = keeps_key && ctx.state.is_admin(name) && !ctx.has_valid_credential(name);
+                if revives_admin && break_glass::is_restoring_quorum(ctx) {
+                    return false;
+                }
                 changes_admin_credential(ctx, name, *spki, *expires) || replaces_member_key(ctx, name, *spki)
             });
             Description::new(Action::EnrollOperator, target(name), Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
@@ -129,7 +134,15 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
         join_tokens::revoke_created_by(ctx, &principal);
         approvals::delete_requests_of(ctx, &principal);
     }
-    let row = Operator { spki, enrolled: ctx.now, expires, revoked: None, suspended_until, revision: ctx.revision };
+    let row = Operator {
+        spki,
+        enrolled: ctx.now,
+        renewed: None,
+        expires,
+        revoked: None,
+        suspended_until,
+        revision: ctx.revision,
+    };
     ctx.audit_changes(&old_values, &values(&row));
     ctx.state.put_operator(name.clone(), row);
     break_glass::on_enrolled(ctx, name, was_valid);
@@ -210,7 +223,7 @@ pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Ti
         );
         return refuse(Reason::PreconditionFailed, message);
     }
-    write(ctx, name, Operator { expires, ..row });
+    write(ctx, name, Operator { renewed: Some(ctx.now), expires, ..row });
     Ok(Reply::Done)
 }
 

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use types::approvals::ApprovalKind;
 use types::budget::Disclosure;
-use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX, CREDENTIAL_EXPIRY_WARNING};
+use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX};
 use types::{
     Action, Binding, Budget, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal,
     ResourceKind, Role, Scope, Time,
@@ -70,19 +70,6 @@ impl State {
         let is_valid =
             move |name: &OperatorName| self.check_credential(&Principal::Operator(name.clone()), now).is_ok();
         self.operator_table().iter().map(|(name, _)| name).filter(move |name| self.is_admin(name) && is_valid(name))
-    }
-
-    /// The admins whose credentials are valid at `now` and expire within [`CREDENTIAL_EXPIRY_WARNING`].
-    pub fn expiring_admins(&self, now: Time) -> impl Iterator<Item = (&OperatorName, Time)> {
-        let horizon = now.after(CREDENTIAL_EXPIRY_WARNING);
-        let expiries = self.operator_table().iter().map(|(name, row)| (name, row.expires));
-        expiries.filter(move |(name, expires)| now < *expires && *expires <= horizon && self.is_admin(name))
-    }
-
-    /// When the last admin credential expires. `None` if no admin is left at `now`.
-    #[must_use]
-    pub fn last_admin_expiry(&self, now: Time) -> Option<Time> {
-        self.active_admins(now).filter_map(|name| self.operator(name)).map(|row| row.expires).max()
     }
 
     /// Checks that `principal` is a break-glass admin. `operation` completes the sentence "only an admin can".
@@ -174,11 +161,15 @@ impl State {
         page(bindings.into_iter().flatten().filter(is_active), size, |binding| (*binding).clone())
     }
 
-    /// Returns the expired bindings, oldest first. Returns nothing during a pending clock jump.
+    /// Returns the expired bindings, oldest first. An unconfirmed clock jump does not count.
     pub fn bindings_due(&self, now: Time) -> impl Iterator<Item = &Binding> {
-        let jump_pending = self.pending_clock_jump().is_some();
-        let expiries = self.indexes().binding_expiries.iter();
-        expiries.take_while(move |(expires, _)| !jump_pending && *expires <= now).map(|(_, binding)| binding)
+        let expired = self.indexes().binding_expiries.iter().take_while(move |(expires, _)| *expires <= now);
+        expired.map(|(_, binding)| binding).filter(move |binding| self.is_binding_due(binding, now))
+    }
+
+    fn is_binding_due(&self, binding: &Binding, now: Time) -> bool {
+        let earliest = |row: &RoleGrant| now.before(self.time().since(self.earliest_time_for(row.at)));
+        self.role_grant(binding).is_some_and(|row| row.has_expired(earliest(row)))
     }
 
     /// Whether any admin is valid at `now`. If not, only break-glass recovery can create one.
@@ -302,7 +293,10 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
 }
 
 fn describe_grant(binding: &Binding, impact: Impact) -> Description<'_> {
-    let approval = if binding.role == Role::Admin { Approval::Always(ApprovalKind::Govern) } else { Approval::Never };
+    let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+        let is_new_admin = matches!(&binding.principal, Principal::Operator(name) if !ctx.state.is_admin(name));
+        binding.role == Role::Admin && !(is_new_admin && break_glass::is_restoring_quorum(ctx))
+    });
     Description::new(Action::GrantRole, target(binding), Actor::Caller, approval, impact)
 }
 
@@ -367,8 +361,8 @@ fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
 }
 
 fn prune(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
-    let expires = ctx.state.role_grant(binding).filter(|row| row.has_expired(ctx.now)).and_then(|row| row.expires);
-    if expires.is_none() || ctx.state.pending_clock_jump().is_some() {
+    let expires = ctx.state.role_grant(binding).and_then(|row| row.expires);
+    if !ctx.state.is_binding_due(binding, ctx.now) {
         return refuse(Reason::NotDue, "the role binding is not due for removal");
     }
     ctx.state.remove_binding(binding);

@@ -186,8 +186,7 @@ impl State {
     }
 
     fn has_expired(&self, row: &Signals) -> bool {
-        let is_time_trusted = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
-        is_time_trusted && row.updated.after(SIGNAL_RETENTION).after(SECURITY_EVENT_SKEW_MAX) < self.time()
+        self.time_since(row.updated).0 > SIGNAL_RETENTION.0.saturating_add(SECURITY_EVENT_SKEW_MAX.0)
     }
 
     /// Returns the oldest of the rows that `select` accepts and that can be removed without restoring any access.

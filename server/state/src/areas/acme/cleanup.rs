@@ -2,12 +2,11 @@
 //!
 //! Finding them reads whole tables, so the leader looks only every few minutes.
 
-use types::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_RETENTION};
+use types::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_ORDER_TTL, ACME_RETENTION};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, Reason};
 
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::model::{AcmeAccount, AcmeAccountStatus, Reply};
+use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeKey, AcmeOrder, Reply};
 use crate::store::State;
 
 /// Maximum number of rows that one entry removes.
@@ -59,20 +58,18 @@ pub(super) fn is_destroyed(state: &State, namespace: &NamespaceName) -> bool {
 
 /// Returns the rows to remove. Orders come first, so that none outlives its account.
 fn due(state: &State) -> impl Iterator<Item = DueRow> {
-    let now = state.time();
-    // After a clock jump of years, every account would look unused.
-    let is_time_trusted = checks::no_clock_jump(state).is_ok();
     let is_unused = move |row: &AcmeAccount| match row.status {
-        AcmeAccountStatus::Valid => is_time_trusted && now.since(row.last_used) > ACME_ACCOUNT_IDLE_MAX,
-        AcmeAccountStatus::Deactivated | AcmeAccountStatus::Revoked => now.since(row.last_used) > ACME_RETENTION,
+        AcmeAccountStatus::Valid => state.time_since(row.last_used) > ACME_ACCOUNT_IDLE_MAX,
+        AcmeAccountStatus::Deactivated | AcmeAccountStatus::Revoked => state.time_since(row.last_used) > ACME_RETENTION,
     };
+    let has_expired = move |row: &AcmeOrder| row.expires <= state.earliest_time_for(row.expires.before(ACME_ORDER_TTL));
+    let is_old = move |row: &AcmeKey| state.earliest_time_for(row.created).since(row.settings.expires) > ACME_RETENTION;
     let orders = state.acme_order_table().iter();
-    let orders = orders.filter(move |(key, row)| row.expires <= now || is_destroyed(state, &key.0));
+    let orders = orders.filter(move |(key, row)| has_expired(row) || is_destroyed(state, &key.0));
     let accounts = state.acme_account_table().iter();
     let accounts = accounts.filter(move |(key, row)| is_unused(row) || is_destroyed(state, &key.0));
     let keys = state.acme_key_table().iter();
-    let keys =
-        keys.filter(move |(key, row)| now.since(row.settings.expires) > ACME_RETENTION || is_destroyed(state, &key.0));
+    let keys = keys.filter(move |(key, row)| is_old(row) || is_destroyed(state, &key.0));
     orders
         .map(|(key, _)| DueRow::Order(key.clone()))
         .chain(accounts.map(|(key, _)| DueRow::Account(key.clone())))

@@ -18,6 +18,24 @@ pub struct PendingReview {
 }
 
 impl State {
+    /// Returns a warning if namespaces or identity providers are still in restore quarantine.
+    #[must_use]
+    pub fn quarantine_warning(&self) -> Option<String> {
+        let (namespaces, providers) = self.quarantine_counts();
+        (namespaces + providers > 0).then(|| {
+            format!(
+                "the restore quarantine still blocks {namespaces} of the namespaces and {providers} of the identity \
+                 providers: review and release each, as docs/operate/backup.md describes"
+            )
+        })
+    }
+
+    /// Returns how many namespaces and how many identity providers are in restore quarantine.
+    #[must_use]
+    pub fn quarantine_counts(&self) -> (usize, usize) {
+        (self.quarantines().count(), self.pending_review().quarantined_identity_providers.len())
+    }
+
     /// Returns what an admin has to review after a restore.
     #[must_use]
     pub fn pending_review(&self) -> PendingReview {

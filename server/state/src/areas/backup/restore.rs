@@ -2,12 +2,13 @@
 //! namespace, unless the backup log is complete. An admin then releases the namespaces one by one.
 
 use types::limits::{NODE_ID_STEP, WAITING_PERIOD_DEFAULT};
-use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RequestId, Revision, Time};
+use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use super::access;
 use crate::areas::access::approvals;
 use crate::areas::audit_logs;
 use crate::areas::checks;
+use crate::areas::cluster::clock;
 use crate::areas::compromise;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::identity::authorities::{self, DeactivationReason};
@@ -21,7 +22,16 @@ use crate::model::{
 /// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
 /// have assigned after the backup.
 pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -> HandlerResult {
-    let NewGeneration { generation, backup_hash, info, compromised, quarantine, replayed_count, audit_copies } = new;
+    let NewGeneration {
+        generation,
+        backup_hash,
+        info,
+        compromised,
+        quarantine,
+        replayed_count,
+        audit_copies,
+        trusted_clock,
+    } = new;
     let Some(cluster) = ctx.state.cluster().cloned() else {
         return refuse(Reason::NotInitialized, "the backup contains no initialized cluster");
     };
@@ -38,9 +48,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     let node = next_node_id(ctx, generations)?;
     checks::spki_available(ctx.state, &info.spki, &Principal::Node(node))?;
 
-    // No node has reported a clock in this generation yet, so advance cluster time to the restoring machine's clock.
-    ctx.now = ctx.leader_time;
-    reset_time_and_request_ids(ctx);
+    continue_time(ctx, *trusted_clock);
     let cause = if backup_hash.is_some() { CloseCause::Restored } else { CloseCause::Forced };
     audit_logs::close_all(ctx, audit_copies, cause);
     remove_all_nodes(ctx);
@@ -55,6 +63,8 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     approvals::delete_all(ctx);
     access::reset(ctx, quarantine.is_none());
     ctx.state.record_generation_end(cluster.generation, Revision(ctx.revision.0.saturating_sub(1)));
+    // A time reset may have changed the row.
+    let cluster = ctx.state.require_cluster()?.clone();
     ctx.state.put_cluster(Cluster { generation: *generation, ..cluster });
     ctx.state.progress_mut().last_node = node;
     let row = Node {
@@ -104,23 +114,17 @@ fn next_node_id(ctx: &ApplyContext<'_>, generations: u64) -> Result<NodeId, Refu
     number.map(NodeId).ok_or_else(|| Refusal::new(Reason::LimitExceeded, "all node IDs have been used"))
 }
 
-/// Resets the clock state and expires all request IDs up to now. The lost generation may have executed them after the
-/// backup, so a retry is refused instead of being executed twice.
-fn reset_time_and_request_ids(ctx: &mut ApplyContext<'_>) {
+/// Continues cluster time from the restoring machine's clock, because no node has reported one in this generation. It
+/// moves backward only to a clock that the operator confirmed, because that extends credentials.
+fn continue_time(ctx: &mut ApplyContext<'_>, trusted_clock: Option<Time>) {
+    match trusted_clock.filter(|clock| *clock < ctx.now) {
+        Some(earlier) => clock::set_time(ctx, earlier),
+        None => ctx.now = ctx.leader_time,
+    }
     let now = ctx.now;
     let progress = ctx.state.progress_mut();
     (progress.time, progress.pending_jump, progress.unconfirmed_jump) = (now, None, None);
-    progress.max_pruned_request_id = progress.max_pruned_request_id.max(Some(max_request_id_at(now)));
-}
-
-/// Returns the highest possible request ID with the timestamp `now`.
-fn max_request_id_at(now: Time) -> RequestId {
-    let mut id = [0xff; 16];
-    let time = now.0.to_be_bytes();
-    for (byte, time) in id.iter_mut().zip(time.iter().skip(2)) {
-        *byte = *time;
-    }
-    RequestId(id)
+    progress.clock_disagreement = None;
 }
 
 /// Removes all nodes of the lost generation, and lists their committed audit log heads in the audit record.
@@ -149,8 +153,9 @@ fn skip_versions(ctx: &mut ApplyContext<'_>, generations: u64) -> u64 {
     count
 }
 
-/// Restarts the waiting period of every scheduled destruction, because it may have been canceled after the backup.
-fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
+/// Restarts the waiting period of every scheduled destruction, and returns their number. After a restore, a destruction
+/// may have been canceled since the backup.
+pub(crate) fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
     let (now, indexes) = (ctx.now, ctx.state.indexes());
     let (keys, versions, namespaces) = (
         indexes.key_destructions.clone(),
@@ -177,8 +182,7 @@ fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
     for (_, name) in &namespaces {
         let Some(mut row) = ctx.state.namespace(name).cloned() else { continue };
         if let NamespaceLifecycle::DestroyScheduled(scheduled) = &mut row.lifecycle {
-            let new_due = now.after(WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period));
-            scheduled.due = scheduled.due.max(new_due);
+            scheduled.restart(WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period), now);
         }
         ctx.state.put_namespace(name.clone(), row);
     }

@@ -58,6 +58,7 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
     ctx.state.put_operator(
         operator.clone(),
         Operator {
+            renewed: None,
             spki: *operator_spki,
             enrolled: now,
             expires: *operator_expires,

@@ -1,95 +1,258 @@
-//! Cluster time, against which all deadlines are checked. It is the time that most nodes' clocks have reached, and it
-//! moves backward only when an admin resets it (`docs/spec/state.md` §5).
+//! Cluster time, against which all deadlines are checked. It is the time that most voters' steady clocks have reached,
+//! and it moves backward only in a reset (`docs/spec/state.md` §5).
 
-use types::limits::{CLOCK_AGREEMENT_PERIOD, CLOCK_AGREEMENT_TOLERANCE, CLOCK_JUMP_MAX};
-use types::{Millis, NodeId, Reason, Time};
+use types::limits::{
+    CLOCK_AGREEMENT_PERIOD, CLOCK_AGREEMENT_TOLERANCE, CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_SKEW_MAX,
+    CLOCK_STEP_INTERVAL_MIN,
+};
+use types::{Millis, NodeId, Reason, Revision, Time};
 
+use super::rewind::{Rewind, rewind};
+use crate::areas::backup::restore;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::model::{ClockJump, PendingClockJump, Reply};
+use crate::model::{ClockDisagreement, ClockJump, ClockOffset, PendingClockJump, Reply, Report, SealProof};
 use crate::store::State;
 
-/// Confirms that a clock jump was correct, for example after a week of downtime. Destructions that became due can then
-/// proceed.
-pub(crate) fn confirm_time(ctx: &mut ApplyContext<'_>, expected: Time) -> HandlerResult {
-    let Some(ClockJump { from, to }) = ctx.state.unconfirmed_clock_jump() else {
-        return refuse(Reason::PreconditionFailed, "there is no unconfirmed clock jump");
-    };
-    if to != expected {
-        let message = format!("cluster time jumped to {to}, not to {expected}: check `cluster status` again");
-        return refuse(Reason::PreconditionFailed, message);
+impl State {
+    /// Returns the log entry that last set cluster time to the wall clocks. Steady clocks start again from there.
+    #[must_use]
+    pub fn time_epoch(&self) -> Revision {
+        self.progress().time_epoch.unwrap_or(Revision::NONE)
     }
-    ctx.state.progress_mut().unconfirmed_jump = None;
+
+    /// Returns how far a majority of the voters' wall clocks is from cluster time, or `None` if no majority differs.
+    #[must_use]
+    pub fn clock_offset(&self) -> Option<ClockOffset> {
+        self.progress().clock_disagreement.map(|disagreement| disagreement.offset)
+    }
+
+    /// Returns what cluster time would be without a recent, unconfirmed jump. Anything that is deleted because it has
+    /// expired must have expired by this time, because a reset may still undo the jump.
+    #[must_use]
+    pub fn earliest_time(&self) -> Time {
+        self.time().before(self.doubtful_length())
+    }
+
+    /// Returns cluster time, or the time of a majority of wall clocks if that is later. A credential must not have
+    /// expired by this time, because the monotonic clocks may have been paused.
+    #[must_use]
+    pub fn latest_time(&self) -> Time {
+        self.clock_offset().map_or(self.time(), |offset| offset.wall_at(self.time()).max(self.time()))
+    }
+
+    /// Whether the leader should propose [`FollowClocks`](crate::ClusterCommand::FollowClocks): a majority of wall
+    /// clocks has made a small step forward, or has undone one, and has stayed there.
+    #[must_use]
+    pub fn due_time_step(&self) -> bool {
+        let Some(ClockDisagreement { offset, since }) = self.progress().clock_disagreement else { return false };
+        let recent = self.progress().last_jump.filter(|last| self.time().since(last.to) < CLOCK_STEP_INTERVAL_MIN);
+        let is_allowed = match offset {
+            ClockOffset::Ahead(size) => size <= CLOCK_JUMP_MAX && recent.is_none(),
+            ClockOffset::Behind(size) => {
+                recent.is_some_and(|step| step.length() <= CLOCK_JUMP_MAX && step.covers(size))
+            }
+        };
+        is_allowed && self.time().since(since) >= CLOCK_AGREEMENT_PERIOD
+    }
+
+    /// Returns the last report of each voter that has sent one.
+    pub(crate) fn voter_reports(&self) -> Vec<&Report> {
+        self.nodes().filter(|(_, node)| node.is_voter).filter_map(|(id, _)| self.report(id)).collect()
+    }
+
+    /// Returns how much of cluster time comes from unconfirmed jumps. Wrong clocks do not go unnoticed for long, so a
+    /// jump stops counting after a while.
+    fn doubtful_length(&self) -> Millis {
+        let recent = self.unconfirmed_clock_jump().filter(|jump| self.time().since(jump.to) < CLOCK_JUMP_DOUBT_PERIOD);
+        recent.map_or(Millis::ZERO, ClockJump::length)
+    }
+}
+
+/// Stores a node's report, and advances cluster time to the lower median of the voters' clocks if that is later.
+///
+/// With an even number of voters, using the lower median means that half of them can delay cluster time but cannot
+/// advance it. `report.at` and `report.last_seen` are raised to the new cluster time.
+pub(crate) fn record_report(state: &mut State, node: NodeId, report: Report) {
+    let steady = report.steady.filter(|steady| steady.epoch == state.time_epoch());
+    let report = Report { steady, ..report };
+    state.put_report(node, report.clone());
+    let (before, reports) = (state.time(), state.voter_reports());
+    let mut clocks: Vec<Time> = reports.iter().map(|report| report.time()).collect();
+    clocks.sort_unstable();
+    let now = clocks.get(clocks.len().saturating_sub(1) / 2).map_or(before, |median| before.max(*median));
+    // Steady clocks can show that the time has really passed, as it does while the nodes wait for a quorum.
+    let has_passed = |report: &&&Report| report.steady.is_some_and(|steady| steady.time >= now);
+    let is_jump = now.since(before) > CLOCK_JUMP_MAX && reports.iter().filter(has_passed).count() * 2 <= reports.len();
+    state.progress_mut().pending_jump = pending_jump(state, &clocks, now, is_jump);
+    if is_jump {
+        record_jump(state, now);
+    }
+    state.progress_mut().time = now;
+    state.put_report(node, Report { at: now, last_seen: report.last_seen.max(now), ..report });
+    let disagreement = disagreement(state);
+    let progress = state.progress_mut();
+    progress.clock_disagreement = disagreement;
+    progress.had_wrong_clocks |= disagreement.is_some_and(|found| found.offset.size() > CLOCK_JUMP_MAX);
+}
+
+/// Confirms that the wall clocks are right: adopts them if they are ahead, and ends the doubt about earlier jumps.
+/// `expected` is the time that the admin saw.
+pub(crate) fn confirm_time(ctx: &mut ApplyContext<'_>, expected: Time) -> HandlerResult {
+    match (ctx.state.clock_offset(), ctx.state.unconfirmed_clock_jump()) {
+        (Some(offset @ ClockOffset::Ahead(_)), _) => {
+            let to = offset.wall_at(ctx.now);
+            if to.since(expected).max(expected.since(to)) > CLOCK_AGREEMENT_PERIOD {
+                let message = format!("the clocks show {to}, not {expected}: check `cluster status` again");
+                return refuse(Reason::PreconditionFailed, message);
+            }
+            set_time(ctx, to);
+            ctx.state.progress_mut().had_wrong_clocks = true;
+        }
+        (Some(offset), _) => {
+            let message = format!("most nodes' clocks are {offset}: correct them, or run `cluster reset-time`");
+            return refuse(Reason::PreconditionFailed, message);
+        }
+        (None, None) => return refuse(Reason::PreconditionFailed, "there is no unconfirmed clock jump"),
+        (None, Some(ClockJump { from, to })) => {
+            if to != expected {
+                let message = format!("cluster time jumped to {to}, not to {expected}: check `cluster status` again");
+                return refuse(Reason::PreconditionFailed, message);
+            }
+            ctx.bump_global_revision();
+            ctx.audit_text("from", &from.to_rfc3339());
+            ctx.audit_text("to", &to.to_rfc3339());
+        }
+    }
+    // Time that the monotonic clocks did not see, or that only corrects a wrong time, ends no waiting period.
+    if std::mem::take(&mut ctx.state.progress_mut().had_wrong_clocks) {
+        let postponed = restore::restart_waiting_periods(ctx);
+        ctx.audit_count("destructions_postponed", postponed);
+    }
+    let progress = ctx.state.progress_mut();
+    (progress.pending_jump, progress.unconfirmed_jump) = (None, None);
+    Ok(Reply::Done)
+}
+
+/// Sets cluster time to the time of a majority of the voters' wall clocks.
+pub(crate) fn reset_time(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    let Some(offset) = ctx.state.clock_offset() else {
+        let message = "cluster time already agrees with most nodes' clocks: if it is wrong, correct the clocks first";
+        return refuse(Reason::PreconditionFailed, message);
+    };
+    set_time(ctx, offset.wall_at(ctx.now));
+    Ok(Reply::Done)
+}
+
+/// Resets cluster time for the holder of a node's seal.
+pub(crate) fn recover_time(ctx: &mut ApplyContext<'_>, seal_proof: &SealProof) -> HandlerResult {
+    let SealProof { node, slot, kind, description } = seal_proof;
+    ctx.audit_text("seal", &format!("seal {slot} of nodes/{}: {description}", node.0));
+    ctx.state.check_seal_approved(*node, *kind)?;
+    reset_time(ctx)
+}
+
+/// Follows a small step of the wall clocks.
+pub(crate) fn follow_clocks(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    if !ctx.state.due_time_step() {
+        return refuse(Reason::NotDue, "the clocks have made no step that can be followed without an admin");
+    }
+    reset_time(ctx)
+}
+
+/// Sets cluster time, and repairs the rows that a later time has dated. This starts a new epoch for the steady clocks,
+/// and invalidates all pending authorization decisions.
+pub(crate) fn set_time(ctx: &mut ApplyContext<'_>, to: Time) {
+    let from = ctx.now;
+    let repair = if to >= from {
+        record_jump(ctx.state, to);
+        None
+    } else {
+        Some(undo_jump(ctx.state, to))
+    };
+    let progress = ctx.state.progress_mut();
+    (progress.time, progress.time_epoch, progress.clock_disagreement) = (to, Some(ctx.revision), None);
+    (ctx.now, ctx.leader_time) = (to, to);
+    let reports: Vec<_> = ctx.state.reports().map(|(node, report)| (node, report.clone())).collect();
+    for (node, report) in reports {
+        let by = from.since(to);
+        let (at, last_seen) = (report.at.before(by).min(to), report.last_seen.before(by).min(to));
+        ctx.state.put_report(node, Report { clock: report.clock.min(to), steady: None, at, last_seen, ..report });
+    }
     ctx.bump_global_revision();
     ctx.audit_text("from", &from.to_rfc3339());
     ctx.audit_text("to", &to.to_rfc3339());
-    Ok(Reply::Done)
-}
-
-/// Resets cluster time to the lower median of the nodes' clocks. This invalidates all pending authorization decisions.
-/// Request IDs that were pruned under the later time stay refused.
-pub(crate) fn reset_time(ctx: &mut ApplyContext<'_>) -> HandlerResult {
-    let median = lower_median(ctx.state.reports().map(|(_, report)| report.clock).collect());
-    if median >= ctx.now {
-        return refuse(
-            Reason::PreconditionFailed,
-            "cluster time is not ahead of the nodes' clocks: correct the clocks first",
-        );
+    if let Some(repair) = repair {
+        rewind(ctx, &repair);
     }
-    // If too few clocks were corrected, part of the jump remains, and it still needs confirmation.
-    let remaining = ctx.state.unconfirmed_clock_jump().filter(|jump| median.since(jump.from) > CLOCK_JUMP_MAX);
-    let remaining = remaining.map(|jump| ClockJump { to: median, ..jump });
-    let progress = ctx.state.progress_mut();
-    (progress.time, progress.unconfirmed_jump) = (median, remaining);
-    progress.pending_jump =
-        remaining.map(|ClockJump { from, to }| PendingClockJump { from, to, agreed_for: Millis::ZERO });
-    ctx.bump_global_revision();
-    ctx.audit_text("from", &ctx.now.to_rfc3339());
-    ctx.audit_text("to", &median.to_rfc3339());
-    Ok(Reply::Done)
 }
 
-/// Returns the cluster time after `node` reports `clock`, and the pending clock jump, if any. Cluster time advances to
-/// the lower median of the nodes' latest reported clocks, if that is later.
+/// Records that cluster time is about to jump forward to `to`. Recent unconfirmed jumps add up.
+fn record_jump(state: &mut State, to: Time) {
+    let (jump, doubtful) = (ClockJump { from: state.time(), to }, state.doubtful_length());
+    let progress = state.progress_mut();
+    progress.last_jump = Some(jump);
+    if jump.length() > CLOCK_JUMP_MAX {
+        progress.unconfirmed_jump = Some(ClockJump { from: jump.from.before(doubtful), to });
+    }
+}
+
+/// Records that cluster time is about to move back to `to`, and returns which rows need repair.
+fn undo_jump(state: &mut State, to: Time) -> Rewind {
+    let by = state.time().since(to);
+    let progress = state.progress_mut();
+    let cause = progress.last_jump.into_iter().chain(progress.unconfirmed_jump).find(|jump| jump.covers(by));
+    // What is left of a step still delays the next one. Otherwise clocks could gain time by alternating.
+    progress.last_jump = progress.last_jump.map(|jump| {
+        let to = jump.to.before(by);
+        ClockJump { from: jump.from.min(to), to }
+    });
+    // Part of the jump remains if the clocks are still wrong, or if the cluster was also stopped.
+    let remaining = progress.unconfirmed_jump.map(|jump| ClockJump { to: jump.to.before(by), ..jump });
+    let remaining = remaining.filter(|jump| jump.length() > CLOCK_JUMP_MAX);
+    progress.unconfirmed_jump = remaining;
+    progress.pending_jump = progress.pending_jump.and(remaining).map(|ClockJump { from, to }| PendingClockJump {
+        from,
+        to,
+        agreed_for: Millis::ZERO,
+    });
+    Rewind { since: cause.map_or(to.after(Millis(1)), |jump| jump.to), by }
+}
+
+/// Returns how a majority of the voters' wall clocks differs from cluster time. A voter that is offline has no say.
+fn disagreement(state: &State) -> Option<ClockDisagreement> {
+    let reports = state.voter_reports();
+    let mut offsets: Vec<ClockOffset> = reports
+        .iter()
+        .filter(|report| state.time().since(report.at) <= CLOCK_SKEW_MAX)
+        .filter_map(|report| ClockOffset::between(report.clock, report.steady.map_or(report.at, |steady| steady.time)))
+        .collect();
+    offsets.sort_unstable_by_key(|offset| std::cmp::Reverse(offset.size()));
+    let majority_offset = |direction: &ClockOffset| {
+        offsets.iter().copied().filter(|offset| offset.has_direction_of(*direction)).nth(reports.len() / 2)
+    };
+    let offset = offsets.iter().find_map(majority_offset)?;
+    let ongoing = state.progress().clock_disagreement.filter(|old| old.offset.has_direction_of(offset));
+    Some(ClockDisagreement { offset, since: ongoing.map_or(state.time(), |old| old.since) })
+}
+
+/// Returns the clock jump that is still pending once cluster time is `now`. A single voter never has one.
 ///
-/// With an even number of nodes, using the lower median means that half of the nodes can delay cluster time but cannot
-/// advance it. Nodes that have not reported yet are ignored, because they would keep cluster time at zero.
-pub(crate) fn time_after_report(state: &State, node: NodeId, clock: Time) -> (Time, Option<PendingClockJump>) {
-    let others = state.report_table().iter().filter(|(id, _)| **id != node).map(|(_, report)| report.clock);
-    let clocks: Vec<Time> = others.chain([clock]).collect();
-    let before = state.time();
-    let now = lower_median(clocks.clone()).max(before);
-    (now, pending_jump(state, &clocks, before, now))
-}
-
-/// Returns the median, or the lower of the two middle values for an even count.
-pub(crate) fn lower_median(mut clocks: Vec<Time>) -> Time {
-    clocks.sort_unstable();
-    let middle = clocks.len().saturating_sub(1) / 2;
-    clocks.get(middle).copied().unwrap_or_default()
-}
-
-/// Returns the clock jump that is still pending after this node report. A single-node cluster never has one.
-///
-/// A step larger than `CLOCK_JUMP_MAX` stays pending until a majority of nodes has agreed with cluster time for
-/// `CLOCK_AGREEMENT_PERIOD`. Each report adds at most `CLOCK_AGREEMENT_TOLERANCE` to the agreed time, so a second jump
-/// cannot shorten the wait.
-fn pending_jump(state: &State, clocks: &[Time], before: Time, now: Time) -> Option<PendingClockJump> {
-    let node_count = state.node_table().len();
-    let step = now.since(before);
-    if node_count <= 1 {
+/// A jump stays pending until a majority of `clocks` has agreed with cluster time for `CLOCK_AGREEMENT_PERIOD`. Each
+/// report adds at most `CLOCK_AGREEMENT_TOLERANCE` to the agreed time, so a second jump cannot shorten the wait.
+fn pending_jump(state: &State, clocks: &[Time], now: Time, is_jump: bool) -> Option<PendingClockJump> {
+    let (before, old, voters) = (state.time(), state.progress().pending_jump, state.voters().len());
+    if voters <= 1 {
         return None;
     }
-    let old = state.progress().pending_jump;
-    if step > CLOCK_JUMP_MAX {
-        let from = old.map_or(before, |old| old.from);
-        return Some(PendingClockJump { from, to: now, agreed_for: Millis::ZERO });
+    if is_jump {
+        return Some(PendingClockJump { from: old.map_or(before, |old| old.from), to: now, agreed_for: Millis::ZERO });
     }
     let old = old?;
     let agreeing =
         clocks.iter().filter(|clock| now.since(**clock).max(clock.since(now)) <= CLOCK_AGREEMENT_TOLERANCE).count();
-    if agreeing * 2 <= node_count {
+    if agreeing * 2 <= voters || state.clock_offset().is_some() {
         return Some(PendingClockJump { agreed_for: Millis::ZERO, ..old });
     }
-    let agreed_for = Millis(old.agreed_for.0.saturating_add(step.min(CLOCK_AGREEMENT_TOLERANCE).0));
+    let agreed_for = Millis(old.agreed_for.0.saturating_add(now.since(before).min(CLOCK_AGREEMENT_TOLERANCE).0));
     (agreed_for < CLOCK_AGREEMENT_PERIOD).then_some(PendingClockJump { agreed_for, ..old })
 }

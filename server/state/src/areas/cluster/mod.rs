@@ -1,10 +1,11 @@
 //! The commands that change the cluster as a whole, and its nodes. They affect most other areas.
 
 mod bootstrap;
-mod clock;
+pub(crate) mod clock;
 mod lease;
 mod limits;
 pub(crate) mod nodes;
+mod rewind;
 mod upgrade;
 
 use types::Action;
@@ -47,6 +48,12 @@ pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
             let approval = Approval::Always(ApprovalKind::ResetTime);
             Description::new(Action::ResetTime, Target::cluster(), Actor::Caller, approval, Impact::NONE)
         }
+        ClusterCommand::RecoverTime(_) => {
+            Description::new(Action::RecoverTime, Target::cluster(), Actor::SealHolder, Approval::Never, Impact::NONE)
+        }
+        ClusterCommand::FollowClocks => {
+            Description::new(Action::ResetTime, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
         ClusterCommand::ConfirmTime { .. } => {
             Description::new(Action::ConfirmTime, Target::cluster(), Actor::Caller, Approval::Never, Impact::NONE)
         }
@@ -62,6 +69,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ClusterCommand) -> Han
         ClusterCommand::SettleLease { revision } => lease::settle_lease(ctx, *revision),
         ClusterCommand::SetLimits(new) => limits::set_limits(ctx, *new),
         ClusterCommand::ResetTime => clock::reset_time(ctx),
+        ClusterCommand::RecoverTime(seal_proof) => clock::recover_time(ctx, seal_proof),
+        ClusterCommand::FollowClocks => clock::follow_clocks(ctx),
         ClusterCommand::ConfirmTime { to } => clock::confirm_time(ctx, *to),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use audit::{Head, LogName};
 use types::approvals::ApprovalKind;
-use types::limits::{CLOCK_JUMP_MAX, NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
+use types::limits::{NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
 use types::{Action, NodeId, Principal, Reason, Refusal, ResourceKind, TokenId};
 
 use super::clock;
@@ -17,7 +17,7 @@ use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::areas::{audit_logs, checks, compromise, protection};
 use crate::model::{
-    ActivityCoverage, ClockJump, CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, Placement,
+    ActivityCoverage, CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, Placement,
     RemovedNode, Reply, Report, SealKind,
 };
 
@@ -190,7 +190,7 @@ fn find_admitted(ctx: &ApplyContext<'_>, info: &NodeInfo) -> Option<NodeId> {
 
 /// Commits a node's audit log head, updates cluster time from its clock, and updates its API address.
 pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> HandlerResult {
-    let NodeReport { node, clock, audit_size, audit_root, api_address, max_version, serves_bundle, state_hash: _ } =
+    let NodeReport { node, clock, steady, audit_size, audit_root, api_address, max_version, serves_bundle, .. } =
         report;
     let Some(row) = ctx.state.node_table().get(node).cloned() else {
         return Err(Refusal::not_found(ResourceKind::Node, node));
@@ -199,28 +199,20 @@ pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> Handler
     if let Some(committed) = ctx.state.report(*node) {
         check_audit(committed, report)?;
     }
-    let before = ctx.state.time();
-    let (at, pending_jump) = clock::time_after_report(ctx.state, *node, *clock);
-    let progress = ctx.state.progress_mut();
-    (progress.time, progress.pending_jump) = (at, pending_jump);
-    if pending_jump.is_some() && at.since(before) > CLOCK_JUMP_MAX {
-        // A pending jump is accepted automatically, but irreversible actions also wait for an admin's confirmation.
-        let from = progress.unconfirmed_jump.map_or(before, |jump| jump.from);
-        progress.unconfirmed_jump = Some(ClockJump { from, to: at });
-    }
     let committed = Report {
         clock: *clock,
-        at,
+        steady: *steady,
+        at: ctx.now,
         // Use the earlier of the two clocks, so that one fast clock cannot make the node seem more recently seen than
         // it was.
-        last_seen: at.max(ctx.leader_time.min(*clock)),
+        last_seen: ctx.leader_time.min(steady.map_or(*clock, |steady| steady.time)),
         audit_size: *audit_size,
         audit_root: *audit_root,
         max_version: *max_version,
         serves_bundle: *serves_bundle,
         revision: ctx.revision,
     };
-    ctx.state.put_report(*node, committed);
+    clock::record_report(ctx.state, *node, committed);
     // The node is unsealed, so it no longer needs an unseal grant.
     peer_unseal::cancel_grant_for(ctx, *node);
     if row.info.api_address != *api_address {

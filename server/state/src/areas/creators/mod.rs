@@ -49,7 +49,8 @@ pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, proposal
 /// Revokes the SCIM tokens, login secrets and ACME keys that an operator created itself, and returns their number.
 pub(crate) fn revoke_secrets(ctx: &mut ApplyContext<'_>, operator: &OperatorName) -> u64 {
     let is_own = |item: &AccessItem| ctx.state.creators(item).direct.contains(operator);
-    let secrets: Vec<AccessItem> = remaining::live_secrets(ctx.state, ctx.now).filter(is_own).collect();
+    let secrets: Vec<AccessItem> =
+        remaining::live_secrets(ctx.state, ctx.state.earliest_time()).filter(is_own).collect();
     // The handlers' details describe one item each.
     let detail = std::mem::take(&mut ctx.detail);
     let mut revoke = |item: &AccessItem| match item.clone() {

@@ -6,7 +6,6 @@ use types::limits::SUBJECTS_REMOVED_MAX;
 use types::{KeyId, NamespaceName, Reason, Revision, SubjectHash, Time};
 
 use super::namespace_id;
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::keys::erasure::ErasureStatus;
 use crate::model::{Namespace, Reply};
@@ -58,7 +57,6 @@ struct Batch {
 
 pub(super) fn purge(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> HandlerResult {
     let id = namespace_id(ctx.state, namespace)?;
-    checks::no_clock_jump(ctx.state)?;
     let batch = ctx.state.namespace(namespace).map(|row| ctx.state.purge_batch(row, ctx.now));
     Ok(Reply::Count(batch.map_or(0, |batch| remove(ctx, id, batch))))
 }

@@ -51,14 +51,14 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AgentCommand) -> Handl
 }
 
 impl State {
-    /// Returns the agents that are due for removal, or nothing during a pending clock jump.
+    /// Returns the agents that are due for removal. An unconfirmed clock jump does not count.
     ///
     /// - An inactive agent is due only if it also failed to acknowledge a bundle, which shows that the cluster itself
     ///   was running.
     /// - An evicted agent is due once all its SVIDs have expired.
     /// - A banned agent is never due.
     pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
-        let held = self.pending_clock_jump().is_some();
+        let now = self.without_jump(now);
         let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
         let announced = self.authorities().filter(announced).map(|held| held.published_sequence).max().unwrap_or(0);
         let is_due = move |agent: &Agent| match agent.revoked {
@@ -66,7 +66,7 @@ impl State {
             // Its SVIDs may be valid until then.
             Some(evicted) => !agent.banned && evicted.after(SVID_TTL_MAX) <= now,
         };
-        self.agent_table().iter().filter(move |(_, agent)| !held && is_due(agent))
+        self.agent_table().iter().filter(move |(_, agent)| is_due(agent))
     }
 
     /// Returns an agent, regardless of its status.
@@ -201,10 +201,8 @@ fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tain
         let message = format!("bundle {sequence} does not exist yet: the latest is {}", ctx.state.bundle_sequence());
         return refuse(Reason::InvalidArgument, message);
     }
-    // An agent that joined with a join token cannot re-attest, so each new bundle acknowledgment extends its
-    // enrollment.
-    let expires =
-        if row.admission.is_none() { row.expires.max(ctx.now.after(ENROLLMENT_TTL_MAX)) } else { row.expires };
+    // Authorities rotate every few days, so a running agent renews its enrollment by acknowledging each new bundle.
+    let expires = ctx.now.after(ENROLLMENT_TTL_MAX);
     // An outdated acknowledgment is accepted, but never lowers the stored sequence numbers.
     let updated = Agent {
         acknowledged: row.acknowledged.max(sequence),

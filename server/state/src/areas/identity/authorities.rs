@@ -12,7 +12,7 @@ use crate::store::State;
 /// The reason for taking authorities out of service early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DeactivationReason {
-    /// Their keys were lost with their node.
+    /// Their keys were lost.
     Lost,
     /// Their keys may be compromised.
     Compromised,
@@ -21,7 +21,7 @@ pub(crate) enum DeactivationReason {
 pub(crate) fn describe(command: &AuthorityCommand) -> Description<'_> {
     let target = |authority: &SpkiHash| Target::named(format!("authorities/{authority}"));
     match command {
-        AuthorityCommand::Publish { node, .. } => {
+        AuthorityCommand::Publish { node, .. } | AuthorityCommand::Abandon { node, .. } => {
             let target = Target::node(*node);
             Description::new(Action::AdvanceAuthority, target, Actor::Node(*node), Approval::Never, Impact::NONE)
         }
@@ -52,6 +52,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AuthorityCommand) -> H
         AuthorityCommand::Advance { authority, step } => advance(ctx, authority, *step),
         AuthorityCommand::Taint { authority, force } => taint(ctx, authority, *force),
         AuthorityCommand::Rotate => rotate(ctx),
+        AuthorityCommand::Abandon { node, authority } => {
+            deactivate(ctx, |own| own.node == *node && own.key == *authority, DeactivationReason::Lost)?;
+            ctx.audit_text("abandoned", &authority.to_hex());
+            Ok(Reply::Done)
+        }
     }
 }
 

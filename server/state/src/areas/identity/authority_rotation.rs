@@ -1,7 +1,8 @@
 //! Finds the authority lifecycle steps that are due, and the agents that they are waiting for.
 
+use ca::authority::check_bundle_capacity;
 use ca::rotation::{DueAction, RotationContext, SvidHolder, check_activation, check_holder, due_actions, is_awaited};
-use ca::{Authority, Step};
+use ca::{Authority, AuthorityState, Step};
 use types::limits::{BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT, SVID_TTL_MAX};
 use types::{AgentName, Millis, NodeId, Refusal, SpkiHash, Time};
 
@@ -59,11 +60,20 @@ impl State {
     }
 
     fn authorities_due(&self, now: Time) -> Vec<DueAction> {
-        // Do not retire during a pending clock jump: removing a root invalidates everything it signed.
-        let jump_pending = self.pending_clock_jump().is_some();
         let mut due = self.with_rotation_inputs(now, |all, inputs| due_actions(now, all, inputs));
-        due.retain(|due| !(jump_pending && matches!(due, DueAction::Step(_, Step::Retire))));
+        due.retain(|due| !matches!(due, DueAction::Step(key, Step::Retire) if self.is_kept_for_reset(key)));
         due
+    }
+
+    /// Whether a root stays in the bundle because a reset may still undo a clock jump. Removing it would invalidate the
+    /// SVIDs from before the jump. Once the jump is accepted, a full bundle or a taint takes precedence.
+    fn is_kept_for_reset(&self, key: &SpkiHash) -> bool {
+        let is_needed = self.authority(key).zip(self.unconfirmed_clock_jump()).is_some_and(|(authority, jump)| {
+            let last_signed = authority.deactivated.unwrap_or(jump.from).min(jump.from);
+            authority.state != AuthorityState::Tainted
+                && self.earliest_time_for(authority.generated) < last_signed.after(SVID_TTL_MAX)
+        });
+        self.pending_clock_jump().is_some() || (is_needed && check_bundle_capacity(self.authorities()).is_ok())
     }
 
     fn with_rotation_inputs<T>(&self, now: Time, f: impl FnOnce(&[Authority], RotationContext<'_>) -> T) -> T {

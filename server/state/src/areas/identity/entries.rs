@@ -128,13 +128,17 @@ impl State {
         self.progress_mut().previous_svid_ttl = Some((previous_ttl.max(ttl), previous_until.max(until)));
     }
 
-    /// Returns the expired entries that are due for removal, oldest first. Returns nothing during a pending clock jump.
+    /// Returns the expired entries that are due for removal, oldest first. An unconfirmed clock jump does not count.
     pub fn entries_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName)> {
-        let jump_pending = self.pending_clock_jump().is_some();
         let expiries = self.indexes().entry_expiries.iter();
-        let due =
-            expiries.take_while(move |(expires, _, _)| !jump_pending && expires.after(EXPIRED_ENTRY_RETENTION) <= now);
-        due.map(|(_, namespace, name)| (namespace, name))
+        let expired = expiries.take_while(move |(expires, _, _)| expires.after(EXPIRED_ENTRY_RETENTION) <= now);
+        expired.map(|(_, namespace, name)| (namespace, name)).filter(move |(ns, name)| self.is_entry_due(ns, name, now))
+    }
+
+    fn is_entry_due(&self, namespace: &NamespaceName, name: &EntryName, now: Time) -> bool {
+        let Some(entry) = self.entry(namespace, name) else { return false };
+        let now = now.before(self.time().since(self.earliest_time_for(entry.created())));
+        entry.spec().expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= now)
     }
 
     /// Returns a registration entry by name.
@@ -285,9 +289,7 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
 
 /// Removes an expired entry. Expired entries are kept for a while so that they can be inspected and extended.
 fn prune(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName) -> HandlerResult {
-    let expires = ctx.state.entry(namespace, name).and_then(|entry| entry.spec().expires);
-    let is_due = expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= ctx.now);
-    if is_due && ctx.state.pending_clock_jump().is_none() {
+    if ctx.state.is_entry_due(namespace, name, ctx.now) {
         delete(ctx, namespace, name)
     } else {
         refuse(Reason::NotDue, "the entry is not yet due for removal")

@@ -59,8 +59,12 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
 impl State {
     /// Returns the active quarantines and revocations of a namespace.
     pub fn revocations(&self, namespace: &NamespaceName) -> impl Iterator<Item = (&RevocationTarget, &SvidRevocation)> {
-        let now = self.time();
-        self.all_revocations(namespace).filter(move |(_, row)| !row.is_expired(now))
+        self.all_revocations(namespace).filter(move |(_, row)| self.is_in_force(row))
+    }
+
+    /// Whether SVIDs that a row covers may be unexpired. Agents judge that by their own clocks.
+    fn is_in_force(&self, row: &SvidRevocation) -> bool {
+        !row.is_expired(self.earliest_time_for(row.since))
     }
 
     /// Returns a page of the active quarantines and revocations after `after`.
@@ -93,14 +97,14 @@ impl State {
         &self,
         agent: &AgentName,
     ) -> impl Iterator<Item = (&NamespaceName, &RevocationTarget, &SvidRevocation)> {
-        let (scopes, now) = (self.delivery_scopes(agent), self.time());
+        let scopes = self.delivery_scopes(agent);
         let is_in_scope = move |namespace: &NamespaceName| {
             scopes.iter().any(|scope| scope.namespace().is_none_or(|allowed| allowed == namespace))
         };
         let rows = self
             .revocation_table()
             .iter()
-            .filter(move |((namespace, _), row)| is_in_scope(namespace) && !row.is_expired(now));
+            .filter(move |((namespace, _), row)| is_in_scope(namespace) && self.is_in_force(row));
         rows.map(|((namespace, target), row)| (namespace, target, row))
     }
 
@@ -221,7 +225,7 @@ fn remove_expired(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) {
     let expired: Vec<RevocationTarget> = ctx
         .state
         .all_revocations(namespace)
-        .filter(|(_, row)| row.is_expired(ctx.now))
+        .filter(|(_, row)| !ctx.state.is_in_force(row))
         .map(|(target, _)| target.clone())
         .collect();
     for target in expired {

@@ -52,7 +52,7 @@ impl State {
         // If key uses are counted up to the audit log size in the node's latest report, then every request that the
         // node served before that report is counted.
         let counted_report = self.report(node).filter(|report| report.audit_size <= next_record);
-        counted_report.map(|report| report.clock.min(report.at)).max(counted).unwrap_or(row.admitted)
+        counted_report.map(|report| report.time().min(report.at)).max(counted).unwrap_or(row.admitted)
     }
 
     /// Returns the period in which a version is known to have been unused.
@@ -148,8 +148,10 @@ pub(crate) fn count_uses(
         let before = ctx.state.activity(key, *version).copied().unwrap_or_default();
         let sum = before.merge(activity.clamp_times(earliest, ctx.now));
         ctx.state.put_activity((*key, *version), sum);
-        if let Some(at) = sum.last_use_time() {
-            ctx.state.put_last_use(namespace, LastUse { at, key: *key, version: *version });
+        if let Some(last) = sum.last_use_time().map(|at| LastUse { at, key: *key, version: *version })
+            && ctx.state.last_use_table().get(&namespace).is_none_or(|stored| *stored < last)
+        {
+            ctx.state.put_last_use(namespace, last);
         }
     }
     let through = through.min(ctx.now).max(earliest);

@@ -143,11 +143,10 @@ impl State {
     }
 
     /// Returns the keys whose tombstones are due for removal: individually destroyed keys, oldest first, then the keys
-    /// of destroyed namespaces. Returns nothing while a clock jump is pending or unconfirmed.
+    /// of destroyed namespaces.
     pub fn tombstones_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
-        let time_is_reliable = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
         let is_removable = move |destroyed: Option<(Time, Revision)>| {
-            time_is_reliable && destroyed.is_some_and(|destroyed| self.is_tombstone_removable(destroyed, now))
+            destroyed.is_some_and(|destroyed| self.is_tombstone_removable(destroyed, now))
         };
         // Stop at the first tombstone that is not removable. Keys are ordered by destruction time and nodes erase them
         // in that order, so no later tombstone is removable either.
@@ -251,7 +250,6 @@ pub(crate) fn execute_due(
     name: &KeyName,
     version: Option<u32>,
 ) -> HandlerResult {
-    checks::no_clock_jump(ctx.state)?;
     let key = ctx.state.key(namespace, name).filter(|_| version.is_none());
     if let Some((id, destroyed)) = key.and_then(|key| Some((key.id, ctx.state.key_destruction(namespace, key)?))) {
         if !ctx.state.is_tombstone_removable(destroyed, ctx.now) {
@@ -259,6 +257,7 @@ pub(crate) fn execute_due(
         }
         return remove_tombstone(ctx, namespace, name, id);
     }
+    checks::no_clock_jump(ctx.state)?;
     ctx.state.check_not_quarantined(namespace)?;
     let target = DestructionTarget::find(ctx, namespace, name, version)?;
     match target.scheduled().filter(|scheduled| scheduled.is_due(ctx.now)) {

@@ -114,7 +114,7 @@ impl State {
     /// erased the key. Removed nodes are ignored, because they will never report.
     pub(crate) fn is_tombstone_removable(&self, (at, destroyed_by): (Time, Revision), now: Time) -> bool {
         let erased = |node| self.erased_through(node).unwrap_or(Revision::NONE) >= destroyed_by;
-        at.after(DESTROYED_KEY_RETENTION) <= now && self.nodes().all(|(node, _)| erased(node))
+        at.after(DESTROYED_KEY_RETENTION) <= self.without_jump(now) && self.nodes().all(|(node, _)| erased(node))
     }
 
     pub(crate) fn erasure_reports(&self, node: NodeId) -> impl DoubleEndedIterator<Item = (Revision, &ErasureReport)> {

@@ -1,6 +1,6 @@
 //! Finds the keys that are due for automatic rotation.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use kms::RotationCause;
 use types::{KeyName, NamespaceName, Time};
@@ -61,6 +61,19 @@ impl State {
                 }
             }
         })
+    }
+
+    /// Counts the usable keys whose automatic rotation is due. Unlike [`State::rotations_due`], this includes those
+    /// that cannot be rotated now.
+    #[must_use]
+    pub fn overdue_key_count(&self, now: Time) -> usize {
+        let (scheduled, by_usage) = (&self.indexes().rotations, &self.indexes().usage_rotations);
+        let scheduled = scheduled.iter().flat_map(|(namespace, keys)| {
+            keys.iter().take_while(move |(due, _)| *due <= now).map(move |(_, name)| (namespace, name))
+        });
+        let by_usage = by_usage.iter().flat_map(|(namespace, keys)| keys.iter().map(move |name| (namespace, name)));
+        let usable = scheduled.chain(by_usage).filter(|(namespace, _)| self.check_usable(namespace).is_ok());
+        usable.collect::<BTreeSet<_>>().len()
     }
 
     /// Returns a namespace's keys that are due, alternating between usage-based and scheduled rotations. Scheduled

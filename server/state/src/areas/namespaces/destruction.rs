@@ -51,7 +51,7 @@ pub(crate) fn destroy(
     }
     check_not_in_use(ctx, name, row.created, force)?;
     if period > Millis::ZERO {
-        let scheduled = ScheduledDestruction { due: ctx.leader_time.after(period), urgent };
+        let scheduled = ScheduledDestruction::new(period, urgent, ctx.leader_time);
         ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
         put(ctx, name, Namespace { lifecycle: NamespaceLifecycle::DestroyScheduled(scheduled), ..row });
         return Ok(Reply::Done);

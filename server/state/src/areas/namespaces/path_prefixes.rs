@@ -121,8 +121,8 @@ fn release_obstacle(
     if now < expired {
         return Some(format!("its SVIDs may be valid until {}, so try again then", expired.to_rfc3339()));
     }
-    if state.pending_clock_jump().is_some() {
-        return Some("a clock jump is pending, so check `chancery cluster status`".to_owned());
+    if state.earliest_time_for(ended) < expired {
+        return Some("a clock jump is unconfirmed, so check `chancery cluster status`".to_owned());
     }
     // The namespace keeps the IDs that one of its current prefixes covers.
     let is_kept = |path: &str| destroyed.is_none() && row.settings.path_prefixes.iter().any(|own| is_under(path, own));
@@ -159,7 +159,7 @@ fn references(state: &State) -> References {
         }
     }
     for (_, row) in state.access_token_table().iter() {
-        if row.revoked.is_none() && state.time() < row.grant.expires {
+        if row.revoked.is_none() && state.earliest_time_for(row.created) < row.grant.expires {
             add_principal(&row.grant.principal, "has an access token, so revoke it first");
         }
     }

@@ -9,7 +9,6 @@ use types::limits::{
 };
 use types::{CertificateIssuerName, Millis, NamespaceName, Reason};
 
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{
     CertificateCommand, CertificateIssuerState, CertificateIssuerVersion, CertificateRevocation, Reply,
@@ -25,16 +24,17 @@ impl State {
             return Some(CertificateCommand::RevokeDestroyed { namespace: namespace.clone() });
         }
         let is_due = self.removable_certificates().next().is_some() || self.removable_versions().next().is_some();
-        (is_due && checks::no_clock_jump(self).is_ok()).then_some(CertificateCommand::Prune)
+        is_due.then_some(CertificateCommand::Prune)
     }
 
     fn is_revocation_due(&self, namespace: &NamespaceName) -> bool {
-        self.check_not_destroyed(namespace).is_err() && self.valid_certificates(namespace, self.time()).next().is_some()
+        self.check_not_destroyed(namespace).is_err()
+            && self.valid_certificates(namespace, self.earliest_time()).next().is_some()
     }
 
     fn removable_certificates(&self) -> impl Iterator<Item = Serial> {
         self.indexes().certificates.by_namespace.iter().flat_map(move |(namespace, rows)| {
-            let (retention, now) = (self.certificate_retention(namespace), self.time());
+            let (retention, now) = (self.certificate_retention(namespace), self.earliest_time());
             rows.iter().take_while(move |(not_after, _)| not_after.after(retention) <= now).map(|(_, serial)| *serial)
         })
     }
@@ -64,7 +64,10 @@ impl State {
     /// imported later.
     fn is_version_removable(&self, version: &CertificateIssuerVersion) -> bool {
         version.state == CertificateIssuerState::Retired
-            && version.chain.as_ref().is_some_and(|chain| chain.not_after().after(CERTIFICATE_RETENTION) <= self.time())
+            && version
+                .chain
+                .as_ref()
+                .is_some_and(|chain| chain.not_after().after(CERTIFICATE_RETENTION) <= self.earliest_time())
             && !self.indexes().certificates.by_issuer_key.contains_key(&version.key.id)
     }
 }
@@ -85,7 +88,6 @@ pub(super) fn revoke_destroyed(ctx: &mut ApplyContext<'_>, namespace: &Namespace
 }
 
 pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
-    checks::no_clock_jump(ctx.state)?;
     let serials: Vec<Serial> = ctx.state.removable_certificates().take(CERTIFICATE_BATCH_MAX).collect();
     serials.iter().for_each(|serial| ctx.state.remove_certificate(serial));
     let versions: Vec<_> = ctx.state.removable_versions().map(|(name, number)| (name.clone(), number)).collect();
@@ -108,7 +110,7 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 
 /// Revokes one batch of a namespace's valid certificates, and returns their number.
 fn revoke_batch(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) -> u64 {
-    let batch = ctx.state.valid_certificates(namespace, ctx.now).take(CERTIFICATE_BATCH_MAX);
+    let batch = ctx.state.valid_certificates(namespace, ctx.state.earliest_time()).take(CERTIFICATE_BATCH_MAX);
     let batch: Vec<_> = batch.map(|(serial, row)| (serial, row.clone())).collect();
     let count = batch.len() as u64;
     let revocation = CertificateRevocation { at: ctx.now, reason: RevocationReason::CessationOfOperation };

@@ -181,7 +181,7 @@ fn activate(row: &mut CertificateIssuer, number: u32, chain: &Chain) {
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool) -> HandlerResult {
-    let (state, now) = (&*ctx.state, ctx.now);
+    let (state, now) = (&*ctx.state, ctx.state.earliest_time());
     let row = state.find_certificate_issuer(name)?;
     let profiles = state.profiles_of_issuer(name).count();
     // Revoked certificates count too, because they would lose their CRL.

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use ca::Serial;
 use ca::pki::Chain;
-use types::limits::CERTIFICATE_ISSUER_WARNING;
+use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
 use crate::model::{
@@ -52,7 +52,7 @@ impl State {
     pub fn certificate_issuer_renewal_time(&self, name: &CertificateIssuerName) -> Option<Time> {
         let chain = self.certificate_issuer(name)?.active_chain()?;
         let lifetimes = self.profiles_of_issuer(name).map(|(_, _, row)| row.spec.default_ttl);
-        let lead = lifetimes.fold(CERTIFICATE_ISSUER_WARNING, Millis::max);
+        let lead = lifetimes.fold(CREDENTIAL_EXPIRY_WARNING, Millis::max);
         Some(chain.not_after().before(lead))
     }
 
@@ -143,7 +143,12 @@ impl State {
     pub fn is_certificate_renewed(&self, certificate: &Certificate) -> bool {
         let names = names_hash(certificate);
         let later = (names, certificate.not_after.after(Millis(1)), Serial::MIN)..;
-        self.indexes().certificates.unrevoked_by_names.range(later).next().is_some_and(|(other, _, _)| *other == names)
+        let later = self.indexes().certificates.unrevoked_by_names.range(later);
+        // One that was issued while the clocks were ahead may not be valid in time.
+        let needed = certificate.not_after.max(self.time());
+        later
+            .take_while(|(other, _, _)| *other == names)
+            .any(|(_, _, serial)| self.certificate_table().get(serial).is_some_and(|row| row.not_before <= needed))
     }
 
     /// Returns the cluster's valid certificates that expire within `period` of `now` and were not renewed, ordered by

@@ -1,10 +1,11 @@
-//! Tells an admin about names that a namespace uses although another one owns them, and about requesters that are
-//! about to be refused.
+//! Tells an admin about names that a namespace uses although another one owns them, about requesters that are
+//! about to be refused, and about issuers that are not valid yet.
 
 use ca::pki::CertificateName;
 use types::NamespaceName;
 
 use super::shares::InventorySize;
+use crate::areas::checks::CLOCK_SLACK;
 use crate::store::State;
 
 /// Maximum number of warnings of one kind.
@@ -21,7 +22,21 @@ impl State {
         let mut warnings: Vec<String> = entries.take(WARNINGS_MAX).collect();
         warnings.extend(certificates.take(WARNINGS_MAX));
         warnings.extend(self.requester_warnings().take(WARNINGS_MAX));
+        warnings.extend(self.future_issuer_warnings().take(WARNINGS_MAX));
         warnings
+    }
+
+    /// Describes the issuers whose certificate was generated while the clocks were ahead.
+    fn future_issuer_warnings(&self) -> impl Iterator<Item = String> {
+        self.certificate_issuers().filter_map(|(name, row)| {
+            let start = ca::keys::validity(row.active_chain()?.certificate()).ok()?.start;
+            (start > self.time().after(CLOCK_SLACK)).then(|| {
+                format!(
+                    "the certificate of issuer `{name}` is not valid until {start}: run `chancery pki issuer renew \
+                     {name}`"
+                )
+            })
+        })
     }
 
     /// Describes the first entry of a namespace that has another namespace's DNS name.

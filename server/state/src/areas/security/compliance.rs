@@ -143,7 +143,9 @@ fn prune_exceptions(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 }
 
 fn old_exceptions(state: &State) -> impl Iterator<Item = &ExceptionName> {
-    let is_old = |row: &Authored<ComplianceException>| state.time().since(row.value.expires) > EXCEPTION_RETENTION;
+    let is_old = |row: &Authored<ComplianceException>| {
+        state.earliest_time_for(row.updated).since(row.value.expires) > EXCEPTION_RETENTION
+    };
     state.exceptions().filter_map(move |(name, row)| is_old(row).then_some(name))
 }
 

@@ -80,10 +80,15 @@ impl State {
     #[must_use]
     pub fn responses_due(&self, now: Time) -> Vec<ResponseCommand> {
         let planner = Planner::new(self, now);
-        let expired = self.active_responses().filter(|(_, row)| row.expires <= now);
+        let expired = self.active_responses().filter(|(_, row)| self.has_response_expired(row, now));
         let started = self.finding_table().iter().filter(|(id, finding)| planner.next(**id, finding).is_some());
         let expired = expired.map(|(id, _)| ResponseCommand::Expire(id));
         expired.chain(started.map(|(id, _)| ResponseCommand::Start(*id))).collect()
+    }
+
+    /// A clock jump does not end a response early, because a reset could not start it again.
+    fn has_response_expired(&self, row: &Response, now: Time) -> bool {
+        row.expires.after(self.time().since(self.earliest_time_for(row.created))) <= now
     }
 
     /// Whether `Start` would change the response to a finding at the leader's time `now`.
@@ -147,7 +152,7 @@ fn confirm(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusa
 fn expire(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusal> {
     let at = ctx.leader_time;
     match active_row(ctx.state, id) {
-        Ok(row) if row.expires <= at => Ok(end(ctx, id, row, ResponseState::Expired { at })),
+        Ok(row) if ctx.state.has_response_expired(&row, at) => Ok(end(ctx, id, row, ResponseState::Expired { at })),
         _ => refuse(Reason::NotDue, "the response is not due to expire"),
     }
 }

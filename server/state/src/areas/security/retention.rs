@@ -98,10 +98,11 @@ fn has_active_response(state: &State, id: FindingId) -> bool {
 }
 
 fn old_findings(state: &State) -> impl Iterator<Item = FindingId> {
-    let cutoff = state.time().before(FINDING_RETENTION);
     state
         .findings()
-        .filter(move |(id, row)| row.created.max(row.last_event) < cutoff && !has_active_response(state, **id))
+        .filter(move |(id, row)| {
+            state.time_since(row.created.max(row.last_event)) > FINDING_RETENTION && !has_active_response(state, **id)
+        })
         .map(|(id, _)| *id)
 }
 
@@ -111,7 +112,7 @@ fn old_windows(state: &State) -> impl Iterator<Item = &WindowName> {
             WindowKind::Maintenance => REPLAY_GRACE,
             WindowKind::Drill => DRILL_RETENTION,
         };
-        (state.time().since(row.value.end) > retention).then_some(name)
+        (state.earliest_time_for(row.updated).since(row.value.end) > retention).then_some(name)
     })
 }
 
@@ -124,6 +125,6 @@ fn old_canaries(state: &State) -> impl Iterator<Item = &(NamespaceName, KeyName)
             Some(NamespaceLifecycle::Destroyed { at, .. }) => Some(at),
             _ => key.destroyed,
         };
-        destroyed.is_some_and(|at| state.time().since(at) > REPLAY_GRACE)
+        destroyed.is_some_and(|at| state.time_since(at) > REPLAY_GRACE)
     })
 }

@@ -1,15 +1,18 @@
 //! The idempotency table: a retry with the same request ID gets the same result and makes no second change (AIP-155;
-//! `docs/spec/state.md` §4).
+//! `docs/spec/state.md` §4). Records are ordered by the log, and a request ID is accepted whatever time it contains.
 
-use types::limits::{REQUEST_ID_FUTURE_MAX, REQUEST_ID_PAST_MAX, REQUEST_IDS_MAX};
-use types::{Principal, Reason, Refusal, RequestId};
+use types::limits::{IDEMPOTENCY_RETENTION, REQUEST_IDS_MAX};
+use types::{Millis, Principal, Reason, Refusal, RequestId, Time};
 
-use crate::model::{ApprovalCommand, ClusterCommand, Command, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
+use crate::model::{Horizon, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
 use crate::store::State;
 
-/// Maximum number of expired rows that one entry prunes from the idempotency table, and from the table of each
-/// principal's highest evicted request ID (`horizons`).
+/// Maximum number of expired records, and of expired horizons, that one entry prunes.
 const PRUNED_PER_ENTRY: usize = 8;
+/// An evicted ID that is further ahead of cluster time came from a wrong clock, and raises a separate horizon.
+const EVICTED_LEAD_MAX: Millis = Millis::from_secs(60);
+/// That horizon applies only to IDs that are further ahead than this, so it never refuses those of a correct clock.
+const CORRECT_LEAD_MAX: Millis = Millis::from_secs(30);
 
 /// The result of looking up a proposal's request ID.
 pub(crate) enum Lookup {
@@ -17,18 +20,12 @@ pub(crate) enum Lookup {
     New,
     /// The request was already handled by the entry at `index`.
     Duplicate { outcome: Result<Reply, Refusal>, index: u64 },
-    /// The ID was reused or has expired. This refusal is not stored, because the ID may belong to another request.
+    /// The ID was reused, or its record may have been evicted. This refusal is not stored, because the ID
+    /// may belong to another request.
     Refused(Refusal),
 }
 
 impl State {
-    /// Returns the principal's highest request ID that was evicted from the idempotency table. Unknown IDs up to it are
-    /// refused.
-    #[must_use]
-    pub fn request_horizon(&self, principal: &Principal) -> Option<RequestId> {
-        self.horizon_table().get(principal).copied()
-    }
-
     /// Returns the stored result of a request, so that a retry need not go through the log.
     #[must_use]
     pub fn idempotency_record(&self, principal: &Principal, id: RequestId) -> Option<&IdempotencyRecord> {
@@ -46,34 +43,20 @@ pub(crate) fn lookup(state: &State, proposal: &Proposal) -> Lookup {
         let message = format!("request ID `{id}` was already used for a different request: use a new one");
         return Lookup::Refused(Refusal::new(Reason::RequestIdReused, message));
     }
-    let at_or_below_horizon = state.request_horizon(&proposal.actor).is_some_and(|horizon| id <= horizon)
-        // Refuse IDs that may have been pruned. This matters only after cluster time was reset; otherwise the age check
-        // refuses them.
-        || state.progress().max_pruned_request_id.is_some_and(|pruned| id <= pruned);
-    // There is no cluster time to compare with before the first entry.
-    let too_early = state.is_initialized() && id.time() > state.time().after(REQUEST_ID_FUTURE_MAX);
-    let expired = is_id_expired(state, id) && !is_needed_for_time_reset(&proposal.command);
-    if at_or_below_horizon || expired || too_early {
-        let message = format!("request ID `{id}` is too old or in the future: check the clock and use a new one");
+    if may_be_evicted(state, &proposal.actor, id) {
+        let message = format!(
+            "request ID `{id}` may already have been executed, but the caller has made too many changes since: check \
+             the result and the caller's clock, and use a new ID"
+        );
         return Lookup::Refused(Refusal::new(Reason::RequestIdExpired, message));
     }
     Lookup::New
 }
 
-/// Whether the command is needed to reset cluster time. Such commands must work while cluster time is days ahead, when
-/// every new request ID looks expired. Executing them twice is harmless.
-const fn is_needed_for_time_reset(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Cluster(ClusterCommand::ResetTime)
-            | Command::Approval(ApprovalCommand::Request { .. })
-            | Command::Approval(ApprovalCommand::Approve { .. })
-    )
-}
-
 /// Stores the result of a request. Records older than a day are pruned. If the table is full, the oldest record of the
 /// busiest principal of the tenant with the most records is evicted, so that one busy principal cannot break another's
-/// retries. A pruned or evicted ID is refused from then on, never executed twice.
+/// retries. An evicted ID is refused for a day, instead of being executed twice. If it is from a clock that is ahead,
+/// it is refused only until cluster time nears it.
 pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Reply, Refusal>, index: u64) {
     let Some(IdempotencyKey { id, body_hash }) = proposal.request else { return };
     // A failed join changed nothing, so repeating it is harmless. Storing it would let unauthenticated clients fill the
@@ -87,16 +70,31 @@ pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Rep
     let awaits_protection = outcome.is_ok()
         && proposal.durability() == crate::Durability::Required
         && !state.is_protected(types::Revision(index));
+    let stored = Some(state.time());
     state.put_idempotency_record(
         (id, proposal.actor.clone()),
-        IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced, awaits_protection },
+        IdempotencyRecord { body_hash, outcome: outcome.clone(), index, fenced, awaits_protection, stored },
     );
     while state.idempotency_table().len() > REQUEST_IDS_MAX {
-        let Some(lowest) = state.indexes().request_shares.eviction_candidate() else { break };
-        state.remove_idempotency_record(&lowest);
-        let (id, principal) = lowest;
-        let horizon = state.request_horizon(&principal).map_or(id, |horizon| horizon.max(id));
-        state.put_horizon(principal, horizon);
+        let Some(((_, id), principal)) = state.indexes().request_shares.eviction_candidate() else { break };
+        state.remove_idempotency_record(&(id, principal.clone()));
+        raise_horizon(state, principal, id);
+    }
+}
+
+/// Dates the records and horizons that are later than cluster time by that time. Call it after time has moved backward.
+pub(crate) fn rewind(state: &mut State) {
+    let now = state.time();
+    let records = state.idempotency_table().iter().filter(|(_, record)| record.stored > Some(now));
+    let records: Vec<_> = records.map(|(key, record)| (key.clone(), record.clone())).collect();
+    for (key, record) in records {
+        state.put_idempotency_record(key, IdempotencyRecord { stored: Some(now), ..record });
+    }
+    let horizons = state.horizon_table().iter().filter(|(_, horizon)| horizon.evicted > now);
+    let horizons: Vec<_> = horizons.map(|(key, horizon)| (key.clone(), horizon.id)).collect();
+    horizons.iter().for_each(|(key, _)| state.remove_horizon(key));
+    for ((principal, _), id) in horizons {
+        raise_horizon(state, principal, id);
     }
 }
 
@@ -110,36 +108,47 @@ fn is_final(outcome: &Result<Reply, Refusal>) -> bool {
     !is_conflict(outcome) && !matches!(outcome, Err(Refusal { reason: Reason::ApprovalRequired, .. }))
 }
 
-/// Whether a request ID is too old to be accepted.
-fn is_id_expired(state: &State, id: RequestId) -> bool {
-    state.is_initialized() && id.time().after(REQUEST_ID_PAST_MAX) <= state.time()
+/// Whether an unknown ID is at or below one of the principal's horizons.
+fn may_be_evicted(state: &State, principal: &Principal, id: RequestId) -> bool {
+    let is_covered = |is_ahead| horizon(state, &(principal.clone(), is_ahead)).is_some_and(|horizon| id <= horizon);
+    is_covered(false) || (id.time() > state.time().after(CORRECT_LEAD_MAX) && is_covered(true))
 }
 
-/// Prunes a few expired records and highest evicted request IDs. An entry adds at most one of each, so they are pruned
-/// faster than they accumulate. Nothing is pruned during a pending clock jump, because cluster time may have to be
-/// reset.
+fn raise_horizon(state: &mut State, principal: Principal, id: RequestId) {
+    let evicted = state.time();
+    let key = (principal, id.time() > evicted.after(EVICTED_LEAD_MAX));
+    let id = horizon(state, &key).map_or(id, |horizon| horizon.max(id));
+    state.put_horizon(key, Horizon { id, evicted });
+}
+
+/// Returns the ID of a horizon that has not expired.
+fn horizon(state: &State, key: &(Principal, bool)) -> Option<RequestId> {
+    state.horizon_table().get(key).filter(|horizon| !has_expired(state, horizon.evicted)).map(|horizon| horizon.id)
+}
+
+/// Whether a record or horizon from the time `since` is no longer needed.
+fn has_expired(state: &State, since: Time) -> bool {
+    state.time_since(since) >= IDEMPOTENCY_RETENTION
+}
+
+/// Prunes a few expired records and horizons. An entry adds at most one of each, so they are pruned faster than they
+/// accumulate.
 fn prune_expired(state: &mut State) {
-    if state.pending_clock_jump().is_some() {
-        return;
-    }
-    let mut pruned = state.progress().max_pruned_request_id;
     for _ in 0..PRUNED_PER_ENTRY {
-        let Some(oldest) = state.idempotency_table().first().map(|(key, _)| key.clone()) else { break };
-        if !is_id_expired(state, oldest.0) {
+        let Some((_, oldest)) = state.indexes().request_order.get_min().cloned() else { break };
+        let stored = state.idempotency_table().get(&oldest).and_then(|record| record.stored);
+        if stored.is_some_and(|stored| !has_expired(state, stored)) {
             break;
         }
         state.remove_idempotency_record(&oldest);
-        pruned = pruned.max(Some(oldest.0));
     }
     for _ in 0..PRUNED_PER_ENTRY {
-        let Some((lowest, principal)) = state.indexes().horizons.get_min().cloned() else { break };
-        if !is_id_expired(state, lowest) {
+        let Some((evicted, oldest)) = state.indexes().horizons.get_min().cloned() else { break };
+        if !has_expired(state, evicted) {
             break;
         }
-        state.remove_horizon(&principal);
-        pruned = pruned.max(Some(lowest));
+        state.remove_horizon(&oldest);
     }
-    state.progress_mut().max_pruned_request_id = pruned;
 }
 
 #[cfg(test)]

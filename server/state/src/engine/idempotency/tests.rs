@@ -1,7 +1,7 @@
 //! Tests that a full idempotency table evicts from the principal with the most records, and that evicted requests are
 //! never executed again.
 
-use types::{AgentName, NodeId, Principal, Time};
+use types::{AgentName, NodeId, Principal};
 
 use super::*;
 use crate::model::{Command, OperatorCommand};
@@ -45,9 +45,8 @@ fn evicted_request_is_refused_not_executed_again() {
     for number in 1..=capacity() {
         store_success(&mut state, &node, id(7, number), u64::from(number));
     }
-    assert_eq!(state.request_horizon(&node), None);
     assert!(matches!(lookup(&state, &proposal(&node, id(7, 1))), Lookup::Duplicate { index: 1, .. }));
-    store_success(&mut state, &node, id(7, capacity() + 1), 0);
+    store_success(&mut state, &node, id(7, capacity() + 1), u64::from(capacity()) + 1);
     assert_eq!(state.idempotency_table().len(), REQUEST_IDS_MAX);
     for number in [0, 1] {
         assert!(is_expired(&state, &node, id(7, number)), "{number}");
@@ -64,16 +63,16 @@ fn busy_principal_evicts_only_its_own_records() {
     let quiet = Principal::Node(NodeId(1));
     let kept = id(1_000, 1);
     store_success(&mut state, &quiet, kept, 9);
-    // More requests than fit, all dated in the near future.
+    // More requests than fit, from a clock that is ahead, and is then corrected.
     for number in 0..=capacity() {
-        store_success(&mut state, &busy, id(300_000, number), 10);
+        let at = if number < 2 { 300_000 } else { 500 };
+        store_success(&mut state, &busy, id(at, number), 10 + u64::from(number));
     }
     assert_eq!(state.idempotency_table().len(), REQUEST_IDS_MAX);
     assert!(matches!(lookup(&state, &proposal(&quiet, kept)), Lookup::Duplicate { index: 9, .. }));
     assert!(matches!(lookup(&state, &proposal(&quiet, id(1_000, 2))), Lookup::New));
-    assert_eq!(state.request_horizon(&quiet), None);
-    assert_eq!(state.request_horizon(&busy), Some(id(300_000, 1)));
-    assert!(is_expired(&state, &busy, id(1_000, 3)));
+    assert!(is_expired(&state, &busy, id(300_000, 1)), "the first in the log is evicted");
+    assert!(!is_expired(&state, &busy, id(1_000, 3)), "a corrected clock is not refused");
     state.check().expect("indexes match the idempotency table");
 }
 
@@ -88,6 +87,37 @@ fn namespace_with_many_workloads_evicts_only_its_own_records() {
     store_success(&mut full, &workload("evil/last".to_owned()), id(9, 0), 3);
     assert_eq!(full.idempotency_table().len(), REQUEST_IDS_MAX);
     assert!(!is_expired(&full, &quiet, id(7, 1)));
+}
+
+#[test]
+fn records_and_horizons_last_a_day_whatever_time_the_id_has() {
+    let (mut state, node) = (State::new(), Principal::Node(NodeId(1)));
+    let start = Time::EPOCH.after(Millis::from_days(1_000));
+    let (old, ahead) = (id(7, 0), id(2 * start.0, 0));
+    state.progress_mut().time = start;
+    store_success(&mut state, &node, ahead, 1);
+    store_success(&mut state, &node, old, 2);
+    raise_horizon(&mut state, node.clone(), id(8, 0));
+    for (index, age, rows) in [(3, IDEMPOTENCY_RETENTION.0 - 1, (3, 1)), (4, IDEMPOTENCY_RETENTION.0, (2, 0))] {
+        state.progress_mut().time = start.after(Millis(age));
+        assert_eq!(is_expired(&state, &node, id(8, 0)), index == 3);
+        store_success(&mut state, &node, id(9, index), index.into());
+        assert_eq!((state.idempotency_table().len(), state.horizon_table().len()), rows);
+    }
+    state.check().expect("indexes match the idempotency table");
+}
+
+#[test]
+fn horizon_from_before_a_time_reset_refuses_only_ids_from_the_future() {
+    let (mut state, node) = (State::new(), Principal::Node(NodeId(1)));
+    let (right, wrong) = (Time(1_000), Time::EPOCH.after(Millis::from_days(366)));
+    state.progress_mut().time = wrong;
+    raise_horizon(&mut state, node.clone(), id(wrong.0, 0));
+    state.progress_mut().time = right;
+    rewind(&mut state);
+    assert!(is_expired(&state, &node, id(wrong.0, 0)) && !is_expired(&state, &node, id(right.0, 0)));
+    state.progress_mut().time = right.after(IDEMPOTENCY_RETENTION);
+    assert!(!is_expired(&state, &node, id(wrong.0, 0)));
 }
 
 #[test]

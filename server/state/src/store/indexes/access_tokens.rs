@@ -14,7 +14,7 @@ pub(crate) struct AccessTokenIndex {
     pub(crate) prune_times: OrdSet<(Time, TokenId)>,
     /// Each token or secret ID, with a token that was obtained with it.
     children: OrdSet<(TokenId, TokenId)>,
-    /// The tokens that have a [`Renewal`](crate::model::Renewal), in the order in which they are evicted.
+    /// The [evictable](AccessToken::is_evictable) tokens, in the order in which they are evicted.
     pub(crate) renewable: RequestShares<(Time, TokenId)>,
 }
 
@@ -31,7 +31,7 @@ impl AccessTokenIndex {
         if let Some(parent) = row.grant.origin.parent() {
             set_item(&mut self.children, (parent, id), is_present);
         }
-        let Some(renewal) = row.renewal else { return };
+        let Some(renewal) = row.renewal.filter(|_| row.is_evictable()) else { return };
         let position = (if row.revoked.is_some() { Time::EPOCH } else { renewal.last }, id);
         if is_present {
             self.renewable.add(&row.grant.principal, position);

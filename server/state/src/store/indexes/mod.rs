@@ -32,7 +32,10 @@ use self::memory::MemoryIndex;
 use self::request_shares::RequestShares;
 use self::scim::ScimIndex;
 use self::subjects::SubjectIndex;
-use crate::model::{AcmeOrder, Agent, FindingId, Group, LoginRole, NamespaceLifecycle, Response, RoleGrant, Token};
+use crate::model::{
+    AcmeOrder, Agent, FindingId, Group, Horizon, IdempotencyRecord, LoginRole, NamespaceLifecycle, Response, RoleGrant,
+    Token,
+};
 
 /// The registration entries that have the same parent. The rows are shared with the table.
 pub(crate) type ParentEntries = OrdMap<(NamespaceName, EntryName), Arc<ca::Entry>>;
@@ -133,10 +136,12 @@ indexes! {
     entry_expiries: OrdSet<(Time, NamespaceName, EntryName)>,
     /// Number of entries with each SVID TTL.
     svid_ttls: OrdMap<Millis, u64>,
-    /// Idempotency records by principal.
-    request_shares: RequestShares<RequestId>,
-    /// Request ID horizons, lowest first.
-    horizons: OrdSet<(RequestId, Principal)>,
+    /// Idempotency records by principal, in log order.
+    request_shares: RequestShares<(u64, RequestId)>,
+    /// All idempotency records, in log order.
+    request_order: OrdSet<(u64, (RequestId, Principal))>,
+    /// Request ID horizons, ordered by their last eviction.
+    horizons: OrdSet<(Time, (Principal, bool))>,
     /// The active responses of each subject, with users in lowercase.
     active_responses: OrdMap<Principal, OrdSet<FindingId>>,
     /// The counts and tombstones of data subjects.
@@ -361,9 +366,25 @@ impl Indexes {
         set_item(&mut self.token_expiries, (row.expires, *id), is_present);
     }
 
+    /// Adds or removes an idempotency record.
+    pub(crate) fn set_idempotency_record(
+        &mut self,
+        key: &(RequestId, Principal),
+        row: &IdempotencyRecord,
+        is_present: bool,
+    ) {
+        let (id, principal) = key;
+        if is_present {
+            self.request_shares.add(principal, (row.index, *id));
+        } else {
+            self.request_shares.remove(principal, (row.index, *id));
+        }
+        set_item(&mut self.request_order, (row.index, key.clone()), is_present);
+    }
+
     /// Adds or removes a principal's horizon.
-    pub(crate) fn set_horizon(&mut self, principal: &Principal, id: &RequestId, is_present: bool) {
-        set_item(&mut self.horizons, (*id, principal.clone()), is_present);
+    pub(crate) fn set_horizon(&mut self, key: &(Principal, bool), row: &Horizon, is_present: bool) {
+        set_item(&mut self.horizons, (row.evicted, key.clone()), is_present);
     }
 
     /// Adds or removes a login role's row.

@@ -68,7 +68,11 @@ impl Cluster {
     /// Makes every node report `clock`, which advances cluster time to it.
     pub(crate) fn advance_to(&mut self, clock: Time) {
         let nodes: Vec<NodeId> = self.state.nodes().map(|(node, _)| node).collect();
-        nodes.into_iter().for_each(|node| self.report(node, clock));
+        // A single node keeps running, so that its time passes without a jump.
+        let steady = (nodes.len() == 1).then(|| state::SteadyTime { time: clock, epoch: self.state.time_epoch() });
+        for node in nodes {
+            self.send_report(NodeReport { steady, ..node_report(node, clock) }).reply.expect("report is accepted");
+        }
     }
 
     /// Makes one node report `clock`.
@@ -177,6 +181,7 @@ pub(crate) fn node_info(spki: SpkiHash) -> NodeInfo {
 /// Returns a report with an empty audit log and the first node's API address.
 pub(crate) fn node_report(node: NodeId, clock: Time) -> NodeReport {
     NodeReport {
+        steady: None,
         node,
         clock,
         audit_size: 0,
@@ -207,6 +212,7 @@ pub(crate) fn new_generation(
         quarantine,
         replayed_count: 0,
         audit_copies: Vec::new(),
+        trusted_clock: None,
     }
 }
 

@@ -43,8 +43,6 @@ async fn invalid_names_and_request_ids_are_rejected() {
     errors.add("taken", client.keys().create(create("orders", "")).await);
     errors
         .add("request ID not UUIDv7", client.keys().create(create("a", "6ba7b810-9dad-41d1-80b4-00c04fd430c8")).await);
-    let future_request_id = "03b4a8e9-5c00-7000-8000-000000000000";
-    errors.add("request ID in the future", client.keys().create(create("a", future_request_id)).await);
     let request_id = chancery_client::api::request_id();
     client.keys().create(create("first", &request_id)).await.expect("creates");
     errors.add("request ID reused", client.keys().create(create("second", &request_id)).await);
@@ -62,7 +60,6 @@ async fn invalid_names_and_request_ids_are_rejected() {
         namespaces/default/keys/orders/versions/1: `namespaces/default/keys/orders/versions/1` is not a resource name of the form namespaces/{namespace}/keys/{key} (INVALID_ARGUMENT)
         taken: key `orders` already exists: choose another name (ALREADY_EXISTS)
         request ID not UUIDv7: `6ba7b810-9dad-41d1-80b4-00c04fd430c8` is not a valid request ID: use a version 7 UUID (INVALID_ARGUMENT)
-        request ID in the future: request ID `03b4a8e9-5c00-7000-8000-000000000000` is too old or in the future: check the clock and use a new one (REQUEST_ID_EXPIRED)
         request ID reused: request ID `ID` was already used for a different request: use a new one (REQUEST_ID_REUSED)
         key not created: key `second` was not found, or you may not see it (NOT_FOUND)
     "#]].assert_eq(&errors.0);

@@ -145,29 +145,31 @@ async fn files_from_another_cluster_prevent_startup() {
     let mut assert_startup_error = |expected: Expect| {
         first.nodes[0].start(&[]);
         let text = first.nodes[0].expect_startup_error();
+        let (head, rest) = text.split_once("replace the node with `chancery cluster replace`").expect("has the repair");
+        let text = format!("{head}REPAIR;{}", rest.split_once(';').expect("has the cause").1);
         let text = text.replace(&own_id.to_hex(), "MINE").replace(&other_id.to_hex(), "THEIRS");
         expected.assert_eq(&mask_missing_data(&text.replace(own_dir.to_str().expect("text"), "DIR")));
     };
     with_swapped_files(&own_dir, &other_dir, &["seal.json", "seal.key"], || {
         assert_startup_error(expect![[
-            r#"error: seal.json belongs to cluster THEIRS, but this data directory belongs to cluster MINE (ALREADY_INITIALIZED)"#
+            r#"error: this node is damaged: its file `seal.json` is from another cluster; REPAIR; cause: seal.json belongs to cluster THEIRS, but this data directory belongs to cluster MINE (PRECONDITION_FAILED)"#
         ]])
     });
     // After the swap, only the Raft log belongs to this cluster, and the other cluster's root key cannot decrypt it.
     with_swapped_files(&own_dir, &other_dir, &["seal.json", "seal.key", "node.json"], || {
         assert_startup_error(expect![[
-            r#"error: cannot open `DIR/raft.witness`: cannot decrypt the record: it is corrupt, was moved from elsewhere, or was encrypted with a different key; the data directory belongs to another node or cluster, or was written with a different storage key (INTERNAL)"#
+            r#"error: this node is damaged: its Raft log is corrupt or incomplete; REPAIR; cause: cannot open `DIR/raft.witness`: cannot decrypt the record: it is corrupt, was moved from elsewhere, or was encrypted with a different key; the data directory belongs to another node or cluster, or was written with a different storage key (PRECONDITION_FAILED)"#
         ]])
     });
     with_swapped_files(&own_dir, &other_dir, &["raft", "raft.witness"], || {
         assert_startup_error(expect![[
-            r#"error: cannot open `DIR/raft.witness`: cannot decrypt the record: it is corrupt, was moved from elsewhere, or was encrypted with a different key; the data directory belongs to another node or cluster, or was written with a different storage key (INTERNAL)"#
+            r#"error: this node is damaged: its Raft log is corrupt or incomplete; REPAIR; cause: cannot open `DIR/raft.witness`: cannot decrypt the record: it is corrupt, was moved from elsewhere, or was encrypted with a different key; the data directory belongs to another node or cluster, or was written with a different storage key (PRECONDITION_FAILED)"#
         ]])
     });
     // With the log missing, a voter would forget its votes.
     std::fs::rename(own_dir.join("raft"), own_dir.join("raft.away")).expect("renames");
     assert_startup_error(expect![[
-        r#"error: the raft log in `DIR/raft/log` is corrupt: WHAT IS MISSING; keep the directory for inspection and let this node rejoin under a new id (INTERNAL)"#
+        r#"error: this node is damaged: its Raft log is corrupt or incomplete; REPAIR; cause: the raft log in `DIR/raft/log` is corrupt: WHAT IS MISSING; keep the directory for inspection and let this node rejoin under a new id (PRECONDITION_FAILED)"#
     ]]);
     std::fs::remove_dir_all(own_dir.join("raft")).ok();
     std::fs::rename(own_dir.join("raft.away"), own_dir.join("raft")).expect("renames");

@@ -1,0 +1,45 @@
+//! The cluster's time, which commands use because the local clock may be wrong.
+
+use chancery_client::Client;
+use chancery_client::proto::cluster::v1::WhoAmIRequest;
+use prost_types::Timestamp;
+use types::Time;
+use types::limits::CLOCK_SKEW_MAX;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{TimeArg, from_wire_time, now, to_wire_time};
+use crate::output::note;
+
+/// Asks a node for the time, which needs no role and no quorum.
+pub async fn fetch(client: &Client) -> Result<Time, Failure> {
+    let time = client.cluster().who_am_i(WhoAmIRequest {}).await?.current_time;
+    let time = time.ok_or_else(|| Failure::new(Exit::Failed, "the node did not send its time: upgrade it"))?;
+    warn_if_skewed(&time);
+    Ok(from_wire_time(&time))
+}
+
+/// Returns the time that an argument means on the cluster's clock.
+pub async fn resolve(client: &Client, time: TimeArg) -> Result<Time, Failure> {
+    match time {
+        TimeArg::At(time) => Ok(time),
+        TimeArg::Ago(_) | TimeArg::In(_) => Ok(time.at(fetch(client).await?)),
+    }
+}
+
+/// Like [`resolve`], for an optional field of a request.
+pub async fn resolve_field(client: &Client, time: Option<TimeArg>) -> Result<Option<Timestamp>, Failure> {
+    let Some(time) = time else { return Ok(None) };
+    Ok(Some(to_wire_time(resolve(client, time).await?)))
+}
+
+/// Prints a warning if the local clock differs from the time that a node has just sent.
+pub fn warn_if_skewed(cluster: &Timestamp) {
+    let (local, cluster) = (now(), from_wire_time(cluster));
+    if local.0.abs_diff(cluster.0) > CLOCK_SKEW_MAX.0 {
+        note(&format!(
+            "warning: this machine's clock shows {local}, but the cluster's shows {cluster}: synchronize the wrong \
+             clocks with NTP, and if they are the nodes', run `chancery cluster reset-time`"
+        ));
+    }
+}

@@ -1,0 +1,55 @@
+//! Repairs the state after cluster time was set back (`docs/spec/state.md` §5). `rows.rs` corrects the times of each
+//! table. This file handles certificates, whose validity periods are signed and cannot be corrected.
+
+mod rows;
+
+use ca::{Authority, Step};
+use types::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
+use types::{Millis, Time};
+
+use crate::areas::context::ApplyContext;
+use crate::store::rewind::Correction;
+
+/// Describes the wrong time that a reset has just ended.
+pub(crate) struct Rewind {
+    /// An event that is dated at or after this time was dated by the wrong time.
+    pub(crate) since: Time,
+    /// How far cluster time was ahead.
+    pub(crate) by: Millis,
+}
+
+/// Repairs everything that was dated by the wrong time. `ctx.now` must already be the right time.
+pub(crate) fn rewind(ctx: &mut ApplyContext<'_>, rewind: &Rewind) {
+    let correction = Correction { now: ctx.now, since: rewind.since, by: rewind.by };
+    withdraw_authorities(ctx, &correction);
+    let rows = ctx.state.correct_times(&correction);
+    ctx.audit_count("rows_corrected", rows);
+    if let Some((ttl, until)) = &mut ctx.state.progress_mut().previous_svid_ttl {
+        *until = correction.now.after(*ttl).min(*until);
+    }
+}
+
+/// Removes the authorities that are not valid yet. Taints those that may have signed under the wrong time, because
+/// their SVIDs would become valid later, and could outlast a revocation. The voters then generate new authorities.
+fn withdraw_authorities(ctx: &mut ApplyContext<'_>, correction: &Correction) {
+    let authorities: Vec<Authority> = ctx.state.authorities().cloned().collect();
+    let sequence = ctx.state.sequence_at(ctx.revision);
+    let (mut removed, mut tainted) = (0, 0);
+    for mut authority in authorities {
+        let may_have_signed = authority.activated.is_some()
+            && authority.deactivated.is_none_or(|at| correction.is_wrong(at))
+            && correction.since < authority.signing_deadline();
+        if authority.not_after > ctx.now.after(AUTHORITY_LIFETIME).after(SVID_BACKDATE) {
+            ctx.state.remove_authority(&authority.key);
+            removed += 1;
+        } else if may_have_signed && authority.advance(Step::Taint, ctx.now, sequence).is_ok() {
+            ctx.state.put_authority(authority);
+            tainted += 1;
+        }
+    }
+    if removed + tainted > 0 {
+        ctx.bump_bundle_revision();
+    }
+    ctx.audit_count("authorities_removed", removed);
+    ctx.audit_count("authorities_tainted", tainted);
+}

@@ -1,0 +1,245 @@
+//! Lists the credentials and certificates that a person must renew. The cluster's status, the console, the log and the
+//! expiry metric all use this list.
+//!
+//! An item stays in the list after it has expired, until it is renewed, replaced or deleted. One that normally renews
+//! itself is listed only once that is overdue.
+
+use std::collections::BTreeMap;
+
+use ca::TrustSource;
+use ca::federation::parse_bundle;
+use ca::keys::last_expiry;
+use types::limits::CREDENTIAL_EXPIRY_WARNING;
+use types::{Action, Millis, Time};
+
+use crate::model::AccessTokenKind;
+use crate::store::State;
+
+/// Maximum number of items of one kind that get a warning of their own.
+const NAMED_MAX: usize = 5;
+/// A bundle that is fetched from an endpoint is overdue once its last root has this long left.
+const FETCHED_BUNDLE_WARNING: Millis = Millis::from_hours(3);
+
+types::named_enum! {
+    /// What expires. The names are the `kind` label of the expiry metric.
+    pub enum ExpiryKind {
+        /// The break-glass admin whose credential expires last.
+        LastAdmin = "last_admin",
+        /// An operator's credential.
+        Operator = "operator",
+        /// The enrollment of an agent that used a join token, and has not renewed it in time.
+        Agent = "agent",
+        /// A secret ID of a login role.
+        SecretId = "secret_id",
+        /// A fixed token of a login role.
+        FixedToken = "fixed_token",
+        /// The token of an identity provider's SCIM client.
+        ScimToken = "scim_token",
+        /// The active chain of a certificate issuer.
+        CertificateIssuer = "certificate_issuer",
+        /// The last of an attestor's machine CA certificates.
+        AttestorRoots = "attestor_roots",
+        /// The last of the CA certificates that authenticate an identity provider's server.
+        IdentityProviderCa = "identity_provider_ca",
+        /// The last root in the bundle of a federated trust domain.
+        FederatedBundle = "federated_bundle",
+        /// The last root of the external authorities.
+        ExternalAuthority = "external_authority",
+        /// The active API root. Only one from an older build expires.
+        ApiRoot = "api_root",
+        /// A TLS certificate in a node's configuration, which the state does not know.
+        SuppliedCertificate = "supplied_certificate",
+    }
+}
+
+/// A credential or certificate that a person must renew.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Expiry {
+    /// What it is.
+    pub kind: ExpiryKind,
+    /// When it expires or expired.
+    pub at: Time,
+    /// Its name, or that of its holder. Empty if there is only one of its kind.
+    pub name: String,
+    /// When the warning starts.
+    pub warn_from: Time,
+}
+
+impl Expiry {
+    /// Returns an item whose warning starts [`CREDENTIAL_EXPIRY_WARNING`] before `at`.
+    #[must_use]
+    pub const fn new(kind: ExpiryKind, name: String, at: Time) -> Self {
+        Self { kind, at, name, warn_from: at.before(CREDENTIAL_EXPIRY_WARNING) }
+    }
+
+    /// Returns whether the item needs attention at `now`.
+    #[must_use]
+    pub fn is_due(&self, now: Time) -> bool {
+        self.warn_from <= now
+    }
+
+    /// Returns the warnings for the items that are due. An item is only counted unless the reader `may` call the action
+    /// that lists it, and it is among the first of its kind.
+    pub fn warnings(mut items: Vec<Self>, now: Time, may: impl Fn(Action) -> bool) -> Vec<String> {
+        items.retain(|item| item.is_due(now));
+        items.sort();
+        let mut warnings = Vec::new();
+        for of_kind in items.chunk_by(|first, second| first.kind == second.kind) {
+            let Some(kind) = of_kind.first().map(|item| item.kind) else { continue };
+            let named = if may(kind.list_action()) { NAMED_MAX } else { 0 };
+            warnings.extend(of_kind.iter().take(named).map(|item| item.warning(now)));
+            if let omitted @ 1.. = of_kind.len().saturating_sub(named) {
+                warnings.push(format!("other items of the kind `{kind}` that expire soon or have expired: {omitted}"));
+            }
+        }
+        warnings
+    }
+
+    fn warning(&self, now: Time) -> String {
+        let (name, is_expired) = (&self.name, self.at <= now);
+        let replace = |command: &str| format!("replace it with `chancery auth {command}`, or revoke it");
+        let (subject, fix) = match self.kind {
+            ExpiryKind::LastAdmin if is_expired => (
+                "the last break-glass admin's credential".to_owned(),
+                "run `chancery auth operator recover` on a node's host".to_owned(),
+            ),
+            ExpiryKind::LastAdmin => (
+                "the last break-glass admin's credential".to_owned(),
+                "renew it, or only the holders of a seal can restore admin access".to_owned(),
+            ),
+            ExpiryKind::Operator => {
+                let verb = if is_expired { "enroll" } else { "renew" };
+                let fix = format!("run `chancery auth operator {verb} {name}`, or revoke the operator");
+                (format!("the credential of operator `{name}`"), fix)
+            }
+            ExpiryKind::Agent => {
+                let fix = if is_expired { "give it a new join token" } else { "start it" };
+                (format!("the enrollment of agent `{name}`"), format!("{fix}, or run `chancery agent evict {name}`"))
+            }
+            ExpiryKind::SecretId => (format!("a secret ID of `{name}`"), replace("login-role create-secret-id")),
+            ExpiryKind::FixedToken => (format!("a fixed token of `{name}`"), replace("login-role create-token")),
+            ExpiryKind::ScimToken => {
+                (format!("a SCIM token of `{name}`"), replace("identity-provider create-scim-token"))
+            }
+            ExpiryKind::CertificateIssuer => (
+                format!("certificate issuer `{name}`"),
+                format!("run `chancery pki issuer describe {name}` for the next step"),
+            ),
+            ExpiryKind::AttestorRoots => (
+                format!("the last root of attestor `{name}`"),
+                "repeat `chancery agent attestor set` with the new roots".to_owned(),
+            ),
+            ExpiryKind::IdentityProviderCa => (
+                format!("the last CA certificate of identity provider `{name}`"),
+                "set a new one with `chancery auth identity-provider update`".to_owned(),
+            ),
+            ExpiryKind::FederatedBundle => (
+                format!("the last root of trust domain `{name}`"),
+                "repair its endpoint, or repeat `chancery ca federation set` with its current bundle".to_owned(),
+            ),
+            ExpiryKind::ExternalAuthority => (
+                "the last root of the external authorities".to_owned(),
+                "restart the sync, or repeat `chancery ca bundle external set` with the current bundle".to_owned(),
+            ),
+            ExpiryKind::ApiRoot => ("the API root".to_owned(), "run `chancery ca root prepare`".to_owned()),
+            ExpiryKind::SuppliedCertificate => (format!("the certificate in {name}"), "replace the file".to_owned()),
+        };
+        format!("{subject} {} at {}: {fix}", if is_expired { "expired" } else { "expires" }, self.at)
+    }
+}
+
+impl ExpiryKind {
+    /// Returns the action that reveals the names of such items.
+    const fn list_action(self) -> Action {
+        match self {
+            Self::Operator => Action::ListOperators,
+            Self::Agent => Action::ListAgents,
+            Self::SecretId | Self::FixedToken | Self::ScimToken => Action::ListAccessTokens,
+            Self::CertificateIssuer => Action::ListCertificateIssuers,
+            Self::AttestorRoots => Action::ListAttestors,
+            Self::IdentityProviderCa => Action::ListIdentityProviders,
+            Self::FederatedBundle => Action::ListRelationships,
+            Self::LastAdmin | Self::ExternalAuthority | Self::ApiRoot | Self::SuppliedCertificate => {
+                Action::GetClusterStatus
+            }
+        }
+    }
+}
+
+impl State {
+    /// Returns everything in the state that a person must renew, whether or not it is due. It reads every agent and
+    /// token, so call it on a blocking thread.
+    #[must_use]
+    pub fn expiries(&self, now: Time) -> Vec<Expiry> {
+        let mut items = self.token_expiries(now);
+        let mut add = |kind: ExpiryKind, name: &dyn std::fmt::Display, at: Option<Time>| {
+            items.extend(at.map(|at| Expiry::new(kind, name.to_string(), at)));
+        };
+        let operators = || self.operator_table().iter().filter(|(_, row)| row.revoked.is_none());
+        let admins = operators().filter(|(name, _)| self.is_admin(name));
+        add(ExpiryKind::LastAdmin, &"", admins.map(|(_, row)| row.expires).max());
+        for (name, row) in operators() {
+            add(ExpiryKind::Operator, name, Some(row.expires));
+        }
+        // An attested agent enrolls again by itself.
+        for (name, row) in self.agent_table().iter().filter(|(_, row)| row.revoked.is_none() && row.admission.is_none())
+        {
+            add(ExpiryKind::Agent, name, Some(row.expires).filter(|at| at.since(now) <= CREDENTIAL_EXPIRY_WARNING));
+        }
+        for (name, row) in self.attestors() {
+            if let TrustSource::Roots(machines) = &row.attestor.trust_source {
+                add(ExpiryKind::AttestorRoots, name, last_expiry(&machines.roots));
+            }
+        }
+        for (name, row) in self.identity_providers() {
+            add(ExpiryKind::IdentityProviderCa, name, last_expiry(&row.config.ca_certificates));
+        }
+        for (name, row) in self.federations() {
+            let is_fetched = row.endpoint.is_some() && row.fetch_error.is_none();
+            let at = parse_bundle(name, &row.document).ok().and_then(|bundle| last_expiry(&bundle.roots));
+            add(
+                ExpiryKind::FederatedBundle,
+                name,
+                at.filter(|at| !is_fetched || at.since(now) <= FETCHED_BUNDLE_WARNING),
+            );
+        }
+        let sync = self.external_authorities().and_then(|row| row.sync.as_ref());
+        let external = self.external_bundle().filter(|_| sync.is_none_or(|sync| sync.is_stopped(now)));
+        add(ExpiryKind::ExternalAuthority, &"", external.and_then(|bundle| last_expiry(&bundle.roots)));
+        let api_root = self.api_tls().map(|tls| tls.active.not_after);
+        add(ExpiryKind::ApiRoot, &"", api_root.filter(|at| *at < ca::API_ROOT_NOT_AFTER));
+        items.extend(self.certificate_issuers().filter_map(|(name, row)| {
+            let (at, warn_from) = (row.active_chain()?.not_after(), self.certificate_issuer_renewal_time(name)?);
+            Some(Expiry { kind: ExpiryKind::CertificateIssuer, at, name: name.to_string(), warn_from })
+        }));
+        items
+    }
+
+    /// Returns the secret IDs, fixed tokens and SCIM tokens that have not been replaced. A token counts as replaced
+    /// once its holder gets another of its kind during the warning. One from before that may serve another program.
+    fn token_expiries(&self, now: Time) -> Vec<Expiry> {
+        let mut by_holder = BTreeMap::<_, Vec<_>>::new();
+        for (_, row) in self.access_token_table().iter().filter(|(_, row)| row.is_kept_after_expiry()) {
+            by_holder.entry((row.grant.kind(), &row.grant.principal)).or_default().push(row);
+        }
+        let mut items = Vec::new();
+        for ((kind, holder), rows) in by_holder {
+            let kind = match kind {
+                AccessTokenKind::Scim => ExpiryKind::ScimToken,
+                AccessTokenKind::SecretId => ExpiryKind::SecretId,
+                _ => ExpiryKind::FixedToken,
+            };
+            let newest = rows.iter().map(|row| row.created).max().unwrap_or(Time::EPOCH);
+            for row in rows {
+                // Vault's clients renew a periodic token long before the last tenth of its period.
+                let lead = row.period().map_or(CREDENTIAL_EXPIRY_WARNING, |period| Millis(period.0 / 10));
+                let (at, warn_from) = (row.expires(), row.expires().before(lead.min(CREDENTIAL_EXPIRY_WARNING)));
+                let is_replaced = row.created < newest && warn_from <= newest;
+                if !is_replaced && (row.period().is_none() || warn_from <= now) {
+                    items.push(Expiry { kind, at, name: holder.to_string(), warn_from });
+                }
+            }
+        }
+        items
+    }
+}

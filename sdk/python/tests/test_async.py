@@ -25,7 +25,7 @@ class Async(unittest.IsolatedAsyncioTestCase):
         channel.start()
         self.addCleanup(channel.stop)
         client = AsyncClient("a,b", agent_socket="/unused", cache=cache)
-        client._client._transport._credentials = Mock()
+        client._client._transport._credentials = Mock(current=lambda _: Mock(headers=()))
         return client
 
     def send(self, *_, **__):

@@ -111,6 +111,7 @@ mod tests {
             })
         };
         assert_eq!(crate::keys::validity(&root).expect("parses"), NOT_BEFORE..API_ROOT_NOT_AFTER);
+        // The root does not expire, so it also signs ten years earlier and a century later.
         for now in [NOW.before(Millis::from_days(3_650)), NOW.after(Millis::from_days(36_500))] {
             assert_eq!(issue(now).expect("issues").not_after, now.after(API_CERTIFICATE_TTL));
         }

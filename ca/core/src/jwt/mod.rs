@@ -190,7 +190,7 @@ pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Re
     let bundle = bundles.iter().find(|bundle| bundle.trust_domain == *spiffe_id.trust_domain());
     let bundle = bundle.ok_or_else(|| R::UnknownTrustDomain(spiffe_id.clone()))?;
     let (claims, expires) = token.verify(&bundle.jwt_keys, audience, now)?;
-    // A token that was dated by a clock that ran ahead would otherwise last until that time.
+    // Reject an `iat` in the future. Otherwise a token from a clock that ran ahead would outlive its TTL.
     if parse_numeric_date(claims.get("iat")).is_some_and(|issued| now.after(SVID_BACKDATE) < issued) {
         return Err(R::Time);
     }

@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 type ByLoss = Family<[(&'static str, &'static str); 1], Gauge>;
 
-/// The metrics. They have no samples while the node is sealed.
+/// The gauges for the losses that the cluster survives. They have no samples while the node is sealed.
 #[derive(Debug, Default)]
 pub(crate) struct SurvivalMetric {
     current: ByLoss,

@@ -15,7 +15,7 @@ pub(crate) trait Dated {
     fn correct(&mut self, correction: &Correction);
 }
 
-/// Maps the times that were taken from a wrong cluster time to the right ones.
+/// Corrects timestamps that were written while cluster time was ahead.
 pub(crate) struct Correction {
     /// Cluster time after the reset.
     pub(crate) now: Time,

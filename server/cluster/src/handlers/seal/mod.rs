@@ -141,8 +141,8 @@ impl CustomRequest<ClusterFeature> for wire::RecoverTimeRequest {
     }
 }
 
-/// Runs a recovery by the holder of a seal, one at a time and only on the admin socket. It must require both access to
-/// the host and the seal's secret. Remote access would also let an attacker guess that secret.
+/// Runs an operator recovery or a time reset, one at a time and only on the admin socket. The caller needs both host
+/// access and the unseal secret, which a remote caller could try to guess.
 async fn serve_recovery<T: Send + 'static>(
     node: &Node,
     context: &RequestContext,

@@ -29,12 +29,12 @@ pub fn router(node: &Arc<Node>) -> Router {
 
 /// Serves the SPIFFE bundle document.
 async fn bundle(Shared(node): Shared<Arc<Node>>) -> Response {
-    bundle_response(&node, |bundle| bundle.to_json().ok())
+    bundle_response(&node, |bundle| bundle.to_json().ok()).await
 }
 
 /// Serves the JWT signing keys as a standard JWKS.
 async fn keys(Shared(node): Shared<Arc<Node>>) -> Response {
-    bundle_response(&node, |bundle| Some(bundle.oidc_jwks_json()))
+    bundle_response(&node, |bundle| Some(bundle.oidc_jwks_json())).await
 }
 
 /// Serves the OpenID Connect provider metadata (Discovery 1.0 §3). The authorization endpoint is empty, because
@@ -59,7 +59,8 @@ async fn discovery(Shared(node): Shared<Arc<Node>>) -> Response {
 
 /// Responds with the bundle as rendered by `render`. Requires a lease, because a partitioned node may not know that
 /// keys were removed from the bundle.
-fn bundle_response(node: &Node, render: impl FnOnce(&Bundle) -> Option<String>) -> Response {
+async fn bundle_response(node: &Node, render: fn(&Bundle) -> Option<String>) -> Response {
+    node.await_lease().await;
     // `Node::check_ready` would be too strict. This endpoint writes no audit record, so it can continue when the audit
     // log is not writable.
     let unsealed = node

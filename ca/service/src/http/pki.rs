@@ -78,6 +78,7 @@ async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<
     let (Ok(issuer), Some(file)) = (CertificateIssuerName::parse(&issuer), File::parse(&file)) else {
         return not_found();
     };
+    node.await_lease().await;
     let result = read(&node, &issuer, file).await;
     if matches!(file, File::CrlDer(_) | File::CrlPem(_)) {
         node.local::<PkiMetrics>().count_crl_request(match &result {

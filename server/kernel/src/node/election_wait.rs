@@ -9,6 +9,7 @@ use types::limits::CALL_TIMEOUT;
 use types::{Reason, Refusal};
 
 use crate::common::clock::ClockReading;
+use crate::node::Node;
 use crate::node::unsealed::{StateView, UnsealedNode, no_leader};
 
 /// How often a waiting call checks whether the leader has changed or is lost.
@@ -65,6 +66,15 @@ impl ElectionWait {
     pub(crate) async fn for_leader(self, unsealed: &UnsealedNode) {
         if !self.can_fail_over {
             let _ = tokio::time::timeout(self.max, Box::pin(unsealed.latest_state())).await;
+        }
+    }
+}
+
+impl Node {
+    /// Waits for a lease as a call does, before a public document is served. The caller must still check the lease.
+    pub async fn await_lease(&self) {
+        if let Ok(unsealed) = self.unsealed() {
+            ElectionWait::default().for_lease(&unsealed).await;
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct ScheduledDestruction {
     pub due: Time,
     /// If true, nodes erase the key material immediately after destruction instead of within a day.
     pub urgent: bool,
-    /// The waiting period, which limits `due` if cluster time is set back. `None` in older backups.
+    /// The waiting period, which a restore starts again. `None` in older backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub period: Option<Millis>,
 }

@@ -142,12 +142,12 @@ class Downtime:
             test.replace_expired_credentials()
         test.check_recovered()
 
-        test.step("the destruction that became due waits until an admin confirms the time")
+        test.step("the downtime does not count toward a waiting period, even if an admin confirms it")
         assert "cluster confirm-time" in cluster.attempt("status")
-        assert not test.is_destroyed("doomed")
+        test.destructions["doomed"] += self.seconds
         test.confirm_time()
-        eventually("the destruction", lambda: check_equal(test.is_destroyed("doomed"), True))
         test.run_nine_days()
+        test.check_destructions_are_not_early()
 
 
 CASES = {
@@ -351,16 +351,11 @@ class Scenario:
         cluster.cli("backup", "drill", "--backup", cluster.backups, "--backup-key", cluster.backup_key)
 
     def check_destructions_are_not_early(self):
-        # If cluster time was behind, destructions are paused, and the confirmation restarts their waiting periods.
-        is_paused = "cluster confirm-time" in self.cluster.attempt("status")
         for key, earliest in self.destructions.items():
             described = self.cluster.json("key", "describe", key)
             assert "destroy_time" not in described, described
             early_by = earliest - parse_time(described["scheduled_destroy_time"])
-            assert early_by < TOLERANCE or is_paused, f"{key} is due {early_by:.0f} s early"
-
-    def is_destroyed(self, key):
-        return "destroy_time" in self.cluster.json("key", "describe", key)
+            assert early_by < TOLERANCE, f"{key} is due {early_by:.0f} s early"
 
     def primary_version(self):
         return self.cluster.json("key", "describe", KEY)["primary_version"]

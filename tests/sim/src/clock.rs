@@ -15,8 +15,8 @@ pub(crate) struct ClockModel {
 }
 
 impl ClockModel {
-    /// Checks an accepted command and updates the model.
-    pub(crate) fn apply(&mut self, command: &Command, before: &State, after: &State) -> Result<(), String> {
+    /// Checks an accepted command and updates the model. Returns how far it made cluster time jump forward.
+    pub(crate) fn apply(&mut self, command: &Command, before: &State, after: &State) -> Result<Millis, String> {
         let is_long_step = after.time().since(before.time()) > HOUR;
         match command {
             Command::Node(NodeCommand::Report(_)) => {
@@ -47,7 +47,8 @@ impl ClockModel {
         }
         let is_unconfirmed = after.unconfirmed_clock_jump().is_some();
         ensure!(is_unconfirmed == self.jump_unconfirmed, "a clock jump is unconfirmed: {is_unconfirmed}");
-        Ok(())
+        let is_jump = before.is_initialized() && (sets_time(command) || is_long_step && !has_time_passed(after));
+        Ok(if is_jump { after.time().since(before.time()) } else { Millis::ZERO })
     }
 }
 

@@ -59,9 +59,6 @@ impl KeysModel {
     /// Versions strictly increase and are never reused (invariant 4). A scheduled rotation runs once, when it is due. A
     /// scheduled destruction never runs early and can be canceled until it runs (invariant 9).
     pub(crate) fn apply(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
-        if matches!(command, Command::Cluster(state::ClusterCommand::ConfirmTime { .. })) {
-            self.follow_namespace_schedules(context.after);
-        }
         match command {
             Command::Namespace(NamespaceCommand::Create { name, settings, .. })
             | Command::Namespace(NamespaceCommand::Update { name, settings }) => {
@@ -259,21 +256,18 @@ impl KeysModel {
     }
 
     /// Follows a reset, which may make a rotation or a destruction earlier by at most `by`.
-    pub(crate) fn set_back(&mut self, by: Millis, after: &State) {
-        for model in self.keys.values_mut() {
-            model.primary_since = model.primary_since.before(by);
-            model.scheduled.values_mut().for_each(|due| *due = due.before(by));
-        }
-        self.follow_namespace_schedules(after);
+    pub(crate) fn set_back(&mut self, by: Millis) {
+        self.keys.values_mut().for_each(|model| model.primary_since = model.primary_since.before(by));
+        self.destruction_times().for_each(|due| *due = due.before(by));
     }
 
-    /// Takes the due times of closed namespaces from the state, after a command that reschedules them.
-    fn follow_namespace_schedules(&mut self, after: &State) {
-        for (name, row) in after.namespaces() {
-            if let state::rows::NamespaceLifecycle::DestroyScheduled(scheduled) = row.lifecycle {
-                self.closed.insert(name.clone(), Some(scheduled.due));
-            }
-        }
+    /// Follows a clock jump, which does not count toward a waiting period.
+    pub(crate) fn postpone_destructions(&mut self, by: Millis) {
+        self.destruction_times().for_each(|due| *due = due.after(by));
+    }
+
+    fn destruction_times(&mut self) -> impl Iterator<Item = &mut Time> {
+        self.keys.values_mut().flat_map(|model| model.scheduled.values_mut()).chain(self.closed.values_mut().flatten())
     }
 
     /// Checks that no key or version was lost or modified, and that destroyed ones stay destroyed.

@@ -84,7 +84,7 @@ impl Model {
         // Setting time back changes the times in rows of every kind.
         let is_set_back = after.time() < before.time();
         if is_set_back {
-            self.keys.set_back(before.time().since(after.time()), after);
+            self.keys.set_back(before.time().since(after.time()));
             self.trust.set_back(after);
         }
         if outcome.reply.is_ok() && !is_repeat {
@@ -288,7 +288,7 @@ impl Model {
         let (index, now) = (entry.index, before.time());
         self.trust.apply(before, &entry.proposal, after)?;
         self.aliases.apply(&entry.proposal.command, after)?;
-        self.clock.apply(&entry.proposal.command, before, after)?;
+        self.keys.postpone_destructions(self.clock.apply(&entry.proposal.command, before, after)?);
         let ClockModel { last_jump, jump_unconfirmed } = self.clock;
         let leader_time = now.max(entry.proposal.at);
         self.keys.apply(

@@ -41,14 +41,6 @@ impl Key {
         (self.enabled, self.scheduled_destruction, self.revision) = (false, Some(scheduled), stamp.revision);
     }
 
-    /// Restarts the waiting period after a restore from backup, because the destruction may have been canceled after
-    /// the backup was taken.
-    pub fn restart_waiting_period(&mut self, min_period: Millis, now: Time) {
-        if let Some(pending) = &mut self.scheduled_destruction {
-            pending.restart(self.waiting_period.max(min_period), now);
-        }
-    }
-
     /// Cancels the scheduled destruction. The key stays disabled until it is explicitly enabled.
     ///
     /// # Errors
@@ -73,13 +65,6 @@ impl KeyVersion {
     /// Schedules the version for destruction. Call [`Key::check_destruction`] first.
     pub fn schedule_destruction(&mut self, scheduled: ScheduledDestruction, stamp: ChangeStamp) {
         (self.state, self.revision) = (VersionState::DestroyScheduled(scheduled), stamp.revision);
-    }
-
-    /// Restarts the waiting period after a restore from backup. See [`Key::restart_waiting_period`].
-    pub fn restart_waiting_period(&mut self, key: &Key, min_period: Millis, now: Time) {
-        if let VersionState::DestroyScheduled(pending) = &mut self.state {
-            pending.restart(key.waiting_period.max(min_period), now);
-        }
     }
 
     /// Cancels the scheduled destruction. The version stays disabled until it is explicitly enabled.

@@ -288,17 +288,11 @@ fn scheduled_destruction_blocks_use_and_is_cancelable() {
 /// A restore restarts the waiting period, because the destruction may have been canceled after the backup was taken.
 #[test]
 fn backup_restore_restarts_waiting_period() {
-    let (mut key, mut version) = key(None);
-    let scheduled = ScheduledDestruction { due: Time(5_000), urgent: true, period: None };
-    key.schedule_destruction(scheduled, stamp(1_000, 6));
-    version.schedule_destruction(scheduled, stamp(1_000, 6));
-    let (now, new_due) = (Time(9_000), Time(9_000).after(WAITING_PERIOD_DEFAULT));
-    version.restart_waiting_period(&key, DAY, now);
-    key.restart_waiting_period(DAY, now);
-    let postponed = Some(ScheduledDestruction { due: new_due, ..scheduled });
-    assert_eq!((key.scheduled_destruction, version.scheduled_destruction()), (postponed, postponed));
-    key.restart_waiting_period(DAY, Time(0));
-    assert_eq!(key.scheduled_destruction, postponed, "due time must not move earlier");
+    let mut scheduled = ScheduledDestruction { due: Time(5_000), urgent: true, period: None };
+    scheduled.restart(DAY, Time(9_000));
+    assert_eq!(scheduled.due, Time(9_000).after(DAY));
+    scheduled.restart(DAY, Time(0));
+    assert_eq!(scheduled.due, Time(9_000).after(DAY), "due time must not move earlier");
 }
 
 #[test]

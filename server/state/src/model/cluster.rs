@@ -165,10 +165,6 @@ pub struct Progress {
     /// The entry that last set cluster time to the wall clocks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_epoch: Option<Revision>,
-    /// Whether most wall clocks have differed from cluster time by more than `CLOCK_JUMP_MAX` since the last
-    /// confirmation.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub had_wrong_clocks: bool,
     /// Unused. The hashes of existing backups cover it.
     pub max_pruned_request_id: Option<RequestId>,
 }

@@ -175,9 +175,7 @@ fn reset_leaves_no_time_in_the_future_and_extends_nothing() {
         [deadlines(&cluster, "before", 0x10), deadlines(&cluster, "during", 0x20)],
         [expected.clone(), expected]
     );
-    assert_eq!(destruction_times(&cluster, "before"), destructions);
-    let restarted = [WAITING_PERIOD_DEFAULT, Millis::from_days(300)].map(|period| Some(now.after(period)));
-    assert_eq!(destruction_times(&cluster, "during"), restarted);
+    assert_eq!(["before", "during"].map(|name| destruction_times(&cluster, name)), [destructions; 2]);
     assert_eq!(cluster.state.revocations(&default_ns()).count(), 2);
     let suspended = Principal::Operator(operator("during"));
     assert_eq!(cluster.state.suspension_end(&suspended, now), Some(INIT_TIME.after(OPERATOR_SUSPENSION)));
@@ -265,6 +263,7 @@ fn mistaken_reset_does_not_shorten_a_waiting_period() {
     let to = at(120);
     cluster.report(NodeId(1), to);
     run(&mut cluster, ClusterCommand::ConfirmTime { to });
-    let restarted = [WAITING_PERIOD_DEFAULT, Millis::from_days(300)].map(|period| Some(to.after(period)));
-    assert_eq!(destruction_times(&cluster, "before"), restarted);
+    // The cluster has run for one of those two minutes.
+    let postponed = [WAITING_PERIOD_DEFAULT, Millis::from_days(300)].map(|period| Some(at(60).after(period)));
+    assert_eq!(destruction_times(&cluster, "before"), postponed);
 }

@@ -224,7 +224,13 @@ fn unconfirmed_clock_jump_blocks_destruction() {
         "confirmation names a different jump"
     );
     cluster.execute(confirm(jumped_to)).expect("confirmed");
-    assert_eq!(due_count(&cluster.state), 1);
+    // The admin may be mistaken or malicious, so the whole waiting period remains.
+    let due = jumped_to.after(Millis::from_days(7));
+    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(due));
+    while cluster.state.time() < due {
+        assert_eq!(due_count(&cluster.state), 0);
+        cluster.advance_to(cluster.state.time().after(Millis::from_hours(1)));
+    }
     execute_destruction(&mut cluster, Some(1)).expect("destroyed");
 }
 

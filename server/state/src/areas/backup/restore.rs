@@ -1,8 +1,8 @@
 //! Handles a restore from backup (`docs/spec/state.md` §8). The restore starts a new generation and quarantines every
 //! namespace, unless the backup log is complete. An admin then releases the namespaces one by one.
 
-use types::limits::{NODE_ID_STEP, WAITING_PERIOD_DEFAULT};
-use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
+use types::limits::NODE_ID_STEP;
+use types::{NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use super::access;
 use crate::areas::access::approvals;
@@ -12,11 +12,10 @@ use crate::areas::cluster::clock;
 use crate::areas::compromise;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::identity::authorities::{self, DeactivationReason};
+use crate::areas::keys::destruction;
 use crate::areas::protection;
 use crate::areas::seal::{peer_unseal, root_keys};
-use crate::model::{
-    ActivityCoverage, CloseCause, Cluster, NamespaceLifecycle, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
-};
+use crate::model::{ActivityCoverage, CloseCause, Cluster, NewGeneration, Node, Quarantine, QuarantineReason, Reply};
 
 /// Starts a new generation, as the first log entry after the backup. Removes the lost generation's nodes and join
 /// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
@@ -77,7 +76,9 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     };
     ctx.state.put_node(node, row);
     let keys = skip_versions(ctx, generations);
-    let postponed = restart_waiting_periods(ctx);
+    // A destruction may have been canceled after the backup.
+    let now = ctx.now;
+    let postponed = destruction::reschedule_all(ctx.state, |scheduled, period| scheduled.restart(period, now));
     let namespaces = quarantine_namespaces(ctx, *quarantine);
     ctx.bump_global_revision();
     ctx.bump_bundle_revision();
@@ -151,42 +152,6 @@ fn skip_versions(ctx: &mut ApplyContext<'_>, generations: u64) -> u64 {
         ctx.state.put_key(namespace, name, key);
     }
     count
-}
-
-/// Restarts the waiting period of every scheduled destruction, and returns their number. After a restore, a destruction
-/// may have been canceled since the backup.
-pub(crate) fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
-    let (now, indexes) = (ctx.now, ctx.state.indexes());
-    let (keys, versions, namespaces) = (
-        indexes.key_destructions.clone(),
-        indexes.version_destructions.clone(),
-        indexes.namespace_destructions.clone(),
-    );
-    let min_waiting_period = |ctx: &ApplyContext<'_>, namespace: &NamespaceName| {
-        ctx.state.namespace(namespace).map_or(Millis::ZERO, |row| row.settings.min_waiting_period)
-    };
-    for (_, id) in &keys {
-        let stored =
-            ctx.state.key_by_id(id).map(|(namespace, name, key)| (namespace.clone(), name.clone(), key.clone()));
-        let Some((namespace, name, mut key)) = stored else { continue };
-        key.restart_waiting_period(min_waiting_period(ctx, &namespace), now);
-        ctx.state.put_key(namespace, name, key);
-    }
-    for (_, id, number) in &versions {
-        let stored = ctx.state.key_by_id(id).map(|(namespace, _, key)| (namespace.clone(), key.clone()));
-        let row = ctx.state.key_version(id, *number).cloned();
-        let (Some((namespace, key)), Some(mut row)) = (stored, row) else { continue };
-        row.restart_waiting_period(&key, min_waiting_period(ctx, &namespace), now);
-        ctx.state.put_version((*id, *number), row);
-    }
-    for (_, name) in &namespaces {
-        let Some(mut row) = ctx.state.namespace(name).cloned() else { continue };
-        if let NamespaceLifecycle::DestroyScheduled(scheduled) = &mut row.lifecycle {
-            scheduled.restart(WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period), now);
-        }
-        ctx.state.put_namespace(name.clone(), row);
-    }
-    (keys.len() as u64).saturating_add(versions.len() as u64).saturating_add(namespaces.len() as u64)
 }
 
 /// Quarantines all namespaces if there is a `reason`, and returns the number of quarantined namespaces.

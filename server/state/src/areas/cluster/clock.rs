@@ -8,8 +8,8 @@ use types::limits::{
 use types::{Millis, NodeId, Reason, Revision, Time};
 
 use super::rewind::{Rewind, rewind};
-use crate::areas::backup::restore;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::keys::destruction;
 use crate::model::{ClockDisagreement, ClockJump, ClockOffset, PendingClockJump, Reply, Report, SealProof};
 use crate::store::State;
 
@@ -89,10 +89,7 @@ pub(crate) fn record_report(state: &mut State, node: NodeId, report: Report) {
     }
     state.progress_mut().time = now;
     state.put_report(node, Report { at: now, last_seen: report.last_seen.max(now), ..report });
-    let disagreement = disagreement(state);
-    let progress = state.progress_mut();
-    progress.clock_disagreement = disagreement;
-    progress.had_wrong_clocks |= disagreement.is_some_and(|found| found.offset.size() > CLOCK_JUMP_MAX);
+    state.progress_mut().clock_disagreement = disagreement(state);
 }
 
 /// Confirms that the wall clocks are right: adopts them if they are ahead, and ends the doubt about earlier jumps.
@@ -106,7 +103,6 @@ pub(crate) fn confirm_time(ctx: &mut ApplyContext<'_>, expected: Time) -> Handle
                 return refuse(Reason::PreconditionFailed, message);
             }
             set_time(ctx, to);
-            ctx.state.progress_mut().had_wrong_clocks = true;
         }
         (Some(offset), _) => {
             let message = format!("most nodes' clocks are {offset}: correct them, or run `cluster reset-time`");
@@ -122,11 +118,6 @@ pub(crate) fn confirm_time(ctx: &mut ApplyContext<'_>, expected: Time) -> Handle
             ctx.audit_text("from", &from.to_rfc3339());
             ctx.audit_text("to", &to.to_rfc3339());
         }
-    }
-    // Time that the monotonic clocks did not see, or that only corrects a wrong time, ends no waiting period.
-    if std::mem::take(&mut ctx.state.progress_mut().had_wrong_clocks) {
-        let postponed = restore::restart_waiting_periods(ctx);
-        ctx.audit_count("destructions_postponed", postponed);
     }
     let progress = ctx.state.progress_mut();
     (progress.pending_jump, progress.unconfirmed_jump) = (None, None);
@@ -189,6 +180,8 @@ pub(crate) fn set_time(ctx: &mut ApplyContext<'_>, to: Time) {
 /// Records that cluster time is about to jump forward to `to`. Recent unconfirmed jumps add up.
 fn record_jump(state: &mut State, to: Time) {
     let (jump, doubtful) = (ClockJump { from: state.time(), to }, state.doubtful_length());
+    // The clocks may be wrong, and nobody could cancel a destruction during the jump, so it does not count as waiting.
+    destruction::reschedule_all(state, |scheduled, _| scheduled.due = scheduled.due.after(jump.length()));
     let progress = state.progress_mut();
     progress.last_jump = Some(jump);
     if jump.length() > CLOCK_JUMP_MAX {

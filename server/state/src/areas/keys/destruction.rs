@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use kms::{Key, KeyVersion, ScheduledDestruction};
-use types::limits::VERSIONS_DESTROYED_MAX;
-use types::{AliasName, KeyId, KeyName, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
+use kms::{Key, KeyVersion, ScheduledDestruction, VersionState};
+use types::limits::{VERSIONS_DESTROYED_MAX, WAITING_PERIOD_DEFAULT};
+use types::{AliasName, KeyId, KeyName, Millis, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
 
 use super::activity::check_not_in_use;
 use super::erasure::{ErasureStatus, begin_receipt};
@@ -14,7 +14,7 @@ use super::lifecycle::{at, find_key, find_version, min_periods, set_enabled};
 use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::model::{Effect, Reply};
+use crate::model::{Effect, NamespaceLifecycle, Reply};
 use crate::store::State;
 
 /// The key or key version to destroy.
@@ -328,6 +328,46 @@ pub(crate) fn restore(
     }
     put(ctx, namespace, name, key);
     Ok(Reply::Done)
+}
+
+/// Calls `update` with the schedule of every key, version and namespace that is waiting for destruction, and with the
+/// waiting period that it would get today. Returns their number.
+pub(crate) fn reschedule_all(state: &mut State, update: impl Fn(&mut ScheduledDestruction, Millis)) -> u64 {
+    let indexes = state.indexes();
+    let (keys, versions, namespaces) = (
+        indexes.key_destructions.clone(),
+        indexes.version_destructions.clone(),
+        indexes.namespace_destructions.clone(),
+    );
+    let waiting_period = |state: &State, namespace: &NamespaceName, key: &Key| {
+        state.namespace(namespace).map_or(Millis::ZERO, |row| row.settings.min_waiting_period).max(key.waiting_period)
+    };
+    for (_, id) in &keys {
+        let Some((namespace, name, key)) = state.key_by_id(id) else { continue };
+        let (period, mut key) = (waiting_period(state, namespace, key), key.clone());
+        if let Some(scheduled) = &mut key.scheduled_destruction {
+            update(scheduled, period);
+        }
+        state.put_key(namespace.clone(), name.clone(), key);
+    }
+    for (_, id, number) in &versions {
+        let Some(((namespace, _, key), row)) = state.key_by_id(id).zip(state.key_version(id, *number)) else {
+            continue;
+        };
+        let mut row = row.clone();
+        if let VersionState::DestroyScheduled(scheduled) = &mut row.state {
+            update(scheduled, waiting_period(state, namespace, key));
+        }
+        state.put_version((*id, *number), row);
+    }
+    for (_, name) in &namespaces {
+        let Some(mut row) = state.namespace(name).cloned() else { continue };
+        if let NamespaceLifecycle::DestroyScheduled(scheduled) = &mut row.lifecycle {
+            update(scheduled, WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period));
+        }
+        state.put_namespace(name.clone(), row);
+    }
+    (keys.len() as u64).saturating_add(versions.len() as u64).saturating_add(namespaces.len() as u64)
 }
 
 fn put(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName, mut key: Key) {

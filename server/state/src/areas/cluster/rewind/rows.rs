@@ -8,7 +8,6 @@ use kms::{ScheduledDestruction, VersionState};
 use types::detection::{Chart, Evidence, Window};
 use types::limits::{
     ACME_ORDER_TTL, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_MAX, NODE_LEASE_MAX, OPERATOR_SUSPENSION, SVID_TTL_MAX,
-    WAITING_PERIOD_MAX,
 };
 use types::{Authentication, Millis, PostureReport, Principal, Revision, Time};
 
@@ -249,7 +248,8 @@ impl Dated for Response {
 
 impl Dated for ScheduledDestruction {
     fn correct(&mut self, correction: &Correction) {
-        self.due = self.due.min(correction.now.after(self.period.unwrap_or(WAITING_PERIOD_MAX)));
+        // A jump has postponed the destructions from before it, so the same time remains for every one.
+        self.due = self.due.before(correction.by);
     }
 }
 

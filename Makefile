@@ -40,7 +40,7 @@ test-ignored: test-tools $(AGE_PREFIX)/bin/age
 # Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
 TEST_VENV = $(CURDIR)/target/tools/test-venv
 TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$(AGE_PREFIX)/bin:$$PATH"
-TEST_PACKAGES = default-jre-headless e2fsprogs faketime iproute2 iptables mount openssl softhsm2 strace util-linux
+TEST_PACKAGES = default-jre-headless e2fsprogs faketime iproute2 iptables mount openssh-client openssl softhsm2 strace util-linux
 test-tools: $(TEST_VENV)/installed
 	test "$$(dpkg-query --show --showformat='$${db:Status-Status}\n' $(TEST_PACKAGES) 2>&1 | sort -u)" = installed || \
 		{ apt-get update -qq && DEBIAN_FRONTEND=noninteractive \

@@ -90,7 +90,7 @@ def add_access_rows(cluster, node, suffix):
     cluster.cli("role", "grant", f"users/{provider}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
     cedar = f'forbid (principal in Group::"{group}", action == Action::"Decrypt", resource);\n'
     for scope in (["--cluster-wide"], ["--namespace", "default"]):
-        cluster.cli("policy", "apply", cluster.write(f"rules-{suffix}.cedar", cedar), *scope)
+        cluster.cli("apply", cluster.write(f"rules-{suffix}.cedar", cedar), *scope)
     proxy = ["--parent", "agents/-", "--selector", "unix:uid:1001", "--mesh", "enforce"]
     cluster.cli("entry", "create", f"proxy-{suffix}", *proxy)
     agent = f"host-{suffix}"

@@ -27,10 +27,12 @@ PASSED, NOT_RUN = "passed", "not run"
 def all_steps(seed):
     """Returns the shell command of each step, by name. Every module in tests/acceptance/suites is a step."""
     chaos_args = f"--no-skip --seed {seed}"
+    long_tests = f"LONG_TESTS=1 CHANCERY_TEST_SEED={seed}"
     steps = {
         "advisories": "make advisories",
         "macos": "make check-macos",
-        "long-tests": f"LONG_TESTS=1 CHANCERY_TEST_SEED={seed} make test-slow",
+        "long-tests": f"{long_tests} make test-slow",
+        "single-admin": f"{long_tests} cargo test --workspace --locked --test it single_admin::",
         "model": "make model",
         "sim-state": f"SEED={seed} SEEDS=20000 LONG_SEEDS=500 cargo test --locked --profile sim --package sim seeds::",
         "sim-raft": f"make sim SEEDS=1000 SEED={seed}",

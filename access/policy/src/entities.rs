@@ -189,7 +189,11 @@ impl Builder {
     }
 }
 
-fn principal_party(request: &Request, trust_domain: Option<&TrustDomain>, prefixes: &PathPrefixes) -> Option<Party> {
+pub(crate) fn principal_party(
+    request: &Request,
+    trust_domain: Option<&TrustDomain>,
+    prefixes: &PathPrefixes,
+) -> Option<Party> {
     let (uid, namespace) = match &request.principal {
         Principal::Operator(name) => (Uid::new(Kind::Operator, name.as_str()), None),
         Principal::User(user) => (Uid::new(Kind::User, user.to_string()), None),
@@ -209,7 +213,7 @@ fn principal_party(request: &Request, trust_domain: Option<&TrustDomain>, prefix
     Some(Party { uid, parents: groups.chain(roles).chain(namespace.as_ref().map(namespace_uid)).collect() })
 }
 
-fn resource_party(resource: &Resource) -> Party {
+pub(crate) fn resource_party(resource: &Resource) -> Party {
     let uid = match resource {
         Resource::Cluster => Uid::new(Kind::Cluster, "cluster"),
         Resource::Namespace(namespace) => return Party { uid: namespace_uid(namespace), parents: Vec::new() },

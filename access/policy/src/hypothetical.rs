@@ -15,7 +15,7 @@ use types::{
 use crate::names;
 use crate::request::{Context, EndUser, HttpRequest, Request, Resource};
 use crate::roles::{AGENT, ANY_AUTHENTICATED, JOIN_TOKEN};
-use crate::schema::{Kind, Model, canonical_action};
+use crate::schema::{Declaration, Kind, Model, canonical_action};
 
 /// The name and value of a context attribute.
 pub type Attribute = (String, String);
@@ -37,22 +37,14 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
              namespaces/NS/acmeAccounts/ID"
         )
     })?;
-    let action =
-        Action::ALL.iter().copied().find(|known| known.name() == action || known.as_str() == action).ok_or_else(
-            || format!("`{action}` is not an action: use a name from `chancery policy schema`, such as Decrypt"),
-        )?;
+    let action = parse_action(action)?;
     let resource = parse_resource(resource).ok_or_else(|| {
         format!(
             "`{resource}` is not a resource: use cluster, namespaces/NS, namespaces/NS/keys/NAME, \
              namespaces/NS/aliases/NAME, namespaces/NS/entries/NAME or the SPIFFE ID of a service"
         )
     })?;
-    if action == Action::BatchWriteEntries {
-        return Err("a batch is decided entry by entry: use CreateEntry, UpdateEntry or DeleteEntry".to_owned());
-    }
-    let declaration = Model::get()?.actions.get(&canonical_action(action)).ok_or_else(|| {
-        format!("policies do not decide {}: use an action from `chancery policy schema`", action.name())
-    })?;
+    let declaration = declaration(action)?;
     let principal_kind = match principal {
         Principal::User(_) => Kind::User,
         Principal::Workload(_) => Kind::Workload,
@@ -81,6 +73,18 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
         }
     }
     Ok((principal, action, resource))
+}
+
+/// Parses an action's name in policies or in audit records.
+///
+/// # Errors
+/// Fails if it is unknown, or if policies do not decide it.
+pub fn parse_action(name: &str) -> Result<Action, String> {
+    let action = Action::ALL.iter().copied().find(|known| known.name() == name || known.as_str() == name);
+    let action = action.ok_or_else(|| {
+        format!("`{name}` is not an action: use a name from `chancery policy schema`, such as Decrypt")
+    })?;
+    declaration(action).map(|_| action)
 }
 
 /// Parses `cluster`, the resource name of a namespace, key, alias or entry, or the SPIFFE ID of a service. A service
@@ -232,6 +236,16 @@ pub fn attributes(context: &Context) -> Vec<Attribute> {
 /// Returns whether `text` is a SHA-256 digest in lowercase hex, as `context.recipient` is.
 pub(crate) fn is_fingerprint(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+fn declaration(action: Action) -> Result<&'static Declaration, String> {
+    if action == Action::BatchWriteEntries {
+        return Err("a batch is decided entry by entry: use CreateEntry, UpdateEntry or DeleteEntry".to_owned());
+    }
+    Model::get()?
+        .actions
+        .get(&canonical_action(action))
+        .ok_or_else(|| format!("policies do not decide {}: use an action from `chancery policy schema`", action.name()))
 }
 
 fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result<(), String> {

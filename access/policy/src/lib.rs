@@ -9,9 +9,10 @@
 //! The schema and the built-in roles are in `cedar/`. `source` limits the size and nesting of a policy, `document`
 //! parses it, and `validation` checks it against the schema and, with `conditions`, against what requests contain.
 //! `policy_set` finds the statements in scope, and `authorizer` evaluates them and caches the decision. `recorded` is
-//! the context that audit records keep for replay.
+//! the context that audit records keep for replay, and `assumption` decides a request of which a part is unknown.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod assumption;
 mod attributes;
 mod authorizer;
 mod cache;
@@ -32,6 +33,7 @@ mod stack;
 mod user_names;
 mod validation;
 
+pub use assumption::{Assumption, Unknown};
 pub use authorizer::Authorizer;
 pub use decision::Decision;
 pub use document::{Diagnostic, Document, Statement, statements};

@@ -27,6 +27,7 @@ pub(crate) const NAMESPACE_LIFECYCLE: &[Action] = &[
 const INCIDENT_RESPONSE: &[Action] = &[
     Action::GetNamespace,
     Action::ListBindings,
+    Action::ListAccess,
     Action::RevokeRole,
     Action::QuarantineIdentity,
     Action::RevokeSvids,
@@ -88,6 +89,10 @@ impl PolicySet {
         let is_exempt = NAMESPACE_LIFECYCLE.contains(&request.action)
             || (INCIDENT_RESPONSE.contains(&request.action) && request.roles.contains(&Role::Admin));
         self.namespace.is_none() || (self.namespace == request.resource.namespace() && !is_exempt)
+    }
+
+    pub(crate) fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().map(Arc::as_ref)
     }
 
     pub(crate) fn rule(&self, id: &str) -> Option<&Rule> {

@@ -9,9 +9,17 @@ use types::{Action, Binding, Principal, Role, Scope};
 use crate::policy_set::PolicySet;
 use crate::request::{Resource, Settings};
 
-/// Actions allowed to every caller with a valid credential.
-pub const ANY_AUTHENTICATED: &[Action] =
-    &[Action::GetBundle, Action::GetApiTls, Action::GetCrl, Action::WhoAmI, Action::Logout, Action::RenewAccessToken];
+/// Actions allowed to every caller with a valid credential. `ValidatePlan` authorizes each of its steps.
+pub const ANY_AUTHENTICATED: &[Action] = &[
+    Action::GetBundle,
+    Action::GetApiTls,
+    Action::GetCrl,
+    Action::WhoAmI,
+    Action::ValidatePlan,
+    Action::Logout,
+    Action::RenewAccessToken,
+    Action::RefusedRequest,
+];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot lock out the other
 /// approvers by suspending them.
@@ -120,9 +128,11 @@ pub const BREAK_GLASS: &[Action] = &[
     Action::GetApproval,
     Action::ListApprovals,
     Action::GetApprovalRules,
-    // Rules without a `policy` threshold deny every change to the cluster's policies.
     Action::SetApprovalRules,
 ];
+
+/// The policy name in a denial of something that `admin` would allow without approval rules.
+pub const ADMIN_SEPARATION: &str = "separation-of-duties";
 
 /// The shipped policy for every operator, user, workload and ACME account, whether or not it has a role.
 pub const AUTHENTICATED_POLICY: &str = include_str!("../cedar/roles/authenticated.cedar");
@@ -153,6 +163,7 @@ pub const fn role_policy(role: Role) -> &'static str {
         Role::CertificateAdmin => include_str!("../cedar/roles/certificate-admin.cedar"),
         Role::Auditor => include_str!("../cedar/roles/auditor.cedar"),
         Role::Deliverer => include_str!("../cedar/roles/deliverer.cedar"),
+        Role::Deployer => include_str!("../cedar/roles/deployer.cedar"),
     }
 }
 

@@ -24,6 +24,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<_, cluster::RevokeRoleRequest>().http("POST /v1/bindings:revoke body=binding"),
     query::<_, cluster::ListBindingsRequest>().http("GET /v1/bindings"),
     mutation::<_, cluster::CreateApprovalRequest>().http("POST /v1/approvals"),
+    query::<_, cluster::ValidatePlanRequest>().http("POST /v1/approvals:validate"),
     query::<_, cluster::ListApprovalsRequest>().http("GET /v1/approvals"),
     query::<_, cluster::GetApprovalRequest>().http("GET /v1/{name=approvals/*}"),
     mutation::<_, cluster::ApproveRequest>().http("POST /v1/{name=approvals/*}:approve"),
@@ -35,6 +36,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<_, access::ListPoliciesRequest>().http("GET /v1/policies"),
     // Policy evaluation
     query::<_, access::EvaluatePoliciesRequest>().http("POST /v1/policies:evaluate"),
+    query::<_, access::ListAccessRequest>().http("GET /v1/accesses"),
     // Groups
     mutation::<_, access::CreateGroupRequest>().http("POST /v1/groups"),
     query::<_, access::ListGroupsRequest>().http("GET /v1/groups"),

@@ -45,6 +45,7 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         receipt: None,
         selectors: row.settings.selectors.clone(),
         trusted_on_shared_agents: row.settings.trusted_on_shared_agents,
+        require_approval: row.settings.require_approval,
         denied_profiles: row.settings.denied_profiles.iter().map(ToString::to_string).collect(),
     }
 }
@@ -75,6 +76,7 @@ pub fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSetti
             .collect::<Result<_, _>>()?,
         selectors: wire.selectors.clone(),
         trusted_on_shared_agents: wire.trusted_on_shared_agents,
+        require_approval: wire.require_approval,
         denied_profiles: wire.denied_profiles.iter().map(|name| parse_profile(name)).collect::<Result<_, _>>()?,
     })
 }
@@ -114,6 +116,7 @@ pub(crate) fn apply_settings_update(
             "limits" => updated.limits.clone_from(&requested.limits),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
             "trusted_on_shared_agents" => updated.trusted_on_shared_agents = requested.trusted_on_shared_agents,
+            "require_approval" => updated.require_approval = requested.require_approval,
             "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
             other => {
                 return Err(Refusal::invalid(format!(
@@ -127,7 +130,7 @@ pub(crate) fn apply_settings_update(
 
 const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
                           `max_versions`, `max_subjects`, `max_memory_mib`, `limits`, `selectors`, \
-                          `denied_profiles`, `trusted_on_shared_agents` and `path_prefixes`";
+                          `denied_profiles`, `trusted_on_shared_agents`, `require_approval` and `path_prefixes`";
 
 /// Parses a role binding.
 ///
@@ -179,6 +182,7 @@ mod tests {
     fn namespace_update_changes_only_masked_fields() {
         let current = NamespaceSettings {
             trusted_on_shared_agents: false,
+            require_approval: false,
             min_rotation_period: Millis::from_hours(2),
             dns_suffixes: vec!["pay.example".to_owned()],
             min_waiting_period: Millis::from_days(7),

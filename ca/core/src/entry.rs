@@ -164,13 +164,17 @@ impl EntrySpec {
     /// Returns the identity that results from filling in the variables with `values`.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if a variable has no value, or if the result is not a valid SPIFFE ID or DNS name.
+    /// Returns `InvalidArgument` if a variable has no value, if the result is not a valid SPIFFE ID or DNS name, or if
+    /// the ID is reserved for a login role.
     pub fn identity(&self, values: &TemplateValues) -> Result<Identity, Refusal> {
         let id = self.spiffe_id.fill(values)?;
         let spiffe_id = SpiffeId::parse(&id).map_err(|error| {
             let excerpt: String = id.chars().take(120).collect();
             Refusal::invalid(format!("invalid workload SPIFFE ID `{excerpt}`: {error}"))
         })?;
+        if spiffe_id.login_role().is_some() {
+            return Err(Refusal::invalid(format!("`{spiffe_id}` is reserved for a login role: choose another path")));
+        }
         // Values are not converted to lowercase: the distinct workloads `API` and `api` must not share a DNS name.
         let dns_names = self.dns_names.iter().map(|name| DnsName::parse_canonical(&name.fill(values)?));
         let dns_names = dns_names.collect::<Result<_, Refusal>>()?;

@@ -93,6 +93,11 @@ impl<S: Deref<Target = P256Signer>> RcgenKey<S> {
         Self { point: signer.public_point(), signer }
     }
 
+    /// Makes certificates name another public key, for which their signature is then not valid.
+    pub(crate) fn with_public_point(self, point: &[u8]) -> Self {
+        Self { point: point.to_vec(), ..self }
+    }
+
     /// Returns the key's SPKI hash.
     pub(crate) fn spki_hash(&self) -> SpkiHash {
         spki_hash(&self.signer.spki_der())

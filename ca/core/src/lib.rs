@@ -45,7 +45,7 @@ pub mod verify;
 
 pub use attest::{AgentCandidate, AttestedAgent, Attestor, Evidence, TrustSource};
 pub use authority::{Authority, AuthorityState, Step};
-pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem, is_external_id_allowed};
+pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem};
 pub use csr::{RequestedKey, certificate_request};
 pub use dns::{DnsName, SPIFFE_SERVER_NAME};
 pub use entry::{Entry, EntrySpec, Identity, NamespaceGrant, Parent};
@@ -62,7 +62,7 @@ pub use revocation::{Revocation, RevocationSet, RevocationTarget};
 pub use rotation::{DueAction, RotationContext, SvidHolder, check_activation, check_holder, due_actions};
 pub use selector::Selector;
 pub use selector_pattern::Pattern;
-pub use selfsigned::self_signed;
+pub use selfsigned::{certificate_for_key, self_signed};
 pub use serial::Serial;
 pub use template::{Template, TemplateValues};
 pub use tls::{AcceptedPeers, BundleSource, SpiffeVerifier};

@@ -21,8 +21,23 @@ pub fn self_signed(
     not_before: Time,
     not_after: Time,
 ) -> Result<Vec<u8>, CaError> {
-    let key = RcgenKey::new(signer);
-    let mut serial_input = signer.spki_der();
+    certificate_for_key(&signer.public_point(), signer, common_name, not_before, not_after)
+}
+
+/// Like [`self_signed`], for the uncompressed P-256 `point`. Nothing verifies the certificate's signature, so `signer`
+/// may be any key.
+///
+/// # Errors
+/// Returns [`CaError::Encode`] if the encoder rejects the name.
+pub fn certificate_for_key(
+    point: &[u8],
+    signer: &P256Signer,
+    common_name: &str,
+    not_before: Time,
+    not_after: Time,
+) -> Result<Vec<u8>, CaError> {
+    let key = RcgenKey::new(signer).with_public_point(point);
+    let mut serial_input = crypto::sign::p256_spki(point);
     serial_input.extend_from_slice(&not_before.0.to_be_bytes());
     serial_input.extend_from_slice(&not_after.0.to_be_bytes());
     let serial = crate::Serial::from_random(crypto::hash::sha256(&serial_input));

@@ -1,50 +1,24 @@
-//! Entry points for `tests/fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into
-//! the parsers of `mask`.
-
-use std::path::Path;
+//! Entry points for `tests/fuzz/` into `entry import` and the parsers of `mask`.
 
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
-use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
 use cli_common::Failure;
-use cli_common::input::manifest;
-use cli_common::input::text_file::read_manifest;
+use cli_common::entries::Step;
+use cli_common::entries::spire::{Destination, Export, Mapping, map};
 use cli_common::input::values::short_name;
 use types::{NamespaceName, Time, TrustDomain};
 
 use crate::privacy::masking::reader::{Reader, Syntax};
 use crate::privacy::masking::rules::Rules;
 
-/// Plans `key apply --prune` and returns one item per step, which is `Some` for a create. Returns `None` if the file is
-/// invalid.
-#[must_use]
-pub fn keys(file: &Path, parent: &str, existing: Vec<Key>) -> Option<Vec<Option<CreateKeyRequest>>> {
-    use crate::key::manifest::{Manifest, Step, plan};
-    let steps = plan(&read_manifest::<Manifest>(file).ok()?, parent, existing, true).ok()?;
-    Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
-}
-
-/// Plans `entry apply --prune`, with the same result shape as [`keys`].
-#[must_use]
-pub fn entries(
-    file: &Path,
-    namespace: &NamespaceName,
-    existing: Vec<Entry>,
-) -> Option<Vec<Option<CreateEntryRequest>>> {
-    use manifest::entries::{Manifest, Step, plan};
-    let steps = plan(&read_manifest::<Manifest>(file).ok()?, namespace, existing, true).ok()?;
-    Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
-}
-
-/// Plans `entry import --from spire`, with the same result shape as [`keys`]. In the trust domain `example.org`, the
-/// namespace owns `/billing`, and `agents/web-1` replaces the parent `/web`.
+/// Plans `entry import --from spire` and returns one item per step, which is `Some` for a create. Returns `None` if the
+/// file is invalid. In the trust domain `example.org`, the namespace owns `/billing`, and `agents/web-1` replaces the
+/// parent `/web`.
 #[must_use]
 pub fn spire_entries(
     text: &str,
     namespace: &NamespaceName,
     existing: &[Entry],
 ) -> Option<Vec<Option<CreateEntryRequest>>> {
-    use manifest::entries::Step;
-    use manifest::entries::spire::{Destination, Export, Mapping, map};
     let destination = Destination {
         trust_domain: TrustDomain::parse("example.org").ok()?,
         namespaces: [namespace.clone()].into(),

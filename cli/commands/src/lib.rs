@@ -3,6 +3,7 @@
 //! Each top-level command is a module, and its files follow its subcommands. A command does not import another one:
 //! what several need is in `shared`, or in `cli_common` if another crate needs it too.
 
+mod apply;
 mod audit;
 mod auth;
 mod ca;
@@ -65,9 +66,16 @@ pub enum ClientCommand {
     /// Grant, revoke and list roles
     #[command(subcommand)]
     Role(role::RoleCommand),
-    /// Test, apply and explain Cedar policies
+    /// Test, list and explain Cedar policies
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
+    /// Make the cluster match configuration files
+    ///
+    /// Shows the diff, validates every change, and then applies them in order. A field that a file omits gets its
+    /// default. If the changes need approval, requests one approval for all of them; repeat the command once it is
+    /// approved. Repeating it also resumes an interrupted run. `chancery cluster export` writes the files of an
+    /// existing cluster, with their JSON Schema. See docs/operate/gitops.md.
+    Apply(apply::ApplyArgs),
     /// Manage namespaces (tenants)
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
@@ -107,6 +115,7 @@ impl ClientCommand {
             Self::Auth(command) => Box::pin(auth::run(command, context)),
             Self::Role(command) => Box::pin(role::run(command, context)),
             Self::Policy(command) => Box::pin(policy::run(command, context)),
+            Self::Apply(args) => Box::pin(apply::run(args, context)),
             Self::Namespace(command) => Box::pin(namespace::run(command, context)),
             Self::Audit(command) => Box::pin(audit::run(command, context)),
             Self::Security(command) => Box::pin(security::run(command, context)),

@@ -3,8 +3,8 @@
 use chancery_client::Client;
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use prost_types::Timestamp;
-use types::Time;
 use types::limits::CLOCK_SKEW_MAX;
+use types::{Reason, Time};
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -31,6 +31,15 @@ pub async fn resolve(client: &Client, time: TimeArg) -> Result<Time, Failure> {
 pub async fn resolve_field(client: &Client, time: Option<TimeArg>) -> Result<Option<Timestamp>, Failure> {
     let Some(time) = time else { return Ok(None) };
     Ok(Some(to_wire_time(resolve(client, time).await?)))
+}
+
+/// Converts the error of a change that has `time` in its request. An approval cannot match a repeated duration.
+pub fn failure_with_hint(error: chancery_client::Error, time: Option<TimeArg>) -> Failure {
+    let hint = "a duration gives another time in each request: request this again with an RFC 3339 time";
+    match time {
+        Some(TimeArg::In(_)) => Failure::from(error).hint_for(Reason::ApprovalRequired, hint),
+        _ => error.into(),
+    }
 }
 
 /// Prints a warning if the local clock differs from the time that a node has just sent.

@@ -1,17 +1,18 @@
 //! Creates and reads an operator's key, and saves the profile of its cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use chancery_client::proto::cluster::v1::GetTrustDocumentRequest;
 use chancery_client::trust::TrustDocument;
 use chancery_client::{Address, Error};
 use clap::Args;
 use crypto::password::Params;
-use crypto::sign::P256Signer;
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 use transport::API_PORT;
-use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::credentials::{CredentialsDir, OperatorKey, Profile, Protection};
+use transport::pki_file::PkiFile;
+use transport::ssh_agent::{self, SshAgentKey};
 use types::{ClusterId, SpkiHash};
 
 use crate::context::Context;
@@ -21,12 +22,15 @@ use crate::input::passphrase;
 use crate::input::values::decode_base64;
 use crate::output::note;
 
-/// Options for protecting a new private key on disk.
+/// Options for where a new operator key is kept.
 #[derive(Args, Debug)]
 pub struct KeyProtectionArgs {
     /// Store the operator's key unencrypted, protected only by file permissions
     #[arg(long)]
     pub dangerous_unencrypted_key: bool,
+    /// Use a P-256 key in ssh-agent, or in a smart card behind it; the file has the key's line from `ssh-add -L`
+    #[arg(long, value_name = "FILE", conflicts_with = "dangerous_unencrypted_key")]
+    pub ssh_key: Option<PathBuf>,
 }
 
 /// Fetches a node's trust document, and verifies it with the cluster key that has this hash.
@@ -37,14 +41,21 @@ pub async fn trust_document(node: &Channel, cluster_key_hash: SpkiHash) -> Resul
 }
 
 impl KeyProtectionArgs {
-    /// Reads the key in the credentials directory, or generates one if there is none.
+    /// Loads the key of the credentials directory. If there is none, generates one or records that of `--ssh-key`.
     pub fn load_or_generate_key(
         &self,
         credentials_dir: &CredentialsDir,
         context: &Context,
-    ) -> Result<P256Signer, Failure> {
+    ) -> Result<OperatorKey, Failure> {
+        let ssh_key = self.ssh_key.as_deref().map(|file| find_ssh_key(file, context)).transpose()?;
         if credentials_dir.has_key() {
-            return Ok(credentials_dir.read_key(&|| context.key_passphrase())?);
+            if let Some(key) = &ssh_key
+                && credentials_dir.ssh_public_key()?.as_ref() != Some(key.point())
+            {
+                let message = format!("`{}` already holds another key", credentials_dir.path().display());
+                return Err(Failure::new(Exit::Conflict, message).hint("--credentials DIR, with a new directory"));
+            }
+            return Ok(credentials_dir.operator_key(&|| context.key_passphrase())?);
         }
         if credentials_dir.has_login() {
             let message = format!("`{}` holds a login, which a key would replace", credentials_dir.path().display());
@@ -52,8 +63,12 @@ impl KeyProtectionArgs {
                 Failure::new(Exit::Conflict, message).hint("--credentials DIR, with a new directory for the key")
             );
         }
+        if let Some(key) = ssh_key {
+            credentials_dir.write_ssh_public_key(&key)?;
+            return Ok(OperatorKey::SshAgent(key));
+        }
         if self.dangerous_unencrypted_key {
-            return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);
+            return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?.into());
         }
         let passphrase = passphrase::read_new(
             context.passphrase_file(),
@@ -61,8 +76,17 @@ impl KeyProtectionArgs {
             "CHANCERY_PASSPHRASE_FILE",
         )
         .map_err(|reason| Failure::new(Exit::Denied, reason))?;
-        Ok(credentials_dir.create_key(&Protection::Encrypted(&passphrase, Params::RECOMMENDED))?)
+        Ok(credentials_dir.create_key(&Protection::Encrypted(&passphrase, Params::RECOMMENDED))?.into())
     }
+}
+
+/// Finds the key of `--ssh-key` in ssh-agent.
+fn find_ssh_key(path: &Path, context: &Context) -> Result<SshAgentKey, Failure> {
+    if context.is_explicit("passphrase-file") {
+        return Err(Failure::new(Exit::Usage, "`--passphrase-file` does not apply to the key of `--ssh-key`"));
+    }
+    let file = PkiFile::open(path)?;
+    Ok(SshAgentKey::find(ssh_agent::parse_public_key(&file.text()?).map_err(|reason| file.invalid(reason))?)?)
 }
 
 /// The cluster and operator that a node reports after initialization or operator recovery.
@@ -108,11 +132,14 @@ pub async fn save_profile(
     Ok(profile)
 }
 
-/// Reads an operator's public key from a file or stdin, and returns its DER SubjectPublicKeyInfo.
+/// Reads an operator's public key (PEM, DER, base64 or an OpenSSH line) from a file or stdin, and returns its DER SubjectPublicKeyInfo.
 pub fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
-    let file = transport::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
+    let file = PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
     let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
         Some(file.parse(crypto::pki_file::public_key)?)
+    } else if ["ssh-", "ecdsa-", "sk-"].iter().any(|kind| file.bytes().trim_ascii().starts_with(kind.as_bytes())) {
+        let point = ssh_agent::parse_public_key(&file.text()?).map_err(|reason| file.invalid(reason))?;
+        Some(crypto::sign::spki_from_point(&point))
     } else {
         file.text().ok().and_then(|text| decode_base64(&text))
     };

@@ -31,6 +31,8 @@ pub enum Exit {
     Untrusted = 9,
     /// A compliance check failed without an exception or, with `--strict`, could not be assessed.
     Noncompliant = 10,
+    /// `apply --check` found that the cluster differs from the files.
+    Drift = 11,
     /// The reader closed the output pipe. Shells report this code for a program killed by SIGPIPE.
     BrokenPipe = 141,
 }

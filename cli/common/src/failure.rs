@@ -11,6 +11,8 @@ use serde::ser::{Serialize, SerializeStruct as _, Serializer};
 use transport::credentials::{CredentialsError, KeyFileError};
 use transport::pki_file::LoadError;
 use transport::private_file::FileError;
+use transport::ssh_agent::SshAgentError;
+use transport::tls::TlsIdentityError;
 use types::{Cause, Reason, ResourceKind};
 
 use crate::exit::Exit;
@@ -320,7 +322,20 @@ impl From<CredentialsError> for Failure {
         match error {
             CredentialsError::File(error) => error.into(),
             CredentialsError::Key(error) => error.into(),
+            CredentialsError::SshAgent(error) => error.into(),
         }
+    }
+}
+
+impl From<SshAgentError> for Failure {
+    fn from(error: SshAgentError) -> Self {
+        Self::new(Exit::Denied, error.to_string())
+    }
+}
+
+impl From<TlsIdentityError> for Failure {
+    fn from(error: TlsIdentityError) -> Self {
+        Self::new(Exit::Failed, error.to_string())
     }
 }
 

@@ -8,25 +8,26 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `exit`, `failure` | Exit codes; error messages and hints |
-//! | `input`, `process` | Parses values, passphrases and manifests; runs child programs, disables core dumps |
+//! | `input`, `process` | Parses values, files and passphrases; runs child programs, disables core dumps |
 //! | `output` | Tables, JSON and YAML |
 //! | `context` | Turns global options and named contexts into credentials and a client |
 //! | `admin_socket`, `cluster_time`, `enrollment`, `lists` | Calls that commands in several crates make |
-//! | `apply` | Applies manifests and SPIRE's entries |
+//! | `entries`, `manifests` | Imports SPIRE's entries; finds manifest files and makes their calls |
 //!
 //! To print an API message, list it in `output::api_json` and write a function for its text, or its table's columns.
 //! Print other results with `Context::print_as` and `json!`. Write a view struct only for a result that adds fields to
 //! a message, or that is built in several steps.
 
 pub mod admin_socket;
-pub mod apply;
 pub mod cluster_time;
 pub mod context;
 pub mod enrollment;
+pub mod entries;
 mod exit;
 pub mod failure;
 pub mod input;
 pub mod lists;
+pub mod manifests;
 pub mod output;
 pub mod process;
 

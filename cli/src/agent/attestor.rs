@@ -9,12 +9,12 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
-use cli_common::input::values::short_name;
+use cli_common::input::values::{parse_duration, short_name, to_wire_duration};
 use cli_common::output::fields::{cluster_key_hash, enum_name, fetch_status};
 use cli_common::output::{Columns, note};
 use cli_common::{Context, Exit, Failure, ResultExt as _};
 use transport::pki_file::PkiFile;
-use types::{AttestorName, NamespaceName, Reason};
+use types::{AttestorName, Millis, NamespaceName, Reason};
 
 /// Subcommands of `attestor`.
 #[derive(Subcommand, Debug)]
@@ -54,6 +54,11 @@ pub(crate) struct SetArgs {
     /// Trust the identity documents of EC2 instances; the file has AWS's RSA-2048 certificate of each region (PEM)
     #[arg(long, value_name = "FILE")]
     aws_certificates: Option<PathBuf>,
+    /// For how long after its start an EC2 instance can enroll; raise it only while running instances enroll [default:
+    /// 25h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(conflicts_with_all = ["issuer", "kubernetes", "roots"])]
+    max_instance_age: Option<Millis>,
     /// Condition that an agent must meet: NAME=VALUE, with one {variable} for the part that differs between machines;
     /// may be repeated, and all must match
     #[arg(long = "condition", value_name = "CONDITION", required = true)]
@@ -149,7 +154,10 @@ fn load_trust_source(args: &SetArgs) -> Result<TrustSource, Failure> {
         }
         (_, Some(audience), ..) if args.kubernetes => Ok(TrustSource::Kubernetes(KubernetesTokens { audience })),
         (_, _, Some(path), _) => Ok(TrustSource::Roots(X509PopRoots { certificates: read(path)? })),
-        (_, _, _, Some(path)) => Ok(TrustSource::Aws(AwsSigners { certificates: read(path)? })),
+        (_, _, _, Some(path)) => {
+            let max_instance_age = args.max_instance_age.map(to_wire_duration);
+            Ok(TrustSource::Aws(AwsSigners { certificates: read(path)?, max_instance_age }))
+        }
         _ => Err(Failure::new(Exit::Usage, "the attestor needs a JWT issuer or root certificates to trust")
             .hint("--issuer URL, --kubernetes, --roots FILE or --aws-certificates FILE")),
     }

@@ -23,7 +23,8 @@ pub(crate) enum ManageCommand {
     /// Evict an agent; it receives no SVIDs until it joins again
     ///
     /// Use this if the agent's machine is gone or must be attested again. An agent that uses an attestor rejoins
-    /// automatically. Any other agent must be restarted with a new join token (`cluster token create --for agent`).
+    /// automatically with its machine certificate, or once it has a newer token or instance identity document. Any
+    /// other agent must be restarted with a new join token (`cluster token create --for agent`).
     Evict {
         /// Short name, or agents/NAME
         agent: String,

@@ -58,9 +58,10 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["kubernetes kms-plugin"], &[CONNECT, NAMESPACE]),
     (&["kubernetes init"], &[OUTPUT, &["credentials", "passphrase-file", "timeout", "dry-run"]]),
     (
-        &["auth operator key create", "auth operator key change-passphrase"],
+        &["auth operator key create", "auth operator key change-passphrase", "auth operator key unlock"],
         &[OUTPUT, &["credentials", "passphrase-file"]],
     ),
+    (&["auth operator key lock"], &[OUTPUT, &["credentials"]]),
     (&["auth operator key join", "auth login"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout"]]),
     (&["auth logout", "context pin"], &[OUTPUT, &["addr", "credentials", "cluster-key", "timeout", "dry-run"]]),
     (&["backup verify", "backup restore", "backup drill"], &[OUTPUT, &["credentials", "cluster-key"]]),
@@ -109,8 +110,12 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["privacy subject verify"], &[OUTPUT]),
     (&["policy schema", "policy validate --cluster-wide"], &[OUTPUT]),
     (&["policy validate", "policy test"], &[OUTPUT, NAMESPACE]),
-    (&["policy apply", "policy delete"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["policy apply --cluster-wide", "policy delete --cluster-wide"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["apply", "policy delete", "policy mark-reviewed"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (
+        &["apply --cluster-wide", "policy delete --cluster-wide", "policy mark-reviewed --cluster-wide"],
+        &[CONNECT, OUTPUT, CHANGE],
+    ),
+    (&["cluster export"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
     (&["policy"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
     (
         &[

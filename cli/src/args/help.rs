@@ -14,7 +14,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Workloads and certificates", &["entry", "agent", "ca", "pki"]),
     ("Access", &["auth", "role", "policy", "namespace"]),
     ("Security", &["audit", "security"]),
-    ("Operate", &["cluster", "seal", "backup", "migrate", "kubernetes"]),
+    ("Operate", &["apply", "cluster", "seal", "backup", "migrate", "kubernetes"]),
     ("This program", &["context", "completions", "version", "help"]),
 ];
 

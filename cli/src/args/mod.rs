@@ -25,7 +25,8 @@ use crate::{cluster, completions, init};
     mut_subcommands = examples::add_to_help,
     max_term_width = 100,
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 invalid value, \
-                  7 verification failed, 8 unavailable (retryable), 9 untrusted cluster, 10 compliance check failed."
+                  7 verification failed, 8 unavailable (retryable), 9 untrusted cluster, 10 compliance check failed, \
+                  11 the cluster differs from the files."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]

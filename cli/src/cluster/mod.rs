@@ -1,5 +1,6 @@
 //! `chancery cluster`: cluster status, join tokens and node management.
 
+mod export;
 pub(crate) mod join_tokens;
 pub(crate) mod limits;
 mod mount;
@@ -103,12 +104,23 @@ pub(crate) enum ClusterCommand {
     ///
     /// Correct the clocks first. If no admin can sign in, run this on a node's host with `--data-dir`. It then asks for
     /// the node's seal, and needs no approval.
-    ResetTime(cli_common::admin_socket::SealHolderArgs),
+    ResetTime {
+        #[command(flatten)]
+        seal: cli_common::admin_socket::SealHolderArgs,
+        /// Set the time back even if it has not recently jumped that far; credentials then expire that much earlier
+        #[arg(long)]
+        force: bool,
+    },
     /// Confirm that the nodes' clocks are right after they jumped forward
     ///
     /// If the clocks jumped while the cluster ran, cluster time follows them only after this command. If the cluster was
     /// down for more than an hour, scheduled destructions wait for it. `cluster status` shows whether it is needed.
     ConfirmTime,
+    /// Write the configuration as files for `chancery apply`, with their JSON Schema
+    ///
+    /// The files hold no secrets and no key material, so they are not a backup. With --namespace, writes only that
+    /// namespace. See docs/operate/gitops.md.
+    Export(export::ExportArgs),
     /// Manage the paths of the Vault-compatible API
     #[command(subcommand)]
     Mount(mount::MountCommand),
@@ -140,10 +152,11 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
         ClusterCommand::Limits(command) => limits::run(command, context).await,
-        ClusterCommand::ResetTime(seal) => settings::reset_time(&seal, context).await,
+        ClusterCommand::ResetTime { seal, force } => settings::reset_time(&seal, force, context).await,
         ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
         ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
+        ClusterCommand::Export(args) => export::run(args, context).await,
         ClusterCommand::Mount(command) => mount::run(command, context).await,
     }
 }

@@ -119,7 +119,7 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
 }
 
 /// Runs `cluster reset-time`.
-pub(crate) async fn reset_time(seal: &SealHolderArgs, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn reset_time(seal: &SealHolderArgs, force: bool, context: &Context) -> Result<(), Failure> {
     let response = if seal.is_given() {
         let node = seal.connect().await?;
         let (passphrase, shares) = seal.read_secrets(&node).await?;
@@ -127,10 +127,11 @@ pub(crate) async fn reset_time(seal: &SealHolderArgs, context: &Context) -> Resu
             passphrase: passphrase.expose().to_vec(),
             shares: shares.iter().map(|share| String::from_utf8_lossy(share.expose()).into_owned()).collect(),
             request_id: chancery_client::api::request_id(),
+            force,
         };
         node.unary(request).await.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     } else {
-        let request = ResetTimeRequest { validate_only: context.dry_run(), ..Default::default() };
+        let request = ResetTimeRequest { force, validate_only: context.dry_run(), ..Default::default() };
         context.client().await?.cluster().reset_time(request).await
     };
     let response = response.hint_for(Reason::PreconditionFailed, "chancery cluster status")?;

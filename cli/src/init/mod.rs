@@ -66,11 +66,12 @@ pub(crate) struct InitArgs {
     socket: Option<PathBuf>,
     /// File with the first operator's public key from `auth operator key create`, instead of generating a key here
     #[arg(long, value_name = "FILE", help_heading = RUNNING_NODE)]
-    #[arg(requires = "running", conflicts_with = "dangerous_unencrypted_key")]
+    #[arg(requires = "running", conflicts_with_all = ["dangerous_unencrypted_key", "ssh_key"])]
     public_key_file: Option<PathBuf>,
     /// Join an existing cluster instead, with the token in this file (mode 0600); `-` for stdin
     #[arg(long, value_name = "FILE", help_heading = RUNNING_NODE, requires = "running")]
-    #[arg(conflicts_with_all = ["trust_domain", "operator", "public_key_file", "seal_passphrase_file", "seal_shares_dir", "dangerous_unencrypted_key"])]
+    #[arg(conflicts_with_all = ["trust_domain", "operator", "public_key_file", "seal_passphrase_file", "seal_shares_dir"])]
+    #[arg(conflicts_with_all = ["dangerous_unencrypted_key", "ssh_key"])]
     join: Option<PathBuf>,
     #[command(flatten, next_help_heading = RUNNING_NODE)]
     shares: ShareArgs,

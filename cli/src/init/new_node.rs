@@ -198,11 +198,12 @@ async fn initialize(
     context: &Context,
 ) -> Result<InitView, Failure> {
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
-    let has_own_protection = args.key.dangerous_unencrypted_key || context.passphrase_file().is_some();
+    let has_own_protection =
+        args.key.dangerous_unencrypted_key || args.key.ssh_key.is_some() || context.passphrase_file().is_some();
     let signer = if has_own_protection || credentials_dir.has_key() {
         args.key.load_or_generate_key(&credentials_dir, context)?
     } else {
-        credentials_dir.create_key(&Protection::Encrypted(&answers.passphrase, Params::RECOMMENDED))?
+        credentials_dir.create_key(&Protection::Encrypted(&answers.passphrase, Params::RECOMMENDED))?.into()
     };
     let channel = wait_for_admin_socket(&paths.data_dir.join("admin.sock")).await?;
     let request = InitRequest {

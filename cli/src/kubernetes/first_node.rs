@@ -10,10 +10,8 @@ use cli_common::input::values;
 use cli_common::output::note;
 use cli_common::{Context, Exit, Failure};
 use crypto::SecretBytes;
-use crypto::sign::P256Signer;
 use prost::Message as _;
-use transport::credentials::{CredentialsDir, Profile};
-use transport::tls::Identity;
+use transport::credentials::{CredentialsDir, OperatorKey, Profile};
 use types::{OperatorName, SpkiHash, TrustDomain};
 
 use super::kubectl::{Kubectl, decode};
@@ -107,7 +105,7 @@ impl NewClusterArgs {
     async fn save_profile(
         &self,
         dir: CredentialsDir,
-        signer: &P256Signer,
+        signer: &OperatorKey,
         pod: &str,
         kubectl: &Kubectl,
         context: &Context,
@@ -123,8 +121,7 @@ impl NewClusterArgs {
             endpoints: document.statement().nodes.iter().map(|node| node.api_address.clone()).collect(),
         };
         dir.write_profile(&profile)?;
-        let identity = Identity::self_signed(signer, &profile.name, values::now())
-            .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        let identity = signer.identity(&profile.name, values::now())?;
         context.config(identity.into(), Some(&(dir, profile)))
     }
 }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use types::{Millis, NodeId, SpkiHash};
 use zeroize::Zeroizing;
 
+use super::admins::{self, AdminArgs};
 use super::first_node::NewClusterArgs;
 use super::kubectl::{Kubectl, decode};
 use super::plan::{self, Join, Pod};
@@ -40,6 +41,8 @@ pub(crate) struct InitArgs {
     kubectl: Kubectl,
     #[command(flatten)]
     new_cluster: NewClusterArgs,
+    #[command(flatten)]
+    admins: AdminArgs,
     /// Pod that has lost its volume: join it as a new node, and remove its previous node permanently; may be repeated
     #[arg(long, value_name = "POD")]
     replace: Vec<String>,
@@ -59,6 +62,7 @@ struct InitView {
     initialized: bool,
     joined: Vec<String>,
     attestor_created: bool,
+    approvals_enabled: bool,
     pins_published: bool,
     #[serde(skip)]
     dry_run: bool,
@@ -78,6 +82,7 @@ impl Show for InitView {
         steps.extend(self.initialized.then(|| "would initialize a new cluster".to_owned()));
         steps.extend(self.joined.iter().map(|pod| format!("would join {pod}")));
         steps.extend(self.attestor_created.then(|| format!("would create {ATTESTOR}")));
+        steps.extend(self.approvals_enabled.then(|| "would enroll the admins and turn on approvals".to_owned()));
         steps.extend(self.pins_published.then(|| "would publish the cluster's ID and key hash".to_owned()));
         if steps.is_empty() { "nothing to do".to_owned() } else { steps.join("\n") }
     }
@@ -86,18 +91,20 @@ impl Show for InitView {
 /// Runs `kubernetes init`.
 pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure> {
     context.require_saved_credential("kubernetes init")?;
-    let InitArgs { kubectl, new_cluster, replace, wait } = &args;
+    let InitArgs { kubectl, new_cluster, admins, replace, wait } = &args;
     let mut pods = wait_for_pods(kubectl, *wait).await?;
     let mut view = InitView { nodes: pods.len() as u64, dry_run: context.dry_run(), ..InitView::default() };
     let is_new_cluster = pods.iter().all(|pod| pod.node.is_none());
     view.initialized = is_new_cluster;
+    let admins = admins.read(is_new_cluster)?;
     let Some(first) = pods.iter_mut().find(|pod| is_new_cluster || pod.node.is_some()) else {
         return Err(Failure::new(Exit::Conflict, "the release's StatefulSet has no replicas"));
     };
     if is_new_cluster && view.dry_run {
         new_cluster.check(kubectl, context).await?;
         let joined = pods.into_iter().skip(1).map(|pod| pod.name).collect();
-        return context.print(&InitView { joined, attestor_created: true, pins_published: true, ..view });
+        let view = InitView { joined, approvals_enabled: !admins.is_empty(), ..view };
+        return context.print(&InitView { attestor_created: true, pins_published: true, ..view });
     }
     let config = if is_new_cluster {
         let config = new_cluster.initialize(&first.name, kubectl, context).await?;
@@ -128,6 +135,7 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         }
     }
     view.attestor_created = create_attestor(&client, kubectl, context).await?;
+    view.approvals_enabled = admins::enroll(admins, &client, key, view.dry_run).await?;
     view.pins_published = publish_pins(&client, key, kubectl, context).await?;
     // Do this while the tunnel is open.
     context.update_trust_cache().await;

@@ -1,5 +1,6 @@
 //! `chancery kubernetes`: sets up a cluster that the Helm chart installed, and runs the plugins for Kubernetes.
 
+mod admins;
 mod first_node;
 mod init;
 mod kubectl;

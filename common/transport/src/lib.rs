@@ -9,7 +9,7 @@
 //! | Calls | [`headers`], [`status`], the CRC32C [`checksums`] and the results of a [`batch`] |
 //! | Secrets as text | [`join_token`], [`seal_shares`] |
 //! | Files | [`credentials`] directories; the permission rules of a [`private_file`]; a user's [`pki_file`] |
-//! | External services | `https`, with the feature of that name |
+//! | External services | [`ssh_agent`]; `https`, with the feature of that name |
 
 mod address;
 pub mod batch;
@@ -22,6 +22,7 @@ pub mod join_token;
 pub mod pki_file;
 pub mod private_file;
 pub mod seal_shares;
+pub mod ssh_agent;
 pub mod status;
 pub mod tls;
 pub mod trust;

@@ -18,9 +18,9 @@ pub struct Budget {
 /// The kind of plaintext that an action returns. A role binding's budget covers the kind that its role allows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disclosure {
-    /// Data that is decrypted with a key, or moved to another key or encryption context.
+    /// Data that is decrypted with a key, or re-encrypted in a way that could disclose it.
     Decryption,
-    /// Masked values, in full or in part.
+    /// Masked values that are unmasked in full or in part, or remasked in a way that could disclose them.
     Unmasking,
     /// The data of data subjects.
     SubjectData,
@@ -88,7 +88,7 @@ impl Disclosure {
             | Action::BatchAsymmetricDecrypt
             | Action::ReEncrypt
             | Action::BatchReEncrypt => Some(Self::Decryption),
-            Action::Unmask | Action::UnmaskPartial => Some(Self::Unmasking),
+            Action::Unmask | Action::UnmaskPartial | Action::Remask => Some(Self::Unmasking),
             Action::DecryptForSubject => Some(Self::SubjectData),
             _ => None,
         }

@@ -292,6 +292,9 @@ pub const AUDIENCE_BYTES_MAX: usize = 2_048;
 pub const EMERGENCY_ACK_TIMEOUT: Millis = Millis::from_secs(300);
 /// How long an agent has to acknowledge a bundle before it counts as unresponsive.
 pub const AGENT_ACK_TIMEOUT: Millis = Millis::from_hours(24);
+/// Maximum age of a token or an AWS instance identity document that enrolls an agent. Kubernetes replaces a token at
+/// least once a day.
+pub const EVIDENCE_AGE_MAX: Millis = Millis::from_hours(25);
 /// Minimum time between two key changes of an attested agent. Changes are rate-limited because the state stores every
 /// replaced key.
 pub const REATTESTATION_INTERVAL_MIN: Millis = Millis::from_secs(60);
@@ -310,6 +313,9 @@ pub const AGENT_INACTIVITY_TIMEOUT: Millis = Millis::from_days(90);
 /// Maximum number of identity quarantines and SVID revocations per namespace. The limit applies separately to those
 /// imposed by admins and those imposed by other callers.
 pub const REVOCATIONS_PER_NAMESPACE_MAX: usize = 1_000;
+/// Maximum number of different SPIFFE IDs with variables among a namespace's entries. A node may compare a caller's
+/// SVID with each of them.
+pub const ID_TEMPLATES_PER_NAMESPACE_MAX: usize = 1_000;
 /// Maximum length of the reason for a quarantine or revocation.
 pub const REVOCATION_REASON_BYTES_MAX: usize = 256;
 /// Maximum number of federated trust domains.
@@ -486,6 +492,8 @@ pub const NODE_RESERVED_FILES_MIN: usize = 256;
 pub const NODE_LOCKED_BYTES_MIN: usize = 1_024 * 1_024;
 /// Timeout of a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Millis = Millis::from_secs(5);
+/// How long a client may take to sign its part of a TLS handshake, because a smart card waits to be touched.
+pub const CLIENT_SIGNATURE_TIMEOUT: Millis = Millis::from_secs(25);
 /// Timeout of a unary call if the caller sets no deadline.
 pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
 /// Maximum number of streams that a client may reset before the node has accepted them (CVE-2023-44487). Exceeding it
@@ -552,6 +560,8 @@ pub const FILTER_SCAN_MAX: usize = 10_000;
 pub const AUDIT_LEAF_BYTES_MAX: usize = 65_535;
 /// Maximum length of a text field in an audit record, chosen to fit a SPIFFE ID.
 pub const AUDIT_TEXT_BYTES_MAX: usize = SPIFFE_ID_BYTES_MAX;
+/// Maximum length of the route in an audit record. It fits the longest path of the Vault-compatible API.
+pub const AUDIT_ROUTE_BYTES_MAX: usize = 512;
 /// Maximum number of detail fields in an audit record, chosen so that a record fits in [`AUDIT_LEAF_BYTES_MAX`] even if
 /// every text field has its maximum length.
 pub const AUDIT_DETAIL_FIELDS_MAX: usize = 26;
@@ -585,16 +595,22 @@ pub const AUDIT_INDEX_CACHE_BYTES: u64 = 32 * 1_024 * 1_024;
 
 /// Time within which a change must be approved and executed.
 pub const APPROVAL_TTL: Millis = Millis::from_hours(24);
-/// Maximum number of pending approval requests.
-pub const APPROVALS_MAX: usize = 1_000;
-/// Maximum number of pending approval requests per operator.
-pub const APPROVALS_PER_OPERATOR_MAX: usize = 50;
-/// Maximum size of a request that awaits approval. It holds at least three policy files.
-pub const APPROVAL_REQUEST_BYTES_MAX: usize = 4 * POLICY_BYTES_MAX;
-/// Maximum total size of one operator's pending approval requests.
-pub const APPROVAL_BYTES_PER_OPERATOR_MAX: usize = 4 * APPROVAL_REQUEST_BYTES_MAX;
-/// Maximum total size of all pending approval requests.
-pub const APPROVAL_BYTES_MAX: usize = 16 * APPROVAL_BYTES_PER_OPERATOR_MAX;
+/// Maximum number of pending approvals of each of the three kinds of requester (`docs/spec/approvals.md` §2).
+pub const APPROVALS_MAX: usize = 400;
+/// Maximum number of one requester's pending approvals.
+pub const APPROVALS_PER_REQUESTER_MAX: usize = 50;
+/// Maximum total size of one requester's pending approvals.
+pub const APPROVAL_BYTES_PER_REQUESTER_MAX: usize = 2 * PLAN_BYTES_MAX;
+/// Maximum total size of the pending approvals of each kind of requester.
+pub const APPROVAL_BYTES_MAX: usize = 3 * APPROVAL_BYTES_PER_REQUESTER_MAX;
+/// Maximum number of steps in a plan.
+pub const PLAN_STEPS_MAX: usize = 20_000;
+/// Maximum size of a plan. It must fit in one message and in one log entry.
+pub const PLAN_BYTES_MAX: usize = 3 * 1_024 * 1_024;
+/// How many bytes each step counts toward [`PLAN_BYTES_MAX`] in addition to its request.
+pub const PLAN_STEP_OVERHEAD_BYTES: usize = 64;
+/// Number of errors after which the validation of a plan stops.
+pub const PLAN_ERRORS_MAX: usize = 20;
 
 /// Maximum number of finished spans that wait for export. Further spans are dropped and counted.
 pub const TRACE_QUEUE_SPANS_MAX: usize = 4_096;
@@ -733,6 +749,8 @@ pub const POLICY_PATTERN_BYTES_MAX: usize = 4_096;
 pub const POLICY_VALIDATION_WORK_MAX: usize = 10_000_000;
 /// Maximum work to evaluate a namespace's policies for all items of one request, in about the number of tokens.
 pub const POLICY_REQUEST_WORK_MAX: usize = 500_000;
+/// The time after which `ListAccess` ends a page, even an empty one.
+pub const ACCESS_PAGE_TIME_MAX: Millis = Millis(250);
 /// One tenant's calls may spend a node's CPU time divided by this value on the policies of one namespace.
 pub const POLICY_CPU_DIVISOR: u32 = 4;
 /// Maximum number of errors or warnings that one validation reports.
@@ -836,8 +854,9 @@ pub const LOGIN_ROLE_CONDITIONS_BYTES_MAX: usize = 16 * 1_024;
 pub const LOGIN_SECRET_TTL_DEFAULT: Millis = Millis::from_days(365);
 /// Maximum number of secret IDs, and of fixed tokens, of one login role.
 pub const LOGIN_SECRETS_PER_ROLE_MAX: usize = 1_000;
-/// Minimum length of an imported secret ID.
-pub const SECRET_ID_BYTES_MIN: usize = 16;
+/// Minimum number of different pairs of adjacent characters in an imported secret ID, not counting those of runs such
+/// as `aaa` and `123`.
+pub const SECRET_ID_PAIRS_MIN: usize = 15;
 
 // SCIM and security events.
 

@@ -8,7 +8,8 @@ named_enum! {
     /// A named set of permissions.
     #[derive(Serialize, Deserialize)]
     pub enum Role {
-        /// Full administrative access. It can only be bound at cluster scope.
+        /// Administer the cluster and, unless approval rules are on, use its keys. It can only be bound at cluster
+        /// scope.
         Admin = "admin",
         /// Create, rotate, enable, disable and describe keys, but not use them.
         KeyAdmin = "key-admin",
@@ -45,6 +46,8 @@ named_enum! {
         CertificateRequester = "certificate-requester",
         /// Also revoke certificates, and manage ACME keys and accounts.
         CertificateAdmin = "certificate-admin",
+        /// Read and change what manifests describe. It is intended for CI jobs, and can only be bound at cluster scope.
+        Deployer = "deployer",
     }
 }
 

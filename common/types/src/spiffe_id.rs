@@ -149,6 +149,14 @@ impl SpiffeId {
         let (ns, rest) = self.path.strip_prefix("/ns/")?.split_once('/')?;
         (!rest.is_empty()).then(|| NamespaceName::parse(ns).ok())?
     }
+
+    /// Returns the namespace and the name if the path has the form `/ns/{ns}/login/{name}`. Such an ID is reserved for
+    /// a login role, even while that role does not exist: no SVID can have it.
+    #[must_use]
+    pub fn login_role(&self) -> Option<(&str, &str)> {
+        let (namespace, rest) = self.path.strip_prefix("/ns/")?.split_once('/')?;
+        rest.strip_prefix("login/").filter(|name| !name.contains('/')).map(|name| (namespace, name))
+    }
 }
 
 /// Validates a path (SPIFFE-ID §2.2). Segments consist of `[a-zA-Z0-9._-]` and must not be empty, `.` or `..`.

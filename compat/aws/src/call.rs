@@ -8,7 +8,7 @@ use crate::error::Error;
 /// A request with a valid signature. Its credentials may still have expired or been revoked.
 pub(crate) struct Call<'a> {
     /// Calls native operations with the request's credentials.
-    pub(crate) client: &'a Client<'a>,
+    pub(crate) client: &'a Client,
     pub(crate) access_key_id: String,
     pub(crate) principal: Principal,
     /// The caller's account.
@@ -25,9 +25,14 @@ impl Call<'_> {
         format!("namespaces/{}", self.namespace)
     }
 
-    /// Returns the error to report for a failed request. A caller whose credentials no longer work is told that first.
+    /// Audits a failed request, and returns its error. A caller whose credentials no longer work is told that first.
     pub(crate) async fn report(&self, error: Error) -> Error {
-        let error = self.client.authenticate().await.map_or_else(Error::from, |()| error);
+        let reason = match error.name {
+            "DryRunOperationException" => return error,
+            "UnknownOperationException" | "UnsupportedOperationException" | "InvalidAction" => Reason::Unimplemented,
+            _ => error.reason.unwrap_or(Reason::InvalidArgument),
+        };
+        let error = self.client.refuse(reason).await.map_or_else(Error::from, |()| error);
         if error.reason != Some(Reason::CredentialRejected) {
             return error;
         }

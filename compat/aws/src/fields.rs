@@ -33,6 +33,12 @@ impl Fields {
         self.0.keys().map(String::as_str)
     }
 
+    /// Returns the members that name a key or an alias, with their values.
+    pub(crate) fn resource_names(&self) -> impl Iterator<Item = (&str, &str)> {
+        let names = self.0.iter().filter(|(name, _)| name.ends_with("KeyId") || *name == "AliasName");
+        names.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)))
+    }
+
     pub(crate) fn string(&mut self, name: &str) -> Result<Option<String>, Error> {
         self.take(name, "a string", into_string)
     }

@@ -203,7 +203,7 @@ impl Key {
             Primitive::Sign(KeyType::P384, _) => &["ECDSA_SHA_384"],
             Primitive::Sign(KeyType::P521, _) => &["ECDSA_SHA_512"],
             Primitive::Sign(KeyType::MlDsa(_), _) => &["ML_DSA_SHAKE_256"],
-            Primitive::Sign(..) if self.algorithm.is_vault() => &[
+            Primitive::Sign(..) if self.algorithm.has_signature_options() => &[
                 "RSASSA_PKCS1_V1_5_SHA_256",
                 "RSASSA_PKCS1_V1_5_SHA_384",
                 "RSASSA_PKCS1_V1_5_SHA_512",

@@ -14,8 +14,10 @@ use crate::arn::parse_arn;
 use crate::call::Call;
 use crate::error::Error;
 
+/// The action that needs no signature.
+pub(crate) const ASSUME_ROLE: &str = "AssumeRoleWithWebIdentity";
 /// The actions that are served.
-pub(crate) const ACTIONS: [&str; 2] = ["AssumeRoleWithWebIdentity", "GetCallerIdentity"];
+pub(crate) const ACTIONS: [&str; 2] = [ASSUME_ROLE, "GetCallerIdentity"];
 const XML_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// The role with which a token acts as its own identity.
 const OWN_ROLE: &str = "self";
@@ -42,6 +44,11 @@ impl Form {
             }
         }
         Ok(Self(parameters))
+    }
+
+    /// Returns the parameters that name the action and the role, with their values.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (&str, &str)> {
+        ["Action", "RoleArn"].into_iter().filter_map(|name| Some((name, self.0.get(name)?.as_str())))
     }
 
     /// Returns the action, if it is served.
@@ -89,7 +96,7 @@ impl Form {
 
 /// Exchanges a token for credentials, and returns the elements of the result. `client` has no credential.
 pub(crate) async fn assume_role(
-    mut client: Client<'_>,
+    client: &mut Client,
     WebIdentity { account, role, token, ttl }: WebIdentity,
 ) -> Result<String, Error> {
     if role == OWN_ROLE {

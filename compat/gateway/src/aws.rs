@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::Body;
 use crypto::mac::{self, hmac_sha256};
 use http::StatusCode;
@@ -12,23 +13,27 @@ use kernel::pipeline::audit_scope::count_authn_failure;
 use kernel::pipeline::aws_credentials::AwsCredentials;
 use kernel::pipeline::bearer::aws_access_key_id;
 use kernel::pipeline::denial;
+use kernel::pipeline::route::Route;
 use proto::access::v1 as access;
 use proto::kms::v1 as wire;
 use state::{AwsSession, State};
 use types::limits::UNAUTHENTICATED_JSON_BYTES_MAX;
 use types::{Action, AliasName, FrontEnd, KeyId, KeyName, NamespaceName, Reason, Refusal};
 
-use crate::client::{Client, Gateway, anonymous};
+use crate::client::{Client, Gateway, Translate, anonymous};
 use crate::key::{Key, KeyAddress};
 use crate::lookup::{Lookup, Probe};
 use crate::request::{Request, requests};
+
+/// The header that names a KMS operation. STS has none.
+pub const TARGET_HEADER: &str = "x-amz-target";
 
 /// A request whose signature has not been verified.
 pub struct AwsRequest<'a> {
     /// The body.
     pub body: Vec<u8>,
     /// The caller, without a credential. The connection's client certificate is never used.
-    pub client: Client<'a>,
+    pub client: &'a mut Client,
     /// The credentials of the session token, if the cluster issued it. They include the secret access key.
     credentials: Option<AwsCredentials>,
 }
@@ -121,20 +126,36 @@ requests! {
 }
 
 impl Gateway {
+    /// Returns the routes of the AWS listener. A client starts without a credential.
+    pub fn serve_aws(self, translate: Translate) -> Router {
+        self.into_router(Self::aws_client, translate)
+    }
+
+    fn aws_client(self: Arc<Self>, head: &Parts) -> Client {
+        let route = match head.headers.get(TARGET_HEADER) {
+            Some(target) => Route::new(&String::from_utf8_lossy(target.as_bytes())),
+            None => Route::of_http(&head.method, &head.uri),
+        };
+        let connection = anonymous(&ApiConnection::credentials(&head.extensions, FrontEnd::Aws)).with_route(route);
+        self.client(connection.clone(), connection, &head.headers)
+    }
+}
+
+impl Client {
     /// Reads a request's body and its session token.
     ///
     /// # Errors
     /// Fails if the node accepts no requests, or the body is incomplete or too large.
-    pub async fn read_aws_request(&self, head: &Parts, body: Body) -> Result<AwsRequest<'_>, HttpError> {
-        let (node, connection) =
-            (&self.http.node, anonymous(&ApiConnection::credentials(&head.extensions, FrontEnd::Aws)));
+    pub async fn read_aws_request(&mut self, head: &Parts, body: Body) -> Result<AwsRequest<'_>, HttpError> {
+        let (node, connection) = (self.node(), &self.connection);
         let token = head.headers.get("x-amz-security-token").and_then(|value| value.to_str().ok());
         let credentials =
             AwsCredentials::find(&*node.accept_request(Action::CreateAwsCredentials)?, token.unwrap_or_default())?;
-        let recognize = || credentials.as_ref()?.recognize(node, &connection);
-        match self.http.read_body(body, connection.source, recognize).await {
+        let recognize = || credentials.as_ref()?.recognize(node, connection);
+        let body = self.gateway.http.read_body(body, connection.source, recognize).await;
+        match body {
             Ok(body) if body.len() <= UNAUTHENTICATED_JSON_BYTES_MAX => {
-                Ok(AwsRequest { body, client: self.client(connection.clone(), connection, &head.headers), credentials })
+                Ok(AwsRequest { body, client: self, credentials })
             }
             Err(error) if error.status.is_server_error() || error.status == StatusCode::BAD_REQUEST => Err(error),
             _ => {
@@ -154,7 +175,7 @@ impl AwsRequest<'_> {
         let bearer = credentials.into_bearer(|secret| signature.is_signed_with(secret));
         let bearer = bearer.ok_or(SignatureError::Mismatch)?;
         let session = bearer.aws_session().cloned().ok_or(SignatureError::Unrecognized)?;
-        let client = &mut self.client;
+        let client = &mut *self.client;
         client.context.credentials.bearer = Some(Arc::new(bearer));
         ApiConnection::protect_if(&head.extensions, || client.context.credentials.recognize(client.node()).is_some());
         Ok(session)
@@ -177,7 +198,7 @@ impl Signature<'_> {
     }
 }
 
-impl Client<'_> {
+impl Client {
     /// Logs in with a JWT and the login role that has the short name `role`, and makes later calls with the new token.
     ///
     /// # Errors
@@ -301,12 +322,12 @@ impl Lookup for AwsKey<'_> {
             (KeyResource::Name(name), _) => known(&namespace, name),
             (KeyResource::Alias(alias), _) => {
                 let key = state.alias(&namespace, alias).map(|row| row.key.to_string()).unwrap_or_default();
-                KeyAddress { namespace, key, alias: Some(alias.clone()) }.look_up(state)
+                KeyAddress { namespace, key, alias: Some(alias.clone()), is_indirect: false }.look_up(state)
             }
         }
     }
 
-    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a KeyAddress, action: Action) -> Probe<'a> {
+    fn probe<'a>(&'a self, client: &'a Client, address: &'a KeyAddress, action: Action) -> Probe<'a> {
         macro_rules! probe {
             ($request:ident $(, $field:ident: $invalid:expr)?) => {
                 client.probe(wire::$request { $($field: $invalid,)? ..Default::default() }.with_address(address))
@@ -327,6 +348,10 @@ impl Lookup for AwsKey<'_> {
         })
     }
 
+    fn is_indirect(address: &KeyAddress) -> bool {
+        address.is_indirect
+    }
+
     fn check_unchanged(address: &KeyAddress, state: &State) -> Result<(), Refusal> {
         address.check_alias(state)
     }
@@ -341,8 +366,12 @@ impl Lookup for KeyPair<AwsKey<'_>> {
         (KeyPair { source: from.0, destination: to.0 }, KeyPair { source: from.1, destination: to.1 })
     }
 
-    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a Self::Address, _action: Action) -> Probe<'a> {
+    fn probe<'a>(&'a self, client: &'a Client, address: &'a Self::Address, _action: Action) -> Probe<'a> {
         self.source.hide_denial(client.probe(wire::ReEncryptRequest::default().with_address(address)))
+    }
+
+    fn is_indirect(address: &Self::Address) -> bool {
+        address.source.is_indirect || address.destination.is_indirect
     }
 
     fn check_unchanged(address: &Self::Address, state: &State) -> Result<(), Refusal> {

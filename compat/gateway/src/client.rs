@@ -3,8 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::Response;
 use futures::future::BoxFuture;
 use http::HeaderMap;
+use http::request::Parts;
 use kernel::http::HttpApi;
 use kernel::node::Node;
 use kernel::node::unsealed::{StateView, expiry_time};
@@ -12,8 +17,10 @@ use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::context::RequestContext;
 use kernel::pipeline::operation::FindOperation;
+use kernel::pipeline::refused_request;
+use kernel::pipeline::route::Route;
+use kernel::pipeline::target::Target;
 use prost::Message;
-use proto::cluster::v1::WhoAmIRequest;
 use proto::rpc::Rpc;
 use types::{Action, CertificateIssuerName, Reason, Refusal, Time};
 
@@ -27,13 +34,21 @@ pub struct Gateway {
     pub(crate) read_crl: ReadCrl,
 }
 
+/// Serves one request in another product's protocol.
+pub type Translate = for<'a> fn(&'a mut Client, &'a Parts, Body) -> BoxFuture<'a, Response>;
+
 /// The caller of one request. The pipeline authenticates, authorizes, limits and audits each of its native calls.
-pub struct Client<'a> {
-    pub(crate) gateway: &'a Gateway,
+pub struct Client {
+    pub(crate) gateway: Arc<Gateway>,
     pub(crate) context: RequestContext,
-    /// The connection's address and client certificate, without a token.
+    /// The connection's address and client certificate, and the request's route, without a token.
     pub(crate) connection: Credentials,
-    has_invoked: AtomicBool,
+    /// Whether the request has reached the pipeline.
+    pub(crate) has_invoked: AtomicBool,
+    /// Whether the latest call failed, so that its audit record explains the request's error.
+    has_failed: AtomicBool,
+    /// See [`Route::is_indirect`].
+    pub(crate) is_indirect: AtomicBool,
 }
 
 impl Gateway {
@@ -42,38 +57,92 @@ impl Gateway {
         Self { http, find_operation, read_crl }
     }
 
+    /// Passes every request to `translate`, with the client that `identify` creates. If it refuses a request that has
+    /// no audit record, writes one.
+    pub(crate) fn into_router(self, identify: fn(Arc<Self>, &Parts) -> Client, translate: Translate) -> Router {
+        let serve = move |State(gateway): State<Arc<Self>>, request: Request| async move {
+            let (head, body) = request.into_parts();
+            let mut client = identify(gateway, &head);
+            let response = translate(&mut client, &head, body).await;
+            if response.status().is_client_error() && !client.has_invoked.load(Ordering::Relaxed) {
+                refused_request::record_public(client.node(), &client.context.credentials, Reason::InvalidArgument)
+                    .await;
+            }
+            response
+        };
+        Router::new().fallback(serve).with_state(Arc::new(self))
+    }
+
     /// Returns a client with `credentials`. Of the request's `headers`, it reads only the trace context.
-    pub(crate) fn client(&self, connection: Credentials, credentials: Credentials, headers: &HeaderMap) -> Client<'_> {
+    pub(crate) fn client(
+        self: Arc<Self>,
+        connection: Credentials,
+        credentials: Credentials,
+        headers: &HeaderMap,
+    ) -> Client {
         let mut native = HeaderMap::new();
         if let Some(value) = headers.get("traceparent") {
             native.insert("traceparent", value.clone());
         }
         let context = RequestContext::new(credentials, &native);
-        Client { gateway: self, context, connection, has_invoked: AtomicBool::new(false) }
+        let [has_invoked, has_failed, is_indirect] = [false; 3].map(AtomicBool::new);
+        Client { gateway: self, context, connection, has_invoked, has_failed, is_indirect }
     }
 }
 
-impl Client<'_> {
+impl Client {
     /// Calls the native operation that takes `request`.
     pub async fn invoke<Q: Rpc + Message>(&self, request: Q) -> Result<Q::Response, Refusal> {
         let operation = (self.gateway.find_operation)(const { Action::of_rpc(Q::PATH) }.as_str());
         let operation = operation.ok_or_else(|| Refusal::new(Reason::Internal, "the action has no RPC"))?;
-        self.has_invoked.store(true, Ordering::Relaxed);
-        let call = operation.call(self.node(), self.context.clone(), &request.encode_to_vec());
+        let call = operation.call(self.node(), self.start_call(), &request.encode_to_vec());
         drop(request);
-        Ok(call.await?.decode()?.message)
+        let result = call.await;
+        self.has_failed.store(result.is_err(), Ordering::Relaxed);
+        Ok(result?.decode()?.message)
     }
 
-    /// Authenticates, limits and audits the request, unless a native call already has. Call it before reporting an
-    /// error, which only a known caller may learn.
+    /// Audits that the request is refused, unless its latest native call failed. Call it before reporting an error,
+    /// which only a known caller may learn.
     ///
     /// # Errors
     /// Fails if the credential is not valid, or the caller is over its rate limit.
-    pub async fn authenticate(&self) -> Result<(), Refusal> {
-        if !self.has_invoked.load(Ordering::Relaxed) {
-            Box::pin(self.invoke(WhoAmIRequest {})).await?;
+    pub async fn refuse(&self, reason: Reason) -> Result<(), Refusal> {
+        let session = self.context.credentials.bearer.as_ref().and_then(|bearer| bearer.aws_session());
+        self.record_refusal(session.map(|session| Target::Namespace(session.namespace.clone())), reason, false).await
+    }
+
+    /// Like [`Self::refuse`], with the arguments of [`refused_request::record`].
+    pub(crate) async fn record_refusal(
+        &self,
+        target: Option<Target>,
+        reason: Reason,
+        is_denied: bool,
+    ) -> Result<(), Refusal> {
+        if self.has_failed.swap(true, Ordering::Relaxed) {
+            return Ok(());
         }
-        Ok(())
+        let credentials = self.start_call().credentials;
+        Box::pin(refused_request::record(self.node(), &credentials, target.as_ref(), reason, is_denied)).await
+    }
+
+    fn start_call(&self) -> RequestContext {
+        self.has_invoked.store(true, Ordering::Relaxed);
+        let mut context = self.context.clone();
+        if let Some(route) = &mut context.credentials.route {
+            route.is_indirect = self.is_indirect.load(Ordering::Relaxed);
+        }
+        context
+    }
+
+    /// Adds members of the request's body that name an operation or a resource to the route in its audit records.
+    pub fn add_to_route<'n>(&mut self, members: impl Iterator<Item = (&'n str, &'n str)>) {
+        let mut text = self.connection.route.as_ref().map_or("", Route::as_str).to_owned();
+        for (position, (name, value)) in members.enumerate() {
+            text.extend([if position == 0 { "?" } else { "&" }, name, "=", value]);
+        }
+        self.connection.route = Some(Route::new(&text));
+        self.context.credentials.route.clone_from(&self.connection.route);
     }
 
     /// Makes later calls with a bearer token.
@@ -103,13 +172,17 @@ impl Client<'_> {
         Ok(self.node().unsealed()?.state())
     }
 
-    /// Catches up with the leader. Only an authenticated caller may cause this.
+    /// Catches up with the leader. The caller must be authenticated, or the read rate limited.
     pub(crate) async fn fresh_state(&self) -> Result<StateView, Refusal> {
         Box::pin(self.node().unsealed()?.fresh_state()).await
     }
 }
 
-/// Returns the credentials of a client that has only the address of `connection`.
+/// Returns the credentials of a client that has only the address and route of `connection`.
 pub(crate) fn anonymous(connection: &Credentials) -> Credentials {
-    Credentials { source: connection.source, ..Credentials::anonymous(connection.front_end) }
+    Credentials {
+        source: connection.source,
+        route: connection.route.clone(),
+        ..Credentials::anonymous(connection.front_end)
+    }
 }

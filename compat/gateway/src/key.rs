@@ -67,6 +67,8 @@ pub struct KeyAddress {
     pub(crate) key: String,
     /// The alias that the request used. It is sent instead of `key`, so that a denial does not reveal its target.
     pub(crate) alias: Option<AliasName>,
+    /// Whether the request reached the key through another name that can be pointed elsewhere, except `alias`.
+    pub(crate) is_indirect: bool,
 }
 
 requests! {
@@ -83,7 +85,7 @@ requests! {
         wire::ReEncryptRequest;
 }
 
-impl Client<'_> {
+impl Client {
     /// Creates a key, and returns it with the native response. Calls `CreateKey`.
     pub async fn create_key(&self, request: wire::CreateKeyRequest) -> Result<(Key, wire::Key), Refusal> {
         let created = self.invoke(request).await?;
@@ -186,7 +188,7 @@ impl KeyView<'_> {
 
 impl KeyAddress {
     pub(crate) fn new(namespace: &NamespaceName, key: String) -> Self {
-        Self { namespace: namespace.clone(), key, alias: None }
+        Self { namespace: namespace.clone(), key, alias: None, is_indirect: false }
     }
 
     pub(crate) fn look_up(self, state: &State) -> (Self, Option<Key>) {

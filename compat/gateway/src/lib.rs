@@ -1,6 +1,6 @@
 //! The only interface between a compatible API and its node (ADR 0041).
 //!
-//! A translator receives a [`Gateway`], which keeps the node private, and gets a [`Client`] for each request. So it can
+//! A [`Gateway`] keeps the node private, and gives a translator a [`Client`] for each request. So a translator can
 //! learn about the replicated state in only these ways:
 //!
 //! - [`Client::invoke`] calls a native operation. The type of the request selects the action and the response type.
@@ -8,7 +8,11 @@
 //!   call's result shows that the caller is authorized for that resource. A [`Key`] stands for that, and opens a
 //!   [`KeyView`].
 //! - The other `async` methods in [`vault`] and [`aws`] make a native call, and complete its response.
-//! - The node's status, CA certificates, CRLs and the paths and engines of mounts need no authorization.
+//! - The node's status, CA certificates and CRLs need no authorization. Routing also sees the paths and engines of
+//!   mounts, which [`Client::refuse_in_mount`] hides from the caller.
+//!
+//! The gateway creates each client with the request's route, which all of its audit records then have. It also audits a
+//! request that the translator refuses without a native call.
 //!
 //! Unless it says otherwise, a method fails with the refusal of its native call, or because the node is sealed.
 //!
@@ -21,7 +25,7 @@ mod lookup;
 mod request;
 pub mod vault;
 
-pub use self::client::{Client, Gateway, ReadCrl};
+pub use self::client::{Client, Gateway, ReadCrl, Translate};
 pub use self::key::{Key, KeyKind, KeyRequest, KeyVersion, KeyView};
 pub use self::lookup::Failure;
 

@@ -1,6 +1,7 @@
 //! Resolves a name before the caller is authorized, and withholds the result until it is.
 
 use std::convert::identity;
+use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use prost::Message;
@@ -34,7 +35,11 @@ pub trait Lookup: Sync {
 
     /// Checks with [`Client::probe`] that the caller may learn why `action` cannot succeed. That also makes a lagging
     /// node catch up, and leaves the audit record that detection expects of the attempt.
-    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a Self::Address, action: Action) -> Probe<'a>;
+    fn probe<'a>(&'a self, client: &'a Client, address: &'a Self::Address, action: Action) -> Probe<'a>;
+
+    /// Returns whether someone other than the caller can have pointed the name at this key, in a way that the native
+    /// request does not show. Detection then does not respond against the caller.
+    fn is_indirect(address: &Self::Address) -> bool;
 
     /// Checks after a call that `address` still stands for the resource that was found.
     fn check_unchanged(_address: &Self::Address, _state: &State) -> Result<(), Refusal> {
@@ -63,7 +68,7 @@ impl<T, E: From<Refusal>> Failure<T, E> {
     }
 }
 
-impl Client<'_> {
+impl Client {
     /// Calls a native operation on the resource that `lookup` names, and sets the request's target to it.
     ///
     /// `prepare` sees what the state has under that name, before the caller is authorized. It can adapt the request to
@@ -95,6 +100,7 @@ impl Client<'_> {
         let mut probed: Option<(L::Address, Result<(), Refusal>)> = None;
         let (address, prepared) = loop {
             let (address, found) = lookup.find(&*self.state().map_err(refused)?);
+            self.is_indirect.store(L::is_indirect(&address), Ordering::Relaxed);
             match (prepare(found, &mut draft), probed) {
                 (Ok(prepared), _) => break (address, prepared),
                 (Err(error), Some((same, authorization))) if same == address => {

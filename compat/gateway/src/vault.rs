@@ -1,7 +1,9 @@
 //! What the Vault-compatible API needs: its tokens, its mounts, and the keys and roles in them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use axum::Router;
 use axum::body::Body;
 use ca::pki::{Chain, Profile};
 use http::header::AUTHORIZATION;
@@ -12,6 +14,10 @@ use kernel::http::error::HttpError;
 use kernel::http::memory_budget::Reservation;
 use kernel::http::{ApiConnection, is_from_web_page};
 use kernel::pipeline::authn::authenticate;
+use kernel::pipeline::authz::authorize;
+use kernel::pipeline::denial;
+use kernel::pipeline::route::Route;
+use kernel::pipeline::target::Target;
 use kms::vault::{self, VaultName};
 use proto::ca::v1 as pki;
 use proto::kms::v1 as wire;
@@ -19,13 +25,17 @@ use state::rows::{MountKind, MountSettings};
 use state::{State, TokenOrigin};
 use types::limits::VAULT_NAME_BYTES_MAX;
 use types::{
-    Action, CertificateIssuerName, CertificateProfileName, ClusterId, FrontEnd, Millis, Reason, Refusal, Time,
+    Action, CertificateIssuerName, CertificateProfileName, ClusterId, FrontEnd, Millis, Reason, Refusal, Scope, Time,
 };
 
-use crate::client::{Client, Gateway, anonymous};
+use crate::client::{Client, Gateway, Translate, anonymous};
 use crate::key::{Key, KeyAddress};
 use crate::lookup::{Lookup, Probe};
 use crate::request::{Request, requests};
+
+/// A caller that a policy allows one of these on a key may know the key's mount, even without a role.
+const KEY_USES: [Action; 6] =
+    [Action::Encrypt, Action::Decrypt, Action::ReEncrypt, Action::GenerateDataKey, Action::Sign, Action::Verify];
 
 /// What any client may know about the node.
 pub struct NodeStatus {
@@ -106,10 +116,21 @@ requests! {
 }
 
 impl Gateway {
+    /// Returns the routes of the Vault listener.
+    pub fn serve_vault(self, translate: Translate) -> Router {
+        self.into_router(Self::vault_client, translate)
+    }
+
     /// Returns the caller of a request, whose token is in `X-Vault-Token` or else in `Authorization`. Without one, it
     /// is anonymous even if it has a client certificate.
-    pub fn vault_client(&self, head: &Parts) -> Client<'_> {
-        let mut connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault);
+    fn vault_client(self: Arc<Self>, head: &Parts) -> Client {
+        let namespace = head.headers.get("x-vault-namespace").and_then(|value| value.to_str().ok());
+        let namespace = namespace.map(|name| name.trim_matches('/')).filter(|name| !name.is_empty());
+        let route = match namespace.zip(head.uri.path().strip_prefix("/v1/")) {
+            Some((namespace, path)) => Route::new(&format!("{} /v1/{namespace}/{path}", head.method)),
+            None => Route::of_http(&head.method, &head.uri),
+        };
+        let mut connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault).with_route(route);
         if is_from_web_page(&head.headers) {
             // A browser presents its client certificate for any page.
             connection = anonymous(&connection);
@@ -124,7 +145,7 @@ impl Gateway {
     }
 }
 
-impl Client<'_> {
+impl Client {
     /// Reads the request's body.
     ///
     /// # Errors
@@ -190,20 +211,75 @@ impl Client<'_> {
         })
     }
 
-    /// Returns whether `path` is below a mount. Every authenticated caller may learn that.
+    /// Returns whether `path` is below a mount that the caller may know of.
     pub fn has_mount(&self, path: &str) -> bool {
-        self.state().is_ok_and(|state| state.mount_of(path).is_some())
+        self.state().is_ok_and(|state| state.mount_of(path).is_some()) && self.may_know_mount(path)
     }
 
-    /// Returns the mount that `path` is below, and the rest of the path.
+    /// Like [`Self::refuse`], for a path that is not below `sys` or `auth`.
     ///
     /// # Errors
-    /// Fails like [`Self::authenticate`] if there is none.
+    /// Also fails with the same denial for every path, if the caller may not know whether this one has a mount.
+    pub async fn refuse_in_mount(&self, path: &str, reason: Reason) -> Result<(), Refusal> {
+        // Any other result of a native call shows that the caller was authorized.
+        let is_unproven = reason == Reason::PermissionDenied || !self.has_invoked.load(Ordering::Relaxed);
+        let is_hidden = is_unproven && !self.may_know_mount(path);
+        let target = self.target_of(&*self.state()?, path);
+        self.record_refusal(target, reason, is_hidden).await?;
+        if is_hidden { Err(denial::without_target()) } else { Ok(()) }
+    }
+
+    /// Returns whether the caller may learn if `path` has a mount. A PKI mount is public, like its CA certificate.
+    fn may_know_mount(&self, path: &str) -> bool {
+        let Ok(unsealed) = self.node().unsealed() else { return false };
+        let state = unsealed.state();
+        let Ok(caller) = authenticate(&state, &self.context.credentials) else { return false };
+        let mount = state.mount_of(path).map(|(_, row, _)| row);
+        let covers = |scope: &Scope| {
+            *scope == Scope::Cluster || mount.is_some_and(|row| scope.namespace() == Some(&row.namespace))
+        };
+        let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
+        let has_role = state
+            .active_bindings(&caller.principal, &groups, state.time())
+            .iter()
+            .any(|binding| covers(&binding.scope));
+        let may_use = |key: Target| {
+            matches!(key, Target::Key(..))
+                && KEY_USES.iter().any(|action| authorize(&unsealed, &state, &caller, *action, &key).is_ok())
+        };
+        has_role
+            || mount.is_some_and(|row| row.kind != MountKind::Transit)
+            || self.target_of(&state, path).is_some_and(may_use)
+    }
+
+    /// Returns the key that a request for `path` would use or export, or else the namespace of its mount.
+    fn target_of(&self, state: &State, path: &str) -> Option<Target> {
+        let (own, row, rest) = state.mount_of(path)?;
+        let mount = Mount { path: own.to_owned(), row: row.clone() };
+        let name = match rest.split('/').collect::<Vec<_>>().as_slice() {
+            ["keys", ..] | ["export", "public-key", ..] => None,
+            ["export" | "byok-export" | "datakey", _, name, ..] | [_, name, ..] => Some(*name),
+            _ => None,
+        };
+        let key = name.filter(|_| mount.issuer().is_none()).and_then(|name| {
+            let (address, key) = TransitKey::new(&mount, name).ok()?.find(state);
+            self.is_indirect.store(address.is_indirect, Ordering::Relaxed);
+            key.and(address.key.parse().ok())
+        });
+        Some(
+            key.map_or_else(|| Target::Namespace(row.namespace.clone()), |key| Target::Key(row.namespace.clone(), key)),
+        )
+    }
+
+    /// Returns the mount that `path` is below, and the rest of the path. Report an error only after
+    /// [`Self::refuse_in_mount`].
     pub async fn find_mount<'p>(&self, path: &'p str) -> Result<Option<(Mount, &'p str)>, Refusal> {
-        let mut state = self.state()?;
-        if state.mount_of(path).is_none() {
-            // The mount may just have been created through another node.
-            self.authenticate().await?;
+        let (mut state, credentials) = (self.state()?, &self.context.credentials);
+        // The mount may just have been created through another node.
+        if state.mount_of(path).is_none()
+            && !credentials.is_empty()
+            && self.node().rate_limits.allow_unknown_caller_read(credentials.source)
+        {
             state = self.fresh_state().await.unwrap_or(state);
         }
         Ok(state.mount_of(path).map(|(path, row, rest)| (Mount { path: path.to_owned(), row: row.clone() }, rest)))
@@ -310,14 +386,22 @@ impl Lookup for TransitKey<'_> {
 
     fn find(&self, state: &State) -> (KeyAddress, Option<Key>) {
         let namespace = &self.mount.row.namespace;
-        let named = state.key_by_vault_name(&self.name).map(|(name, _)| name.to_string());
-        match named.or_else(|| Some(state.key_by_native_name(namespace, self.name())?.0.to_string())) {
-            Some(name) => KeyAddress::new(namespace, name).look_up(state),
-            None => (KeyAddress::new(namespace, vault::native_name(self.name())), None),
-        }
+        let named = state.key_by_vault_name(&self.name).map(|(name, key)| (name.to_string(), key));
+        let native = || state.key_by_native_name(namespace, self.name()).map(|(name, key)| (name.to_string(), key));
+        let Some((name, key)) = named.or_else(native) else {
+            return (KeyAddress::new(namespace, vault::native_name(self.name())), None);
+        };
+        // An alias, a Vault name or a new mount can be pointed at any key, but a key's own name never changes.
+        let is_own_name = name == self.name() || name == vault::native_name(self.name());
+        let is_indirect = !is_own_name || self.mount.row.created > key.created;
+        KeyAddress { is_indirect, ..KeyAddress::new(namespace, name) }.look_up(state)
     }
 
-    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a KeyAddress, _action: Action) -> Probe<'a> {
+    fn is_indirect(address: &KeyAddress) -> bool {
+        address.is_indirect
+    }
+
+    fn probe<'a>(&'a self, client: &'a Client, address: &'a KeyAddress, _action: Action) -> Probe<'a> {
         Box::pin(async move {
             client.probe(wire::GetKeyRequest::default().with_address(address)).await?;
             if let Some(new_key) = self.new_key
@@ -364,7 +448,11 @@ impl Lookup for PkiRole<'_> {
         (address, profile)
     }
 
-    fn probe<'a>(&'a self, client: &'a Client<'_>, address: &'a ProfileAddress, action: Action) -> Probe<'a> {
+    fn is_indirect(_address: &ProfileAddress) -> bool {
+        false
+    }
+
+    fn probe<'a>(&'a self, client: &'a Client, address: &'a ProfileAddress, action: Action) -> Probe<'a> {
         match action {
             Action::CreateCertificate => client.probe(
                 pki::CreateCertificateRequest { validate_only: true, ..Default::default() }.with_address(address),

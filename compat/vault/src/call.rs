@@ -20,7 +20,7 @@ pub(crate) enum Method {
 /// A decoded request.
 pub(crate) struct Call<'a> {
     /// Calls native operations with the request's token.
-    pub(crate) client: Client<'a>,
+    pub(crate) client: &'a mut Client,
     pub(crate) method: Method,
     /// The members of the body, or the query parameters of a read. Those that no handler takes cause a warning.
     pub(crate) fields: Fields,

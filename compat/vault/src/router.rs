@@ -1,16 +1,15 @@
 //! Reads requests, and routes them by path.
 
-use std::sync::Arc;
-
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use gateway::Gateway;
+use gateway::{Client, Gateway};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use kernel::http::has_media_type;
 use percent_encoding::percent_decode_str;
+use types::Reason;
 use types::limits::REQUEST_TIMEOUT;
 
 use crate::call::{Call, Method};
@@ -22,7 +21,7 @@ const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Returns the routes of the Vault listener.
 pub fn router(gateway: Gateway) -> Router {
-    Router::new().fallback(serve).with_state(Arc::new(gateway))
+    gateway.serve_vault(|client, head, body| Box::pin(serve(client, head, body)))
 }
 
 /// Describes every route for tests, as in `Write transit ["encrypt", name]`. The first that matches a request serves
@@ -35,10 +34,11 @@ pub fn routes() -> impl Iterator<Item = String> {
     tables.into_iter().flat_map(describe)
 }
 
-async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
-    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), handle(&gateway, request)).await.unwrap_or_else(|_| {
-        Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "the request timed out and may have taken effect"))
-    });
+async fn serve(client: &mut Client, head: &Parts, body: Body) -> Response {
+    let result =
+        tokio::time::timeout(REQUEST_TIMEOUT.to_std(), handle(client, head, body)).await.unwrap_or_else(|_| {
+            Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "the request timed out and may have taken effect"))
+        });
     let ((status, media_type, body), retry_after) = match result {
         Ok(encoded) => (encoded, None),
         Err(error) => (error.encode(), error.retry_after),
@@ -50,13 +50,11 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     response
 }
 
-async fn handle(gateway: &Gateway, request: Request) -> Result<Encoded, Error> {
-    let (head, body) = request.into_parts();
-    let client = gateway.vault_client(&head);
+async fn handle(client: &mut Client, head: &Parts, body: Body) -> Result<Encoded, Error> {
     let body = client.read_body(body).await?;
     let _reservation = client.reserve(Fields::parsed_size(&body)?)?;
-    let path = full_path(&head)?;
-    let (method, fields) = method_and_fields(&head, &body)?;
+    let path = full_path(head)?;
+    let (method, fields) = method_and_fields(head, &body)?;
     drop(body);
     let mut call = Call { client, method, fields, warnings: Vec::new() };
     let reply = route(&mut call, &path).await?;
@@ -127,14 +125,21 @@ async fn route(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
     {
         return Box::pin(auth::handle(call, rest, &namespace.join("/"))).await;
     }
-    let result = match system.filter(|_| !call.client.has_mount(path)) {
+    let system = system.filter(|_| !call.client.has_mount(path));
+    let result = match system {
         Some((namespace, ["sys", rest @ ..])) => Box::pin(sys::handle(call, rest, &namespace.join("/"))).await,
         Some((namespace, [_, rest @ ..])) => Box::pin(auth::handle(call, rest, &namespace.join("/"))).await,
         _ => route_to_mount(call, path).await,
     };
-    if result.is_err() {
-        // Only a known caller may learn what is wrong, or that the mount exists.
-        call.client.authenticate().await?;
+    // An empty message says that a read found nothing, which is not a refusal.
+    if let Some(error) = result.as_ref().err().filter(|error| !error.message.is_empty()) {
+        let is_unsupported = matches!(error.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
+        let reason =
+            error.reason.unwrap_or(if is_unsupported { Reason::Unimplemented } else { Reason::InvalidArgument });
+        match system {
+            Some(_) => call.client.refuse(reason).await?,
+            None => Box::pin(call.client.refuse_in_mount(path, reason)).await?,
+        }
     }
     result.map_err(|error| if matches!(call.method, Method::Read | Method::List) { error.for_read() } else { error })
 }

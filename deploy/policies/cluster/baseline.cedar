@@ -1,4 +1,4 @@
-// Rules for every namespace. Apply with `chancery policy apply deploy/policies/cluster --cluster-wide`.
+// Rules for every namespace. Apply with `chancery apply deploy/policies/cluster --cluster-wide`.
 
 // A production key rotates at least every 90 days. Masking keys cannot rotate by themselves.
 @id("rotate-prod-keys")

@@ -1,4 +1,4 @@
-// Rules of the namespace `pay`. Apply with `chancery policy apply deploy/policies/pay --namespace pay`.
+// Rules of the namespace `pay`. Apply with `chancery apply deploy/policies/pay --namespace pay`.
 
 // Only the billing service decrypts card data, whatever roles others have.
 @id("only-billing")

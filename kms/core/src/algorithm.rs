@@ -178,6 +178,14 @@ algorithms! {
     VaultRsa3072 = "VAULT_RSA_3072", 36, Primitive::Sign(KeyType::Rsa3072, SignatureScheme::RsaPss(HashFunction::Sha256));
     /// Vault's `rsa-4096`.
     VaultRsa4096 = "VAULT_RSA_4096", 37, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// RSA signatures, 2,048 bits, with the padding and hash function that each call chooses.
+    RsaSign2048 = "RSA_SIGN_2048", 38, Primitive::Sign(KeyType::Rsa2048, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// RSA signatures, 3,072 bits, with the padding and hash function that each call chooses.
+    RsaSign3072 = "RSA_SIGN_3072", 39, Primitive::Sign(KeyType::Rsa3072, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// RSA signatures, 4,096 bits, with the padding and hash function that each call chooses.
+    RsaSign4096 = "RSA_SIGN_4096", 40, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// ECDSA over P-521 with SHA-512.
+    EcdsaP521Sha512 = "ECDSA_P521_SHA_512", 41, Primitive::Sign(KeyType::P521, SignatureScheme::EcdsaP521);
 }
 
 impl Algorithm {
@@ -211,6 +219,12 @@ impl Algorithm {
     #[must_use]
     pub const fn is_vault(self) -> bool {
         self.number() >= Self::VaultAes128Gcm.number() && self.number() <= Self::VaultRsa4096.number()
+    }
+
+    /// Returns whether each call may choose the hash function and padding of a signature.
+    #[must_use]
+    pub const fn has_signature_options(self) -> bool {
+        self.is_vault() || matches!(self, Self::RsaSign2048 | Self::RsaSign3072 | Self::RsaSign4096)
     }
 
     /// Returns the length in bytes of the separate HMAC key that precedes the secret in a version's material.
@@ -411,7 +425,11 @@ mod tests {
 34 VAULT_ECDSA_P521 SIGN_VERIFY
 35 VAULT_RSA_2048 SIGN_VERIFY
 36 VAULT_RSA_3072 SIGN_VERIFY
-37 VAULT_RSA_4096 SIGN_VERIFY";
+37 VAULT_RSA_4096 SIGN_VERIFY
+38 RSA_SIGN_2048 SIGN_VERIFY
+39 RSA_SIGN_3072 SIGN_VERIFY
+40 RSA_SIGN_4096 SIGN_VERIFY
+41 ECDSA_P521_SHA_512 SIGN_VERIFY";
         assert_eq!(table.join("\n"), expected);
         for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), index);

@@ -149,7 +149,7 @@ mod tests {
         let names: Vec<_> = Algorithm::ALL.iter().filter_map(|algorithm| jose_names(*algorithm).0).collect();
         let expected = "A256GCM HS256 HS384 HS512 EdDSA ES256 ES384 PS256 PS256 PS512 RS256 RS256 RS512 RSA-OAEP-256 \
                         RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 PS256 RS256 ML-DSA-44 ML-DSA-65 ML-DSA-87 \
-                        HS256 EdDSA ES256 ES384 ES512 PS256 PS256 PS256";
+                        HS256 EdDSA ES256 ES384 ES512 PS256 PS256 PS256 PS256 PS256 PS256 ES512";
         assert_eq!(names.join(" "), expected);
     }
 

@@ -91,7 +91,7 @@ impl SignatureOptions {
     ) -> Result<(SignatureScheme, Option<Vec<u8>>), Refusal> {
         let scheme = self.scheme(algorithm)?;
         self.check_input(algorithm, input)?;
-        let Some(own) = scheme.hash().filter(|_| algorithm.is_vault()) else { return Ok((scheme, None)) };
+        let Some(own) = scheme.hash().filter(|_| algorithm.has_signature_options()) else { return Ok((scheme, None)) };
         let mut digest = match input {
             MessageOrDigest::Message(message) => self.hash.unwrap_or(AnyHash::Sha2(own)).digest(message),
             MessageOrDigest::Digest(digest) => digest.to_vec(),
@@ -124,7 +124,7 @@ impl SignatureOptions {
             *scheme == own && self.hash.is_none_or(|hash| Some(hash) == own.hash().map(AnyHash::Sha2))
         };
         scheme
-            .filter(|scheme| algorithm.is_vault() || is_own(scheme))
+            .filter(|scheme| algorithm.has_signature_options() || is_own(scheme))
             .filter(|scheme| self.salt.is_none() || matches!(scheme, SignatureScheme::RsaPss(_)))
             .ok_or_else(|| refusals::fixed_parameters(algorithm))
     }

@@ -42,6 +42,7 @@ fn only_vault_algorithms_have_a_second_purpose() {
         (Algorithm::VaultAes256Gcm, [true, true, false]),
         (Algorithm::VaultEd25519, [false, true, true]),
         (Algorithm::VaultRsa2048, [true, true, true]),
+        (Algorithm::RsaSign2048, [false, false, true]),
     ] {
         assert_eq!(purposes.map(|purpose| algorithm.supports(purpose)), expected, "{algorithm}");
     }

@@ -220,9 +220,81 @@ pub struct CoveringBinding {
     #[prost(string, tag = "3")]
     pub scope: ::prost::alloc::string::String,
 }
+/// Request for `EvaluationService.ListAccess`. Set exactly one of `key` and `principal`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListAccessRequest {
+    /// With `principal`, the resources to consider: `cluster` for all, or `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// The resource name of a key or alias. Lists who can use or change that key, or can obtain that access.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// An operator, user, workload or agent, or `identityProviders/{provider}/groups/{group}`. Lists what it can do.
+    #[prost(string, tag = "3")]
+    pub principal: ::prost::alloc::string::String,
+    /// If set, only this action is considered, such as `Decrypt`.
+    #[prost(string, tag = "4")]
+    pub action: ::prost::alloc::string::String,
+    /// The number of results after which a page ends: 100 by default, and at most 1,000. A page still has all results of
+    /// its last principal or resource. It can also have fewer, or none, although more follow.
+    #[prost(int32, tag = "5")]
+    pub page_size: i32,
+    /// The `next_page_token` of the previous page.
+    #[prost(string, tag = "6")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// Response for `EvaluationService.ListAccess`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListAccessResponse {
+    /// The results.
+    #[prost(message, repeated, tag = "1")]
+    pub accesses: ::prost::alloc::vec::Vec<Access>,
+    /// Token of the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+    /// What applies to all results, such as the key's other names and what was left out. Only the first page has it.
+    #[prost(string, repeated, tag = "3")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Actions of one principal on one resource that have the same effect for the same reasons.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Access {
+    /// A principal, or a name for many: a group, an identity provider's group, an attestor, or a name that ends in `*`.
+    #[prost(string, tag = "1")]
+    pub principal: ::prost::alloc::string::String,
+    /// A resource, or a name that ends in `*` for all that are not listed separately.
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+    /// One of:
+    /// `allowed`;
+    /// `conditional`, if it depends on the request;
+    /// `blocked`, if a role or policy permits it, but a `forbid`, a suspension or a quarantine stops it;
+    /// `indirect`, if the principal can obtain access to the key with `actions`.
+    #[prost(string, tag = "3")]
+    pub effect: ::prost::alloc::string::String,
+    /// The actions, by their names in policies.
+    #[prost(string, repeated, tag = "4")]
+    pub actions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The role bindings and `permit` statements that give the access. At most 8 are named.
+    #[prost(string, repeated, tag = "5")]
+    pub through: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the access depends on, what blocks it, or how it is obtained.
+    #[prost(string, repeated, tag = "6")]
+    pub conditions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 crate::rpc::method!(
     Unary, "/chancery.access.v1.EvaluationService/EvaluatePolicies",
     EvaluatePoliciesRequest, EvaluatePoliciesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.EvaluationService/ListAccess", ListAccessRequest,
+    ListAccessResponse
 );
 /// A named set of principals.
 #[derive(Debug)]
@@ -951,7 +1023,9 @@ pub struct RevokeAccessTokensRequest {
     /// The login or token to revoke: `accessTokens/{id}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The principal whose logins and tokens to revoke, such as `users/corp/alice`.
+    /// The user, operator or identity provider whose logins, tokens and AWS credentials to revoke, such as
+    /// `users/corp/alice`. A user must then authenticate at its identity provider again. For a workload or login role,
+    /// call `IdentityService.RevokeSvids`.
     #[prost(string, tag = "2")]
     pub principal: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1061,7 +1135,7 @@ pub struct LoginRole {
     #[prost(message, optional, tag = "13")]
     pub token_ttl: ::core::option::Option<::prost_types::Duration>,
     /// Lifetime beyond which a login cannot be renewed, at most 730 days. Defaults to 24 hours, or `token_ttl` if that is
-    /// longer.
+    /// longer. A login with a JWT is also not renewed beyond that JWT's expiry, unless `allow_long_lived_tokens` is set.
     #[prost(message, optional, tag = "14")]
     pub token_max_ttl: ::core::option::Option<::prost_types::Duration>,
     /// The client addresses, such as `10.1.0.0/16`, from which the role's secret IDs and tokens work. If empty, all.
@@ -1154,7 +1228,8 @@ pub struct CreateLoginSecretRequest {
     /// If true, creates a bearer token that needs no login. Otherwise creates a secret ID, which needs a `role_id`.
     #[prost(bool, tag = "2")]
     pub fixed_token: bool,
-    /// An existing secret ID to import, of 16 to 256 bytes. If empty, the cluster generates the secret.
+    /// An existing secret ID to import, of at most 256 bytes. A short or repetitive one is refused. If empty, the cluster
+    /// generates the secret.
     #[prost(string, tag = "3")]
     pub secret_id: ::prost::alloc::string::String,
     /// Lifetime of the secret, at most 730 days. Defaults to 365 days.

@@ -253,6 +253,9 @@ pub struct Revocation {
     /// Namespace whose SVIDs are affected: `namespaces/{ns}`.
     #[prost(string, tag = "9")]
     pub parent: ::prost::alloc::string::String,
+    /// The number of logins, tokens and secret IDs that were revoked. Set only in the response of `RevokeSvids`.
+    #[prost(uint64, tag = "10")]
+    pub revoked_token_count: u64,
 }
 /// Request for `IdentityService.QuarantineIdentity`.
 #[derive(Debug)]
@@ -511,6 +514,10 @@ pub struct AwsSigners {
     /// The DER-encoded RSA-2048 certificate of each region in use.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// For how long after it was started an instance can enroll. Defaults to 25 hours. Raise it only while instances that
+    /// are already running enroll, because the copied document of a terminated instance is accepted just as long.
+    #[prost(message, optional, tag = "2")]
+    pub max_instance_age: ::core::option::Option<::prost_types::Duration>,
 }
 /// The trust anchors for X.509 proof-of-possession attestation.
 #[derive(Debug)]

@@ -114,7 +114,7 @@ pub struct Key {
     pub protection_pending: bool,
 }
 /// A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
-/// item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls
+/// item is a message, stream or value that is decrypted, unmasked, or re-encrypted other than by a rewrap. Calls
 /// beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
@@ -1013,6 +1013,14 @@ pub enum Algorithm {
     VaultRsa3072 = 37,
     /// Vault's `rsa-4096`, which both signs and encrypts.
     VaultRsa4096 = 38,
+    /// RSA signatures, 2,048 bits. Each call may choose the padding and hash function. The default is PSS with SHA-256.
+    RsaSign2048 = 39,
+    /// Like RSA_SIGN_2048, with 3,072 bits.
+    RsaSign3072 = 40,
+    /// Like RSA_SIGN_2048, with 4,096 bits.
+    RsaSign4096 = 41,
+    /// ECDSA signatures over P-521 with SHA-512.
+    EcdsaP521Sha512 = 42,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1060,6 +1068,10 @@ impl Algorithm {
             Self::VaultRsa2048 => "ALGORITHM_VAULT_RSA_2048",
             Self::VaultRsa3072 => "ALGORITHM_VAULT_RSA_3072",
             Self::VaultRsa4096 => "ALGORITHM_VAULT_RSA_4096",
+            Self::RsaSign2048 => "ALGORITHM_RSA_SIGN_2048",
+            Self::RsaSign3072 => "ALGORITHM_RSA_SIGN_3072",
+            Self::RsaSign4096 => "ALGORITHM_RSA_SIGN_4096",
+            Self::EcdsaP521Sha512 => "ALGORITHM_ECDSA_P521_SHA_512",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1108,6 +1120,10 @@ impl Algorithm {
             "ALGORITHM_VAULT_RSA_2048" => Some(Self::VaultRsa2048),
             "ALGORITHM_VAULT_RSA_3072" => Some(Self::VaultRsa3072),
             "ALGORITHM_VAULT_RSA_4096" => Some(Self::VaultRsa4096),
+            "ALGORITHM_RSA_SIGN_2048" => Some(Self::RsaSign2048),
+            "ALGORITHM_RSA_SIGN_3072" => Some(Self::RsaSign3072),
+            "ALGORITHM_RSA_SIGN_4096" => Some(Self::RsaSign4096),
+            "ALGORITHM_ECDSA_P521_SHA_512" => Some(Self::EcdsaP521Sha512),
             _ => None,
         }
     }
@@ -1747,7 +1763,7 @@ pub struct ReEncryptResponse {
     #[prost(string, tag = "6")]
     pub source_key: ::prost::alloc::string::String,
 }
-/// The parameters of a signature that a key with a VAULT algorithm takes from the request. Other keys accept only the
+/// The parameters of a signature that a VAULT or RSA_SIGN key takes from the request. Other keys accept only the
 /// values that their algorithm fixes.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SignatureOptions {
@@ -1791,7 +1807,7 @@ pub struct SignRequest {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "7")]
     pub signature_format: i32,
-    /// For keys with a VAULT algorithm, how the signature is computed.
+    /// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
     #[prost(message, optional, tag = "8")]
     pub options: ::core::option::Option<SignatureOptions>,
 }
@@ -1851,7 +1867,7 @@ pub struct VerifyRequest {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "9")]
     pub signature_format: i32,
-    /// For keys with a VAULT algorithm, how the signature is computed.
+    /// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
     #[prost(message, optional, tag = "10")]
     pub options: ::core::option::Option<SignatureOptions>,
 }
@@ -2308,7 +2324,7 @@ pub struct SignItem {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "5")]
     pub signature_format: i32,
-    /// For keys with a VAULT algorithm, how the signature is computed.
+    /// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
     #[prost(message, optional, tag = "6")]
     pub options: ::core::option::Option<SignatureOptions>,
 }
@@ -2382,7 +2398,7 @@ pub struct VerifyItem {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "8")]
     pub signature_format: i32,
-    /// For keys with a VAULT algorithm, how the signature is computed.
+    /// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
     #[prost(message, optional, tag = "9")]
     pub options: ::core::option::Option<SignatureOptions>,
 }
@@ -2820,7 +2836,7 @@ impl HashFunction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RsaPadding {
-    /// Defaults to the padding of the key's algorithm, which is PSS for the VAULT algorithms.
+    /// Defaults to the padding of the key's algorithm, which is PSS for the VAULT and RSA_SIGN algorithms.
     Unspecified = 0,
     /// RSASSA-PSS.
     Pss = 1,

@@ -203,6 +203,9 @@ pub struct ForwardRequest {
     /// The session token of a client of the AWS KMS API, whose request signature the forwarding node has verified.
     #[prost(string, tag = "7")]
     pub aws_session_token: ::prost::alloc::string::String,
+    /// What the client asked for in another protocol, for the audit record. Empty for a native call.
+    #[prost(string, tag = "8")]
+    pub route: ::prost::alloc::string::String,
 }
 /// Response for `MemberService.Forward`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2583,6 +2586,7 @@ impl ::core::fmt::Debug for ForwardRequest {
             .field("front_end", &self.front_end)
             .field("bearer_token", &::core::format_args!("<{} bytes>", self.bearer_token.len()))
             .field("aws_session_token", &::core::format_args!("<{} bytes>", self.aws_session_token.len()))
+            .field("route", &self.route)
             .finish()
     }
 }

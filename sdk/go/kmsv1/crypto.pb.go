@@ -158,7 +158,7 @@ func (HashFunction) EnumDescriptor() ([]byte, []int) {
 type RsaPadding int32
 
 const (
-	// Defaults to the padding of the key's algorithm, which is PSS for the VAULT algorithms.
+	// Defaults to the padding of the key's algorithm, which is PSS for the VAULT and RSA_SIGN algorithms.
 	RsaPadding_RSA_PADDING_UNSPECIFIED RsaPadding = 0
 	// RSASSA-PSS.
 	RsaPadding_RSA_PADDING_PSS RsaPadding = 1
@@ -1005,7 +1005,7 @@ func (x *ReEncryptResponse) GetSourceKey() string {
 	return ""
 }
 
-// The parameters of a signature that a key with a VAULT algorithm takes from the request. Other keys accept only the
+// The parameters of a signature that a VAULT or RSA_SIGN key takes from the request. Other keys accept only the
 // values that their algorithm fixes.
 type SignatureOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1098,7 +1098,7 @@ type SignRequest struct {
 	DigestCrc32C *uint32 `protobuf:"fixed32,6,opt,name=digest_crc32c,json=digestCrc32c,proto3,oneof" json:"digest_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,7,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	// For keys with a VAULT algorithm, how the signature is computed.
+	// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
 	Options       *SignatureOptions `protobuf:"bytes,8,opt,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1305,7 +1305,7 @@ type VerifyRequest struct {
 	SignatureCrc32C *uint32 `protobuf:"fixed32,8,opt,name=signature_crc32c,json=signatureCrc32c,proto3,oneof" json:"signature_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,9,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	// For keys with a VAULT algorithm, how the signature is computed.
+	// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
 	Options       *SignatureOptions `protobuf:"bytes,10,opt,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3196,7 +3196,7 @@ type SignItem struct {
 	DigestCrc32C *uint32 `protobuf:"fixed32,4,opt,name=digest_crc32c,json=digestCrc32c,proto3,oneof" json:"digest_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,5,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	// For keys with a VAULT algorithm, how the signature is computed.
+	// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
 	Options       *SignatureOptions `protobuf:"bytes,6,opt,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3482,7 +3482,7 @@ type VerifyItem struct {
 	SignatureCrc32C *uint32 `protobuf:"fixed32,7,opt,name=signature_crc32c,json=signatureCrc32c,proto3,oneof" json:"signature_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,8,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	// For keys with a VAULT algorithm, how the signature is computed.
+	// For keys with a VAULT or RSA_SIGN algorithm, how the signature is computed.
 	Options       *SignatureOptions `protobuf:"bytes,9,opt,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -68,8 +68,9 @@ type CryptoServiceClient interface {
 	// of a key.
 	GenerateDataKey(ctx context.Context, in *GenerateDataKeyRequest, opts ...grpc.CallOption) (*GenerateDataKeyResponse, error)
 	// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-	// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
-	// to decrypt with the source key.
+	// namespace. The plaintext does not leave the node. Changing the key, the encryption context or the additional
+	// authenticated data also needs permission to decrypt and to encrypt. So does moving to an older or imported version,
+	// or to another version of an exportable key.
 	ReEncrypt(ctx context.Context, in *ReEncryptRequest, opts ...grpc.CallOption) (*ReEncryptResponse, error)
 	// Signs a message or a message digest.
 	Sign(ctx context.Context, in *SignRequest, opts ...grpc.CallOption) (*SignResponse, error)
@@ -370,8 +371,9 @@ type CryptoServiceServer interface {
 	// of a key.
 	GenerateDataKey(context.Context, *GenerateDataKeyRequest) (*GenerateDataKeyResponse, error)
 	// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-	// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
-	// to decrypt with the source key.
+	// namespace. The plaintext does not leave the node. Changing the key, the encryption context or the additional
+	// authenticated data also needs permission to decrypt and to encrypt. So does moving to an older or imported version,
+	// or to another version of an exportable key.
 	ReEncrypt(context.Context, *ReEncryptRequest) (*ReEncryptResponse, error)
 	// Signs a message or a message digest.
 	Sign(context.Context, *SignRequest) (*SignResponse, error)

@@ -112,6 +112,14 @@ const (
 	Algorithm_ALGORITHM_VAULT_RSA_3072 Algorithm = 37
 	// Vault's `rsa-4096`, which both signs and encrypts.
 	Algorithm_ALGORITHM_VAULT_RSA_4096 Algorithm = 38
+	// RSA signatures, 2,048 bits. Each call may choose the padding and hash function. The default is PSS with SHA-256.
+	Algorithm_ALGORITHM_RSA_SIGN_2048 Algorithm = 39
+	// Like RSA_SIGN_2048, with 3,072 bits.
+	Algorithm_ALGORITHM_RSA_SIGN_3072 Algorithm = 40
+	// Like RSA_SIGN_2048, with 4,096 bits.
+	Algorithm_ALGORITHM_RSA_SIGN_4096 Algorithm = 41
+	// ECDSA signatures over P-521 with SHA-512.
+	Algorithm_ALGORITHM_ECDSA_P521_SHA_512 Algorithm = 42
 )
 
 // Enum value maps for Algorithm.
@@ -156,6 +164,10 @@ var (
 		36: "ALGORITHM_VAULT_RSA_2048",
 		37: "ALGORITHM_VAULT_RSA_3072",
 		38: "ALGORITHM_VAULT_RSA_4096",
+		39: "ALGORITHM_RSA_SIGN_2048",
+		40: "ALGORITHM_RSA_SIGN_3072",
+		41: "ALGORITHM_RSA_SIGN_4096",
+		42: "ALGORITHM_ECDSA_P521_SHA_512",
 	}
 	Algorithm_value = map[string]int32{
 		"ALGORITHM_UNSPECIFIED":                   0,
@@ -197,6 +209,10 @@ var (
 		"ALGORITHM_VAULT_RSA_2048":                36,
 		"ALGORITHM_VAULT_RSA_3072":                37,
 		"ALGORITHM_VAULT_RSA_4096":                38,
+		"ALGORITHM_RSA_SIGN_2048":                 39,
+		"ALGORITHM_RSA_SIGN_3072":                 40,
+		"ALGORITHM_RSA_SIGN_4096":                 41,
+		"ALGORITHM_ECDSA_P521_SHA_512":            42,
 	}
 )
 
@@ -1080,7 +1096,7 @@ func (x *Key) GetProtectionPending() bool {
 }
 
 // A limit on the plaintext items that each caller gets in one period, on all nodes together (docs/spec/usage.md). An
-// item is a message, stream or value that is decrypted, unmasked, or re-encrypted to another key or context. Calls
+// item is a message, stream or value that is decrypted, unmasked, or re-encrypted other than by a rewrap. Calls
 // beyond the limit fail with BUDGET_EXHAUSTED. In a request, an empty message means no budget.
 type Budget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4525,7 +4541,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\tR\x06filter\"o\n" +
 	"\x13ListAliasesResponse\x120\n" +
 	"\aaliases\x18\x01 \x03(\v2\x16.chancery.kms.v1.AliasR\aaliases\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*\xff\t\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*\xf8\n" +
+	"\n" +
 	"\tAlgorithm\x12\x19\n" +
 	"\x15ALGORITHM_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ALGORITHM_AES_256_GCM\x10\x01\x12\x1f\n" +
@@ -4566,7 +4583,11 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x1aALGORITHM_VAULT_ECDSA_P521\x10#\x12\x1c\n" +
 	"\x18ALGORITHM_VAULT_RSA_2048\x10$\x12\x1c\n" +
 	"\x18ALGORITHM_VAULT_RSA_3072\x10%\x12\x1c\n" +
-	"\x18ALGORITHM_VAULT_RSA_4096\x10&*\x87\x02\n" +
+	"\x18ALGORITHM_VAULT_RSA_4096\x10&\x12\x1b\n" +
+	"\x17ALGORITHM_RSA_SIGN_2048\x10'\x12\x1b\n" +
+	"\x17ALGORITHM_RSA_SIGN_3072\x10(\x12\x1b\n" +
+	"\x17ALGORITHM_RSA_SIGN_4096\x10)\x12 \n" +
+	"\x1cALGORITHM_ECDSA_P521_SHA_512\x10**\x87\x02\n" +
 	"\aPurpose\x12\x17\n" +
 	"\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17PURPOSE_ENCRYPT_DECRYPT\x10\x01\x12\x0f\n" +

@@ -62,7 +62,7 @@ pub(crate) async fn fetch_from_any(
     });
     let attempts: Vec<_> = attempts.collect();
     // A refresh is not hedged: it starts with a node that is known to respond, and a whole fleet may refresh at once.
-    let policy = last_known.is_none().then(HedgePolicy::for_reads);
+    let policy = (last_known.is_none() && !config.credentials.is_in_ssh_agent()).then(HedgePolicy::for_reads);
     let mut hedged = HedgedAttempts::new(attempts.into_iter(), policy.as_ref());
     while let Some((address, fetched)) = hedged.next().await {
         let (kind, message) = match fetched {

@@ -316,6 +316,13 @@ impl Client {
         self.call_decoding(hedging, Q::PATH, request.into_encoded().into_inner(), rpc::decode)
     }
 
+    /// Sends an encoded request to the unary RPC at `path`, for `chancery apply`. A mutation must have a request ID.
+    #[doc(hidden)]
+    pub fn call_bytes(&self, path: &'static str, is_mutation: bool, request: Vec<u8>) -> ResponseFuture<'_, Vec<u8>> {
+        let hedging = if is_mutation { Hedging::Mutation } else { Hedging::Read };
+        self.call_decoding(hedging, path, request.into(), |response| Ok(response.into()))
+    }
+
     /// Like [`Client::call`], but adds checksums to the request, and retries if those of the response do not match.
     pub(crate) fn call_checksummed<Q>(&self, hedging: Hedging, mut request: Q) -> ResponseFuture<'_, Q::Response>
     where
@@ -494,6 +501,9 @@ impl Client {
         let mut is_rate_limited = false;
         retry.failures.clear();
         let (deadline, is_first_round) = (retry.deadline, retry.round == 0);
+        // A slow attempt may be waiting for a touch of the key, and another node would ask for a second one.
+        let may_wait_for_user = self.shared.config.credentials.is_in_ssh_agent();
+        let shares = if may_wait_for_user { 1 } else { count };
         let mut tried = Vec::new();
         let attempts = (0..count).filter_map(|_| {
             // Read it for each attempt, because another call may have found a working node while this one waited.
@@ -505,7 +515,7 @@ impl Client {
                 headers.insert(FAILOVER_HEADER, MetadataValue::from_static("1"));
             }
             Some(async move {
-                let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, count));
+                let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, shares));
                 let pending = attempt(node.channel(&self.shared.config.credentials), headers, time_limit);
                 let result = match timeout(time_limit, pending).await {
                     Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
@@ -520,7 +530,7 @@ impl Client {
             Hedging::Mutation => Some(&self.shared.mutation_policy),
             Hedging::Never => None,
         };
-        let mut hedged = HedgedAttempts::new(attempts, policy);
+        let mut hedged = HedgedAttempts::new(attempts, policy.filter(|_| !may_wait_for_user));
         while let Some(((index, preferred, node), result)) = hedged.next().await {
             let decision = match result {
                 Ok(()) => {

@@ -56,6 +56,11 @@ impl Credentials {
         self.certificate.borrow().certified_key()
     }
 
+    /// Returns whether each connection may wait for the user to touch or confirm the key.
+    pub(crate) fn is_in_ssh_agent(&self) -> bool {
+        self.certificate.borrow().is_in_ssh_agent()
+    }
+
     /// Returns the token of credentials from [`Credentials::bearer`].
     pub(crate) fn token(&self) -> Option<&BearerToken> {
         self.token.as_ref()

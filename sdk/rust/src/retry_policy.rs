@@ -53,6 +53,7 @@ pub(crate) fn classify(status: &Status, connect_failure: Option<ConnectFailure>)
             ConnectFailureKind::Unreachable => retry(NodeFailureKind::Other, message, true),
             ConnectFailureKind::TimedOut => retry(NodeFailureKind::TimedOut, message, true),
             ConnectFailureKind::Handshake => retry(NodeFailureKind::Other, message, false),
+            ConnectFailureKind::SshAgent => RetryDecision::Fail(Error::Setup(message)),
         },
         // tonic reports an expired timeout as `Cancelled`.
         (Code::Cancelled | Code::DeadlineExceeded, _) => {

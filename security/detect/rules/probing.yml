@@ -105,12 +105,15 @@ detection:
     kind: api
   filter_rejected_credential:
     status_code: [CREDENTIAL_REJECTED, TOKEN_REJECTED]
+  # A front end denies a malformed request, which can be a service's input.
+  filter_malformed:
+    status_code: INVALID_ARGUMENT
   # A person who browses can be denied many kinds of reads. These reads are counted by resource, below.
   # They lead to no response, because any web page can link to a page of the console.
   filter_browsing:
     subject|startswith: [operators/, users/]
     method|startswith: [List, Get, Search, Evaluate]
-  # A permitted check of whether something exists, as `chancery key apply` makes before it creates a key.
+  # A permitted check of whether something exists, as a script makes before it creates a key.
   filter_missing:
     status_code: NOT_FOUND
     method|startswith: Get

@@ -150,6 +150,7 @@ async fn run_node(
         stop: CancellationToken::new(),
     };
     let node = Node::new(parts, phase);
+    node.local::<kernel::pipeline::mutation::plan::Plans>().find_operation.get_or_init(|| crate::features::find);
     FEATURES.iter().try_for_each(|feature| feature.start(&node))?;
     supplied::load(&node).map_err(RunError::Setup)?;
     #[cfg(test)]

@@ -32,10 +32,12 @@ pub(crate) async fn run(node: &Node, drain: CancellationToken, stop: Cancellatio
         drain.cancelled().await;
         // A drain by command counts toward the period.
         let (since, period) = (node.drain.start_final(), drain_period(node));
-        tracing::info!(
-            "draining: this node stops in {:.0?}, or at once after another signal",
-            period.saturating_sub(since.elapsed())
-        );
+        match period.saturating_sub(since.elapsed()) {
+            Duration::ZERO => tracing::info!("stopping"),
+            remaining => {
+                tracing::info!("draining: this node stops in {remaining:.0?}, or at once after another signal")
+            }
+        }
         step_down(node).await;
         if let Some(remaining) = period.checked_sub(since.elapsed()) {
             sleep(remaining).await;

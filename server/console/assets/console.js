@@ -1,5 +1,6 @@
 // The console's only script. Pages work without it. It adds the theme toggle, live updates, keyboard shortcuts, copy
-// buttons, commands that follow their forms, relative times, highlighting in the service graph, and the link login.
+// buttons, commands that follow their forms, relative times, highlighting in the service graph, the link login, and the
+// return to a session from a bookmark.
 "use strict";
 
 const REFRESH_INTERVAL_MS = 5_000;
@@ -18,6 +19,7 @@ root.classList.add("has-script");
 root.dataset.theme = loadSetting("theme") ?? "system";
 
 document.addEventListener("DOMContentLoaded", () => {
+  setUpSessionKey();
   setUpLinkLogin();
   setUpCopyButtons();
   const main = document.getElementById("main");
@@ -49,6 +51,19 @@ function saveSetting(name, value) {
   }
 }
 
+// A session's pages have its key in their path. Unlike a cookie, storage is not shared with the host's other ports, so
+// the login page can take the key from there to open a bookmark or a colleague's link. Each tab tries a key once.
+function setUpSessionKey() {
+  const own = location.pathname.match(/^\/console\/~[0-9a-f]+\//)?.[0];
+  if (own && document.getElementById("main")) saveSetting("session", own);
+  const [saved, next] = [loadSetting("session"), document.querySelector("[data-resume]")?.dataset.resume];
+  if (!saved) return;
+  if (own) sessionStorage.removeItem("tried");
+  if (!next || sessionStorage.getItem("tried") === saved) return;
+  sessionStorage.setItem("tried", saved);
+  location.replace(next.replace("/console/", saved));
+}
+
 // The code is in the fragment, which browsers send to no server. It is removed from the history before it is used.
 function setUpLinkLogin() {
   const form = document.querySelector("[data-link-login]");
@@ -58,7 +73,8 @@ function setUpLinkLogin() {
     if (!code) return;
     history.replaceState(null, "", location.pathname);
     form.elements.code.value = code;
-    form.submit();
+    if (form.dataset.linkLogin === "true") form.querySelector("button").focus();
+    else form.submit();
   };
   addEventListener("hashchange", submit);
   submit();

@@ -15,9 +15,11 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Reason, Refusal};
 use url::Url;
+use zeroize::Zeroizing;
 
 use crate::cookie::Cookie;
 use crate::public::MessagePage;
+use crate::session_key::SessionKey;
 use crate::{ClusterInfo, Console, HOME, LINK_PATH, LOGIN_PATH, Listener, is_loopback};
 
 /// The header in which a browser says which site caused a request. Pages cannot set it.
@@ -43,35 +45,39 @@ pub(crate) struct RequestInfo {
     /// `scheme://host[:port]` at which browsers reach the console.
     pub(crate) origin: String,
     pub(crate) source: Option<SocketAddr>,
-    /// Holds the session's bearer token.
+    /// The session's bearer token, if the request has the cookie and its key. It has not been verified.
+    pub(crate) token: Option<Zeroizing<String>>,
+    /// Holds the session's encrypted bearer token.
     pub(crate) session_cookie: Cookie,
     /// Holds the state of a single sign-on that is in progress.
     pub(crate) login_cookie: Cookie,
 }
 
-impl RequestInfo {
-    /// Returns the bearer token in the session cookie. It has not been verified.
-    pub(crate) fn token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        token_in(&self.session_cookie, headers)
-    }
-}
-
 impl Console {
-    /// Returns the bearer token in a request's session cookie. It has not been verified.
+    /// Returns the bearer token of a request's session. It has not been verified.
     #[must_use]
-    pub fn session_token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        token_in(&Cookie::new("session", self.backend.cluster().ok()?.key_hash, &self.listener), headers)
+    pub fn session_token<B>(&self, request: &http::Request<B>) -> Option<Zeroizing<String>> {
+        let (key, _) = SessionKey::split(request.uri())?;
+        let cookie = Cookie::new("session", self.backend.cluster().ok()?.key_hash, &self.listener);
+        key.decrypt(cookie.read(request.headers())?)
     }
 }
 
 /// Runs the request's handler if all checks pass.
-pub(crate) async fn guard(State(console): State<Console>, request: Request, next: Next) -> Response {
+pub(crate) async fn guard(State(console): State<Console>, mut request: Request, next: Next) -> Response {
+    let key = SessionKey::split(request.uri()).map(|(key, uri)| {
+        *request.uri_mut() = uri;
+        key
+    });
     let is_asset = request.uri().path().starts_with(ASSETS_PATH);
-    let response = tokio::time::timeout(TIMEOUT, check_and_run(console, request, next)).await;
+    let response = tokio::time::timeout(TIMEOUT, check_and_run(console, key, request, next)).await;
     let mut response = response.unwrap_or_else(|_| {
         let text = "If you were making a change, check whether it took effect before you repeat it.";
         message(StatusCode::SERVICE_UNAVAILABLE, "The request timed out", text)
     });
+    if let Some(key) = key {
+        response = key.add_to_response(response).await;
+    }
     let is_cacheable = is_asset && matches!(response.status(), StatusCode::OK | StatusCode::NOT_MODIFIED);
     let headers = response.headers_mut();
     for (name, value) in SECURITY_HEADERS {
@@ -134,7 +140,7 @@ pub(crate) fn csrf_token(session_token: &str) -> String {
     hex::encode(crypto::mac::hmac_sha256(session_token.as_bytes(), &[b"chancery console csrf"]))
 }
 
-async fn check_and_run(console: Console, mut request: Request, next: Next) -> Response {
+async fn check_and_run(console: Console, key: Option<SessionKey>, mut request: Request, next: Next) -> Response {
     let Some(own_origin) = request_origin(&console.listener, &request) else {
         let text = "Open the console at its own address. Without TLS, that is 127.0.0.1 or localhost.";
         return message(StatusCode::MISDIRECTED_REQUEST, "Unknown host name", text);
@@ -152,13 +158,15 @@ async fn check_and_run(console: Console, mut request: Request, next: Next) -> Re
         Err(_) if is_read && request.uri().path().starts_with(ASSETS_PATH) => return next.run(request).await,
         Err(refusal) => return unavailable(&refusal),
     };
+    let session_cookie = Cookie::new("session", cluster.key_hash, &console.listener);
     let info = Arc::new(RequestInfo {
         origin: match &*console.listener {
             Listener::Tls { public_origin: Some(origin) } => origin.clone(),
             Listener::Tls { public_origin: None } | Listener::Loopback => own_origin.clone(),
         },
         source: request.extensions().get::<ConnectInfo<SocketAddr>>().map(|address| address.0),
-        session_cookie: Cookie::new("session", cluster.key_hash, &console.listener),
+        token: key.and_then(|key| key.decrypt(session_cookie.read(request.headers())?)),
+        session_cookie,
         login_cookie: Cookie::new("login", cluster.key_hash, &console.listener),
         cluster,
     });
@@ -178,7 +186,7 @@ async fn check_and_run(console: Console, mut request: Request, next: Next) -> Re
     };
     // A login has no session yet from which to derive a CSRF token.
     if head.uri.path() != LINK_PATH {
-        let Some(token) = info.token(&head.headers) else { return Redirect::to(LOGIN_PATH).into_response() };
+        let Some(token) = &info.token else { return Redirect::to(LOGIN_PATH).into_response() };
         let presented = field(&form, "csrf").unwrap_or_default();
         if !crypto::constant_time::eq(presented.as_bytes(), csrf_token(token).as_bytes()) {
             let text = "The form belongs to another session. Go back, reload the page and try again.";
@@ -186,11 +194,6 @@ async fn check_and_run(console: Console, mut request: Request, next: Next) -> Re
         }
     }
     next.run(Request::from_parts(head, Body::from(form))).await
-}
-
-fn token_in<'a>(cookie: &Cookie, headers: &'a HeaderMap) -> Option<&'a str> {
-    let is_token_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    cookie.read(headers).filter(|token| token.starts_with("chy_") && token.bytes().all(is_token_byte))
 }
 
 /// Returns the origin that a request names. Without TLS it must be on loopback, because a web page could otherwise

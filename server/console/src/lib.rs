@@ -1,7 +1,7 @@
 //! The web console: pages over the API, called as the logged-in user (ADR 0029).
 //!
-//! The console has no privileges and no state of its own. A session is a bearer token in a cookie, and every page is
-//! built from API calls with that token, which a node makes through [`Backend`].
+//! The console has no privileges and no state of its own. A session is a bearer token in a cookie, encrypted with a
+//! key in its URLs. Every page is built from API calls with that token, which a node makes through [`Backend`].
 //!
 //! Every request passes `guard`, which checks its origin and sets the security headers. `login` starts and ends
 //! sessions, `session` identifies the user, and `pages` renders. `public` has what is served without a session.
@@ -16,6 +16,7 @@ mod login;
 mod pages;
 mod public;
 mod session;
+mod session_key;
 #[cfg(test)]
 mod tests;
 
@@ -64,8 +65,9 @@ impl Console {
 
     /// Returns the console's routes. They read the client's address from the `ConnectInfo<SocketAddr>` extension.
     pub fn into_router(self) -> Router {
-        let routes = pages::routes().merge(login::routes());
-        routes.layer(from_fn_with_state(self.clone(), guard::guard)).with_state(self)
+        let routes: Router = pages::routes().merge(login::routes()).with_state(self.clone());
+        // The guard changes the path, so it must run before the routes are matched.
+        Router::new().fallback_service(routes).layer(from_fn_with_state(self, guard::guard))
     }
 }
 
@@ -73,6 +75,12 @@ impl Console {
 #[must_use]
 pub fn serves(path: &str) -> bool {
     matches!(path, "/" | "/console") || path.starts_with(HOME)
+}
+
+/// Returns a request's URI without its session's key, which must not be recorded.
+#[must_use]
+pub fn plain_uri(uri: &http::Uri) -> http::Uri {
+    session_key::SessionKey::split(uri).map_or_else(|| uri.clone(), |(_, plain)| plain)
 }
 
 /// Returns whether the URL's host is `localhost` or a loopback address.

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
 use proto::rpc::Rpc;
-use types::{Reason, Refusal, Time};
+use types::{Action, Reason, Refusal, Time};
 use zeroize::Zeroizing;
 
+use crate::backend::Call;
 use crate::guard::{RequestInfo, csrf_token, unavailable};
 use crate::{Backend, Console, HOME, LOGIN_PATH, backend};
 
@@ -38,6 +40,13 @@ impl Session {
     }
 }
 
+impl manifest::Cluster for Session {
+    fn call(&self, action: Action, request: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
+        let (token, source) = (Some(self.token.as_str()), self.source);
+        Box::pin(async move { self.backend.call(Call { action, request: &request, token, source }).await })
+    }
+}
+
 impl FromRequestParts<Console> for Session {
     type Rejection = Response;
 
@@ -46,7 +55,7 @@ impl FromRequestParts<Console> for Session {
             // Only a request for a missing asset gets here, while the node is not ready.
             return Err(StatusCode::NOT_FOUND.into_response());
         };
-        let Some(token) = info.token(&parts.headers) else { return Err(redirect_to_login(parts)) };
+        let Some(token) = info.token.as_deref().map(String::as_str) else { return Err(redirect_to_login(parts)) };
         match backend::call(&*console.backend, Some(token), info.source, WhoAmIRequest {}).await {
             Ok(who) => Ok(Self {
                 principal: who.principal.clone(),

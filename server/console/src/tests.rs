@@ -21,13 +21,15 @@ use types::{Action, Reason, Refusal, SpkiHash, Time};
 use url::Url;
 
 use crate::guard::{csrf_token, field};
+use crate::session_key::SessionKey;
 use crate::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 
 const ORIGIN: &str = "https://node:7443";
 const ISSUER: &str = "https://idp";
 const CLUSTER_KEY: SpkiHash = SpkiHash([0xab; 32]);
 const TOKEN: &str = "chy_01_02";
-const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
+const COOKIE_NAME: &str = "__Host-chancery-session-abababababab";
+const KEY: SessionKey = SessionKey([7; 16]);
 
 /// A node that knows the token [`TOKEN`] and the link code `good`. Its identity provider uses the authorization code as
 /// the nonce.
@@ -92,8 +94,27 @@ fn console() -> (Router, Arc<FakeNode>) {
     console_on(Listener::Tls { public_origin: None }, FakeNode::default())
 }
 
+/// Returns the session cookie that holds `token` for [`KEY`].
+fn session(token: &str) -> String {
+    format!("{COOKIE_NAME}={}", KEY.encrypt(token))
+}
+
+/// Checks that a login has started a session for [`TOKEN`], and returns its page and its cookie without the value.
+fn started_session(response: &Response) -> (String, String) {
+    let (key, page) = SessionKey::split(&header(response, "location").parse().expect("is a URI")).expect("has a key");
+    let (name, rest) = header(response, "set-cookie").split_once('=').expect("sets a cookie");
+    let (value, attributes) = rest.split_once(';').expect("has attributes");
+    assert_eq!(key.decrypt(value).as_deref().map(String::as_str), Some(TOKEN));
+    (page.to_string(), format!("{name};{attributes}"))
+}
+
 fn get(path: &str) -> Builder {
     Request::get(path).header("host", "node:7443")
+}
+
+/// Returns a request for the first page of the session.
+fn get_home() -> Builder {
+    get(&KEY.add_to_path("/console/"))
 }
 
 fn post(path: &str) -> Builder {
@@ -128,7 +149,7 @@ async fn post_needs_our_origin_and_the_csrf_token_of_its_session() {
         (&[("origin", ORIGIN), ("sec-fetch-site", "same-origin")], valid.as_str(), 303),
     ];
     for (headers, form, status) in cases {
-        let request = post("/console/logout").header("cookie", SESSION);
+        let request = post(&KEY.add_to_path("/console/logout")).header("cookie", session(TOKEN));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = send(&router, request, form).await;
         assert_eq!(response.status().as_u16(), status, "{headers:?}");
@@ -154,24 +175,31 @@ async fn only_a_valid_cookie_is_a_session() {
     assert_eq!(header(&send(&router, get("/console"), "").await, "location"), "/console/");
     let request = get("/console/?a=b").header("authorization", format!("Bearer {TOKEN}"));
     assert_eq!(header(&send(&router, request, "").await, "location"), "/console/login?next=%2Fconsole%2F%3Fa%3Db");
-    let request = get("/console/").header("cookie", format!("\u{2000}{SESSION}").into_bytes());
+    let request = get_home().header("cookie", format!("\u{2000}{}", session(TOKEN)).into_bytes());
     assert_eq!(header(&send(&router, request, "").await, "location"), "/console/login");
+    // A server on another port of the host gets the cookie, but not the key.
+    for path in ["/console/".to_owned(), SessionKey([8; 16]).add_to_path("/console/")] {
+        let response = send(&router, get(&path).header("cookie", session(TOKEN)), "").await;
+        assert_eq!((header(&response, "location"), header(&response, "set-cookie")), ("/console/login", ""));
+    }
     assert!(node.calls.lock().is_empty());
 
-    let response = send(&router, get("/console/").header("cookie", format!("{SESSION}0")), "").await;
+    let response = send(&router, get_home().header("cookie", session("chy_01_03")), "").await;
     assert_eq!(header(&response, "location"), "/console/login");
     assert!(header(&response, "set-cookie").contains("Max-Age=0"));
 
-    let request = get("/console/").header("cookie", "a=b").header("cookie", format!("c=d; {SESSION}"));
-    assert_eq!(send(&router, request, "").await.status(), StatusCode::OK);
+    let request = get_home().header("cookie", "a=b").header("cookie", format!("c=d; {}", session(TOKEN)));
+    let page =
+        axum::body::to_bytes(send(&router, request, "").await.into_body(), usize::MAX).await.expect("has a body");
+    assert!(String::from_utf8_lossy(&page).contains(&format!("action=\"{}\"", KEY.add_to_path("/console/logout"))));
 }
 
 #[test]
 fn node_can_read_the_session_token() {
     let console = Console::new(Arc::new(FakeNode::default()), Listener::Tls { public_origin: None });
-    for (cookie, expected) in [(SESSION, Some(TOKEN)), ("other=chy_01_02", None)] {
-        let request = get("/console/").header("cookie", cookie).body(()).expect("valid request");
-        assert_eq!(console.session_token(request.headers()), expected);
+    for (cookie, expected) in [(session(TOKEN), Some(TOKEN)), (format!("{COOKIE_NAME}={TOKEN}"), None)] {
+        let request = get_home().header("cookie", cookie).body(()).expect("valid request");
+        assert_eq!(console.session_token(&request).as_deref().map(String::as_str), expected);
     }
 }
 
@@ -179,7 +207,7 @@ fn node_can_read_the_session_token() {
 async fn another_origin_can_link_to_a_page_but_not_load_it() {
     let (router, node) = console();
     let request = |site: &str, target: &str| {
-        get("/console/").header("cookie", SESSION).header("sec-fetch-site", site).header("sec-fetch-dest", target)
+        get_home().header("cookie", session(TOKEN)).header("sec-fetch-site", site).header("sec-fetch-dest", target)
     };
     let prefetch = request("same-site", "document").header("sec-purpose", "prefetch");
     for hidden in [request("same-site", "image"), request("cross-site", "iframe"), prefetch] {
@@ -192,31 +220,34 @@ async fn another_origin_can_link_to_a_page_but_not_load_it() {
 }
 
 #[tokio::test]
-async fn link_sets_the_cookie_unless_another_site_sent_it() {
+async fn link_starts_a_session_but_another_site_needs_a_click() {
     let (router, _) = console();
-    for (site, status) in [("none", StatusCode::OK), ("cross-site", StatusCode::FORBIDDEN)] {
+    for (site, needs_click) in [("none", false), ("cross-site", true)] {
         let request = get("/console/link").header("sec-fetch-site", site).header("sec-fetch-dest", "document");
-        assert_eq!(send(&router, request, "").await.status(), status);
+        let page = axum::body::to_bytes(send(&router, request, "").await.into_body(), usize::MAX).await;
+        let attribute = format!("data-link-login=\"{needs_click}\"");
+        assert!(String::from_utf8_lossy(&page.expect("has a body")).contains(&attribute), "{site}");
     }
-    let cookie = format!("{SESSION}; Max-Age=60; Path=/; HttpOnly; SameSite=Lax; Secure");
-    for (origin, form, expected) in
-        [(ORIGIN, "code=good", cookie.as_str()), (ORIGIN, "code=bad", ""), ("https://evil.example", "code=good", "")]
-    {
-        let response = send(&router, post("/console/link").header("origin", origin), form).await;
-        assert_eq!(header(&response, "set-cookie"), expected);
+    let redeem = |origin: &str, form| send(&router, post("/console/link").header("origin", origin), form);
+    let cookie = format!("{COOKIE_NAME}; Max-Age=60; Path=/; HttpOnly; SameSite=Lax; Secure");
+    assert_eq!(started_session(&redeem(ORIGIN, "code=good").await), ("/console/".to_owned(), cookie));
+    for (origin, form) in [(ORIGIN, "code=bad"), ("https://evil.example", "code=good")] {
+        assert_eq!(header(&redeem(origin, form).await, "set-cookie"), "");
     }
 }
 
 #[tokio::test]
 async fn loopback_listener_checks_the_host_and_sets_a_plain_cookie() {
     let (router, _) = console_on(Listener::Loopback, FakeNode::default());
-    let cookie = "chancery-session-abababababab=chy_01_02; Max-Age=60; Path=/; HttpOnly; SameSite=Lax";
-    for (host, expected) in
-        [("127.0.0.1:1", cookie), ("localhost:2", cookie), ("[::1]:3", cookie), ("127.0.0.1.evil.example", "")]
-    {
+    let redeem = |host: &str| {
         let request = Request::post("/console/link").header("host", host).header("origin", format!("http://{host}"));
-        assert_eq!(header(&send(&router, request, "code=good").await, "set-cookie"), expected, "{host}");
+        send(&router, request, "code=good")
+    };
+    for host in ["127.0.0.1:1", "localhost:2", "[::1]:3"] {
+        let (_, cookie) = started_session(&redeem(host).await);
+        assert_eq!(cookie, "chancery-session-abababababab; Max-Age=60; Path=/; HttpOnly; SameSite=Lax");
     }
+    assert_eq!(header(&redeem("127.0.0.1.evil.example").await, "set-cookie"), "");
 }
 
 #[tokio::test]
@@ -224,7 +255,7 @@ async fn unready_node_explains_why_instead_of_asking_for_a_login() {
     for reason in [Reason::Sealed, Reason::NodeNotReady, Reason::PreconditionFailed] {
         let node = FakeNode { outage: Some(reason), ..FakeNode::default() };
         let (router, node) = console_on(Listener::Tls { public_origin: None }, node);
-        let response = send(&router, get("/console/").header("cookie", SESSION), "").await;
+        let response = send(&router, get_home().header("cookie", session(TOKEN)), "").await;
         assert_eq!((response.status(), header(&response, "set-cookie")), (StatusCode::SERVICE_UNAVAILABLE, ""));
         let page = axum::body::to_bytes(response.into_body(), usize::MAX).await.expect("has a body");
         assert!(String::from_utf8_lossy(&page).contains("Run the remedy."));
@@ -266,8 +297,7 @@ async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce()
     assert!(second_node.calls.lock().is_empty());
 
     let finished = send(&second, callback(&valid, cookie), "").await;
-    assert_eq!(header(&finished, "location"), "/console/keys");
-    assert!(header(&finished, "set-cookie").starts_with(SESSION));
+    assert_eq!(started_session(&finished).0, "/console/keys");
     let form = second_node.provider_requests.lock().pop().flatten().expect("posts the code");
     let verifier = field(form.as_bytes(), "code_verifier").expect("sends the verifier");
     assert_eq!(URL_SAFE_NO_PAD.encode(crypto::hash::sha256(verifier.as_bytes())), parameter("code_challenge"));

@@ -73,6 +73,7 @@ pub use areas::keys::rotation::{RotationDue, RotationForecast};
 pub use areas::protection::Copies;
 pub use areas::security::simulator::{ResponseSimulator, SimulatedCluster};
 pub use engine::divergence::{Comparison, HashMonitor};
+pub use engine::plan_check::PlanCheck;
 pub use engine::steady_clock::SteadyClock;
 pub use engine::versions::{SupportedVersions, UnsupportedVersion};
 pub use model::{
@@ -86,6 +87,7 @@ pub use model::{
     UsageCommand, VERSION_NEWEST, VERSION_OLDEST,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
+pub use model::{ApprovalStep, RequesterKind};
 pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};

@@ -41,6 +41,8 @@ class Tab:
         self.problems = []
         # The origins of other sites that the test opens on purpose.
         self.other_origins = set()
+        # The path of the first page. It has the session's key once the tab has logged in.
+        self.home = "/console/"
         self._cluster = cluster
         # The profile does not have the cluster's CA. The `clients` and `http` suites verify the nodes' certificates.
         self.context = browser.new_context(**{"viewport": DESKTOP, "ignore_https_errors": True} | options)
@@ -49,6 +51,7 @@ class Tab:
         self.page = self.context.new_page()
         self.page.on("pageerror", lambda error: self._report(f"script error: {error}"))
         self.page.on("dialog", lambda dialog: (self._report(f"dialog: {dialog.message}"), dialog.dismiss()))
+        self.page.on("framenavigated", self._remember_key)
         self.page.on("console", self._check_message)
         self.page.on("request", self._check_request)
         self.page.on("response", self._check_response)
@@ -56,7 +59,12 @@ class Tab:
     def log_in(self, credentials):
         """Logs in as an operator with a new link."""
         self.page.goto(self.create_link(credentials), wait_until="commit")
-        self.page.wait_for_url(f"{self.origin}/console/")
+        self.page.wait_for_url(f"{self.origin}/console/~*/")
+
+    def copy_session(self, other):
+        """Takes the cookie and the key of another tab's session."""
+        self.context.add_cookies(other.context.cookies())
+        self.home = other.home
 
     def create_link(self, credentials):
         node = next(node for node in self._cluster.nodes if self.origin == f"https://{node.address}")
@@ -64,12 +72,12 @@ class Tab:
 
     def open(self, path):
         """Opens a path below /console/ and returns the response."""
-        return self.page.goto(f"{self.origin}/console/{path}")
+        return self.page.goto(f"{self.origin}{self.home}{path}")
 
     @property
     def path(self):
         """The current path below /console/, without the query."""
-        return urlsplit(self.page.url).path.removeprefix("/console/")
+        return re.sub("^/console/(~[0-9a-f]+/)?", "", urlsplit(self.page.url).path)
 
     def click(self, name):
         """Clicks the first link or button with this name, and returns the response of the page that it leads to."""
@@ -122,6 +130,10 @@ class Tab:
     def screenshot(self, name):
         # Hiding the caret would inject a style element, which the CSP forbids.
         self.page.screenshot(path=SCREENSHOTS / f"{name}.png", full_page=True, caret="initial")
+
+    def _remember_key(self, frame):
+        if match := re.match("/console/~[0-9a-f]+/", urlsplit(frame.url).path):
+            self.home = match[0]
 
     def _report(self, problem):
         if _origin(self.page.url) not in self.other_origins:

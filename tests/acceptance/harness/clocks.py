@@ -2,11 +2,11 @@
 
 import json
 import os
-import re
 import time
 from base64 import b64encode
 
 from . import tools
+from .approvals import with_approval
 from .cluster import Cluster, spiffe_id
 from .process import CommandFailed, run, wait_for
 
@@ -96,11 +96,11 @@ class ClockCluster(Cluster):
         public_key = self.cli("auth", "operator", "key", "create", "--dangerous-unencrypted-key", credentials=name)
         self.cli("auth", "operator", "enroll", name, "--role", "admin", "--cluster-wide", input=public_key)
         self.cli("auth", "operator", "key", "join", name, *self._join_flags, credentials=name)
-        self.cli("auth", "approval", "set-rules", "--all", 1)
+        self.cli("auth", "approval", "set-rules", "--required", 1)
 
     def create_vault_secrets(self):
-        self.secret_id = self.approved("auth", "login-role", "create-secret-id", "billing")["token"]
-        self.fixed_token = self.approved("auth", "login-role", "create-token", "billing")["token"]
+        self.secret_id = self.json("auth", "login-role", "create-secret-id", "billing")["token"]
+        self.fixed_token = self.json("auth", "login-role", "create-token", "billing")["token"]
 
     def spawn(self, name, command, env=None, **options):
         return super().spawn(name, command, env=(env or {}) | self.clocks.environment(name), **options)
@@ -112,16 +112,10 @@ class ClockCluster(Cluster):
         except CommandFailed as failure:
             return failure.done.stdout + failure.done.stderr
 
-    def approved(self, *arguments, **options):
-        """Runs a command, with the other admin's approval if it needs one, and returns its JSON output."""
-        try:
-            return self.json(*arguments, **options)
-        except CommandFailed as failure:
-            if not (request := re.search(r"approve (approvals/\d+)", str(failure))):
-                raise
-        change = self.json("auth", "approval", "describe", request[1], credentials=ADMINS[1])["change_sha256"]
-        self.cli("auth", "approval", "approve", request[1], "--change", change, credentials=ADMINS[1])
-        return self.json(*arguments, **options)
+    def cli(self, *arguments, **options):
+        """Runs a command, with the other admin's approval if it needs one."""
+        cli = super().cli
+        return with_approval(lambda: cli(*arguments, **options), lambda *words: cli(*words, credentials=ADMINS[1]))
 
     def as_seal_holder(self, *arguments, credentials="none"):
         """Runs a command on the first node's machine. By default, there are no credentials."""

@@ -18,13 +18,15 @@ from .process import TIMEOUT, CommandFailed, run, wait_for
 CANARY = "master-backup"
 DNS_SUFFIX = "shop.example.org"
 KEYS = """
-owner: team-shop
-keys:
-  cards: {rotation_period: 30d, labels: {env: prod, data: pci}, deletion_protection: true}
-  customer-data: {rotation_period: 90d, labels: {env: prod}}
-  exports: {rotation_period: 60d, labels: {env: staging}}
-  receipts: {algorithm: ed25519, labels: {env: prod}}
-  sessions: {rotation_period: 7d, labels: {env: prod}}
+{kind: Key, name: cards, rotation_period: 30d, labels: {env: prod, data: pci}, deletion_protection: true}
+---
+{kind: Key, name: customer-data, rotation_period: 90d, labels: {env: prod}}
+---
+{kind: Key, name: exports, rotation_period: 60d, labels: {env: staging}}
+---
+{kind: Key, name: receipts, algorithm: ed25519, labels: {env: prod}}
+---
+{kind: Key, name: sessions, rotation_period: 7d, labels: {env: prod}}
 """
 CARDS_POLICY = f"""// Only the orders service may read card numbers.
 @id("only-orders")
@@ -55,14 +57,14 @@ class Company(contextlib.ExitStack):
         cluster = self.cluster
         cluster.cli("namespace", "create", NAMESPACE, "--dns-suffix", DNS_SUFFIX)
         self._add_certificates()
-        self.cli("key", "apply", "--file", cluster.write("keys.yaml", KEYS))
+        self.cli("apply", cluster.write("keys.yaml", KEYS))
         self.cli("security", "canary", "create", CANARY)
         cluster.cli("security", "response", "mode", "enforce", "--max-contained", "50")
         self._provider = IdentityProvider(cluster, "customers")
         trust = ["--url", IdentityProvider.URL, "--jwks", self._provider.jwks, "--mesh-audience", NAMESPACE]
         cluster.cli("auth", "identity-provider", "create", "customers", *trust)
-        self.cli("policy", "apply", EXAMPLE / "policies")
-        self.cli("policy", "apply", cluster.write("cards.cedar", CARDS_POLICY))
+        self.cli("apply", EXAMPLE / "policies")
+        self.cli("apply", cluster.write("cards.cedar", CARDS_POLICY))
         self.mesh.start_agents()
         self.mesh.create_entries()
         self.mesh.start_proxies()
@@ -71,7 +73,7 @@ class Company(contextlib.ExitStack):
         self.cli("role", "grant", shop_id("reports"), "key-user", "--key", "customer-data")
         cluster.add_operator("bob", "auditor")
         cluster.cli("role", "grant", "operators/bob", "admin", "--cluster-wide")
-        cluster.cli("auth", "approval", "set-rules", "--all", "1")
+        cluster.cli("auth", "approval", "set-rules", "--required", "1")
 
     def make_traffic(self):
         """Calls every service and uses the keys. The frontend also tries to bypass the gateway, which is denied."""

@@ -3,6 +3,7 @@
 import hashlib
 import hmac
 import json
+import re
 import ssl
 import time
 import urllib.error
@@ -194,7 +195,7 @@ class Browser:
     """One user's browser. Its cookies keep the user's session at Keycloak from one login to the next."""
 
     def __init__(self, keycloak, user, name_field="username"):
-        self.user, self._name_field = user, name_field
+        self.user, self._name_field, self.page = user, name_field, ""
         self._opener = keycloak.opener(urllib.request.HTTPCookieProcessor())
 
     def visit(self, url):
@@ -202,8 +203,9 @@ class Browser:
         filled, data = [], None
         for _ in range(6):
             with _open(self._opener, urllib.request.Request(url, data)) as response:
-                form = _Form(response.read().decode())
-            if form.action in (None, "/console/logout"):
+                self.page = response.read().decode()
+            form = _Form(self.page)
+            if form.action is None or re.fullmatch("/console/~.*/logout", form.action):
                 return filled
             answers = {self._name_field: self.user, "password": PASSWORD, "otp": _one_time_password(), "accept": "Yes"}
             answers = {name: value for name, value in answers.items() if name in form.fields}

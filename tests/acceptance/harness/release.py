@@ -6,6 +6,7 @@ import textwrap
 import time
 
 from . import process, tools
+from .approvals import with_approval
 from .kubernetes import ADDRESS, NODES
 from .process import run
 from .seaweedfs import SeaweedFS
@@ -48,6 +49,12 @@ class Release:
             "CHANCERY_TIMEOUT": "60s",
         }
         self.bucket = Bucket(scratch, ADDRESS, kubernetes.enter())
+        self.shell("chancery --credentials bob auth operator key create > bob.pub")
+
+    def connect_bob(self):
+        """Connects the second admin, who then approves every request."""
+        pins = self.get("configmap", "chancery-cluster")["data"]
+        self._bob("auth", "operator", "key", "join", "bob", "--cluster", pins["id"], "--cluster-key", pins["key"])
 
     def write_values(self, more=""):
         """Writes the guide's values, and adds the bucket's endpoint and credentials. The nodes tolerate all taints."""
@@ -95,9 +102,12 @@ class Release:
         for node in NODES:
             run("cp", "-rT", self.kubernetes.state / node / "log/pods", self.directory / "pods")
 
+    def _bob(self, *arguments):
+        return self.cli("--credentials", "bob", *arguments)
+
     def _run(self, *command, env, **options):
-        enter = self.kubernetes.enter()
-        return run(*enter, *command, env=self.env | env, cwd=self.directory, timeout=TIMEOUT, **options)
+        options |= {"env": self.env | env, "cwd": self.directory, "timeout": TIMEOUT}
+        return with_approval(lambda: run(*self.kubernetes.enter(), *command, **options), self._bob)
 
 
 def uninstall(kubernetes):

@@ -49,7 +49,7 @@ class Shop(contextlib.ExitStack):
         cluster.cli("namespace", "create", NAMESPACE)
         self.cli("key", "create", KEY)
         self.cli("security", "canary", "create", CANARY)
-        self.cli("policy", "apply", cluster.write("traffic.cedar", POLICY))
+        self.cli("apply", cluster.write("traffic.cedar", POLICY))
         cluster.cli("security", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
         cluster.cli("security", "response", "mode", "enforce")
 

@@ -56,13 +56,15 @@ class Tenants(contextlib.ExitStack):
 
         step("start the agents and Envoy")
         self.sockets = {host: self._start_agent(host) for host in HOSTS}
-        self.evil("entry", "create", "old", "--parent", "agents/east", "--selector", f"unix:uid:{EVIL_ID}")
+        # With this label, `apply --prune` keeps the entry.
+        kept = ["--label", "managed-by=harness"]
+        self.evil("entry", "create", "old", "--parent", "agents/east", "--selector", f"unix:uid:{EVIL_ID}", *kept)
         own = ["--selector", f"unix:uid:{os.geteuid()}", "--hint", "main"]
         self.pay("entry", "create", "orders", "--parent", "agents/east", *own, "--mesh", "enforce")
         self.pay("entry", "create", "api", "--parent", "agents/west", *own)
         self.pay("key", "create", "cards")
         self.pay("role", "grant", workload_id("pay/api"), "key-user")
-        self.pay("policy", "apply", cluster.write("traffic.cedar", POLICY))
+        self.pay("apply", cluster.write("traffic.cedar", POLICY))
         self._start_envoy()
         self.svid = cluster.directory / "api-svid"
         wait_for("the victim's SVID", lambda: self.svid_cli("west", "fetch", "--out", self.svid))

@@ -26,6 +26,7 @@ SEAWEEDFS_VERSION = "4.18"
 MOTO_VERSION = "5.2.7"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
 JSONSCHEMA_VERSION = "4.25.1"
+PYYAML_VERSION = "6.0.3"
 ENVOY_VERSION = "1.40.0"
 KEYCLOAK_VERSION = "26.7.3"
 KEYCLOAK_JDK_VERSION = "25"
@@ -282,6 +283,14 @@ def ocsf_validator():
     packages = [f"ocsf-json-schema=={OCSF_JSON_SCHEMA_VERSION}", f"jsonschema=={JSONSCHEMA_VERSION}"]
     directory = venv(f"ocsf-json-schema-{OCSF_JSON_SCHEMA_VERSION}", *packages)
     return [directory / "bin/python", WORKLOADS / "audit/validate_ocsf.py"]
+
+
+@functools.cache
+def manifest_validator():
+    """The command that validates exported manifests against their JSON Schema."""
+    packages = [f"jsonschema=={JSONSCHEMA_VERSION}", f"PyYAML=={PYYAML_VERSION}"]
+    directory = venv(f"jsonschema-{JSONSCHEMA_VERSION}-pyyaml-{PYYAML_VERSION}", *packages)
+    return [directory / "bin/python", WORKLOADS / "gitops/validate.py"]
 
 
 @functools.cache

@@ -521,7 +521,7 @@ class Operations(AwsTest):
     def test_policy_can_name_an_aws_alias(self):
         rule = 'forbid (principal, action == Action::"DeleteAlias", resource == Alias::"default/team.Kept");'
         kms.create_alias(AliasName="alias/team/Kept", TargetKeyId=self.key)
-        cluster.cli("policy", "apply", cluster.write("kept.cedar", rule))
+        cluster.cli("apply", cluster.write("kept.cedar", rule))
         self.assert_error("AccessDeniedException", kms.delete_alias, AliasName="alias/team/Kept")
 
     def test_policies_and_grants_are_refused(self):
@@ -628,7 +628,7 @@ class Authentication(AwsTest):
         keys = operator_keys(credentials="alice")
         cluster.cli("seal", "rotate-root-key")
         self.assert_encrypt(keys)
-        cluster.cli("auth", "token", "revoke", "--principal", "operators/alice")
+        cluster.cli("security", "identity", "revoke", "operators/alice")
         self.assert_encrypt(keys, "AccessDeniedException")
 
 
@@ -654,7 +654,7 @@ class Controls(AwsTest):
             unless {{ context.encryption_context.hasTag("tenant")
                 && context.encryption_context.getTag("tenant") == "acme" }};
         """
-        cluster.cli("policy", "apply", cluster.write("tenant.cedar", rule))
+        cluster.cli("apply", cluster.write("tenant.cedar", rule))
         self.assert_encrypt(self.keys, EncryptionContext=CONTEXT)
         for pairs in ({}, {"tenant": "other"}):
             self.assert_encrypt(self.keys, "AccessDeniedException", EncryptionContext=pairs)

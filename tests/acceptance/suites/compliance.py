@@ -222,7 +222,7 @@ class Interoperability(SharedClusterTest):
         recipes = (tools.REPOSITORY / "docs/reference/policy.md").read_text()
         policy = re.search(r'@id\("pinned-recipient"\).*?(?=```)', recipes, re.DOTALL)[0]
         policy = policy.replace("pay/cards", "default/pinned").replace("FINGERPRINT", hashlib.sha256(der).hexdigest())
-        cluster.cli("policy", "apply", cluster.write("pin.cedar", policy))
+        cluster.cli("apply", cluster.write("pin.cedar", policy))
         request = {"ciphertext": ciphertext}
         self.assertEqual(open_response(call(curl, f"{NAMESPACE}:decrypt", request | recipient)), secret)
         for other in ({}, {"recipientPublicKey": encode(other_der)}):
@@ -332,7 +332,7 @@ class DataSets(SharedClusterTest):
             cluster.add_operator(name, role)
         cluster.add_operator("intern", "partial-unmasker")
         policy = 'forbid (principal == Operator::"intern", action == Action::"UnmaskPartial", resource);'
-        cluster.cli("policy", "apply", cluster.write("intern.cedar", f'@id("intern")\n{policy}\n'))
+        cluster.cli("apply", cluster.write("intern.cedar", f'@id("intern")\n{policy}\n'))
         masked = cluster.cli("privacy", "mask", *key, input=card, credentials="loader")
         for name, view in (("fraud", card), ("support", "****-****-****-1111"), ("intern", "[redacted]")):
             output = cluster.cli("privacy", "unmask", *key, "--allow-redaction", input=masked, credentials=name)

@@ -6,6 +6,7 @@ Most tests share one cluster. Every test also fails on a script error, a CSP vio
 import contextlib
 import http.server
 import os
+import re
 import shlex
 import statistics
 import threading
@@ -340,11 +341,13 @@ class Changes(ConsoleTest):
     def test_grant_that_needs_approval(self):
         user, tab = self.add_operator("heir", "shop", "auditor"), self.new_tab()
         tab.open("roles/grant?scope=cluster")
-        self.assertEqual(tab.submit("Grant role", {"Principal": f"operators/{user}", "Role": "admin"}).status, 202)
+        self.assertEqual(tab.submit("Grant role", {"Principal": f"operators/{user}", "Role": "admin"}).status, 403)
+        tab.open("roles/grant?ns=shop")
+        self.assertEqual(tab.submit("Grant role", {"Principal": f"operators/{user}", "Role": "key-admin"}).status, 202)
         self.check_page(tab, "role-grant-approval")
         shop.approve(shop.request_approval(*shlex.split(command(tab))[1:]))
         tab.submit("Grant role")
-        self.assert_shows(tab, f"Granted admin in cluster to operators/{user}.")
+        self.assert_shows(tab, f"Granted key-admin in namespaces/shop to operators/{user}.")
 
     def test_explain_allowed_and_denied_requests(self):
         tab = self.new_tab()
@@ -451,11 +454,11 @@ class CrossSiteRequests(ConsoleTest):
         # Another port of the console's host is a different origin that shares its cookies.
         for site in (f"http://localhost:{port}", f"http://127.0.0.1:{port}"):
             self.tab.other_origins.add(site)
-            for control, refusal in (("Post", "Request refused"), ("Log in", "Open the link directly")):
+            for control, status, text in (("Post", 403, "Request refused"), ("Log in", 200, "Log in only if")):
                 self.tab.page.goto(site)
                 self.assertEqual(self.tab.page.frames[1].url, "chrome-error://chromewebdata/")
-                self.assertEqual(self.tab.click(control).status, 403)
-                self.assert_shows(self.tab, refusal)
+                self.assertEqual(self.tab.click(control).status, status)
+                self.assert_shows(self.tab, text)
         self.assertTrue(self.is_enabled())
         self.tab.open("")
         self.assertIn("operators/root", self.tab.page.get_by_role("banner").inner_text())
@@ -598,7 +601,7 @@ class EverydayJobs(ConsoleTest):
         encrypt()
 
         policy = '@id("freeze") forbid (principal, action == Action::"Encrypt", resource);'
-        cluster.cli("policy", "apply", cluster.write("cards.cedar", policy), "--namespace", "default")
+        cluster.cli("apply", cluster.write("cards.cedar", policy), "--namespace", "default")
         self.assertRaises(CommandFailed, encrypt)
         tab.page.goto(page)
         tab.reload_until("cards#freeze")
@@ -644,7 +647,7 @@ class HostileText(ConsoleTest):
         shop.cli("entry", "create", name, "--parent", "agents/frontend", *selector)
         shop.cli("security", "identity", "quarantine", name, "--reason", f"Reason {HOSTILE}")
         policy = f'// {HOSTILE}\nforbid (principal, action == Action::"Sign", resource == Key::"shop/{name}");'
-        shop.cli("policy", "apply", cluster.write(f"{name}.cedar", policy))
+        shop.cli("apply", cluster.write(f"{name}.cedar", policy))
         self.assertEqual(shop.call("reports", f"/{HOSTILE}"), 403)
         tab = self.new_tab()
         self.assert_is_text(tab, "identities?ns=shop", "unix:path:/", "Hint ", "Reason ")
@@ -658,7 +661,7 @@ class HostileText(ConsoleTest):
 
     def test_rules_findings_and_comments(self):
         tab, rule = self.new_tab(), shop.unique("hostile")
-        cluster.cli("security", "rule", "apply", cluster.write(f"{rule}.yml", HOSTILE_RULE))
+        cluster.cli("security", "rule", "set", cluster.write(f"{rule}.yml", HOSTILE_RULE))
         self.assert_is_text(tab, "rules", "Title ", "Description ")
         tab.open("findings")
         # The finding arrives through a live update, which parses HTML in the script.
@@ -738,7 +741,7 @@ class Login(ConsoleTest):
         first, second = self.new_tab(None), self.new_tab(None)
         link = first.create_link("root")
         first.page.goto(link, wait_until="commit")
-        first.page.wait_for_url("**/console/")
+        first.page.wait_for_url("**/console/~*/")
         (cookie,) = first.context.cookies()
         self.assertTrue(cookie["name"].startswith("__Host-") and cookie["secure"] and cookie["httpOnly"], cookie)
         second.page.goto(link, wait_until="commit")
@@ -748,9 +751,36 @@ class Login(ConsoleTest):
         second.open("keys")
         self.assertEqual(second.path, "login")
 
-    def test_logout_revokes_the_session(self):
+    def test_browser_gets_the_link_from_a_private_file(self):
+        tab, home = self.new_tab(None), cluster.directory / shop.unique("home")
+        home.mkdir()
+        node = next(node for node in cluster.nodes if tab.origin.endswith(node.address))
+        browser = cluster.write(f"{home.name}.sh", f'echo "$@" > {home}/new && mv {home}/new {home}/arguments')
+        env = cluster.cli_environment(node=node) | {"HOME": home, "BROWSER": f"sh {browser}"}
+        run(tools.chancery(), "console", env=env)
+        wait_for("the browser to start", (home / "arguments").exists)
+        file = home / ".chancery-login.html"
+        self.assertEqual(((home / "arguments").read_text().strip(), file.stat().st_mode & 0o777), (file.as_uri(), 0o600))
+        tab.other_origins.add(re.match("file:///[^/]*", file.as_uri())[0])
+        tab.page.goto(file.as_uri(), wait_until="commit")
+        tab.page.wait_for_url("**/console/link")
+        tab.click("Log in")
+        self.assertIn("operators/root", tab.page.get_by_role("banner").inner_text())
+
+    def test_cookie_needs_the_key_that_only_the_browser_has(self):
         tab, thief = self.new_tab(), self.new_tab(None)
         thief.context.add_cookies(tab.context.cookies())
+        thief.open("keys")
+        self.assertEqual(thief.path, "login")
+        # A bookmark, and a link from another session.
+        for home in ("/console/", f"/console/~{'0' * 32}/"):
+            own = tab.home
+            tab.page.goto(f"{tab.origin}{home}keys", wait_until="commit")
+            tab.page.wait_for_url(f"{tab.origin}{own}keys")
+
+    def test_logout_revokes_the_session(self):
+        tab, thief = self.new_tab(), self.new_tab(None)
+        thief.copy_session(tab)
         thief.open("keys")
         self.assert_shows(thief, "retired")
         tab.click("Log out")
@@ -800,7 +830,7 @@ class NodeLoss(ConsoleTest):
         leader, name = cluster.leader(), self.add_key("durable")
         tab, other = self.new_tab(node=leader), self.new_tab(None)
         # Cookies do not depend on the port, so this is what a load balancer would do.
-        other.context.add_cookies(tab.context.cookies())
+        other.copy_session(tab)
         other.open(f"keys/default/{name}/rotate")
         leader.process.kill()
         try:
@@ -862,7 +892,7 @@ class Tenant(ConsoleTest):
         shop.cli("key", "create", "ledger", namespace=cls.namespace)
         shop.cli("security", "canary", "create", CANARY, namespace=cls.namespace)
         rule = TENANT_RULE.format(namespace=cls.namespace)
-        cluster.cli("security", "rule", "apply", cluster.write(f"{cls.namespace}.yml", rule))
+        cluster.cli("security", "rule", "set", cluster.write(f"{cls.namespace}.yml", rule))
         cls.canary_finding, _ = shop.add_incident(shop.unique("billing"), cls.namespace)
         visible = lambda: shop.cli("security", "finding", "list", namespace=cls.namespace)
         (finding,) = wait_for("the rule's finding", visible)
@@ -880,7 +910,7 @@ class Tenant(ConsoleTest):
                 self.assertEqual(tab.page.get_by_role("alert").all_inner_texts(), [])
                 self.assertNotRegex(source(tab), f"{self.FOREIGN}|shop")
             links = tab.page.eval_on_selector_all("a[href^='/']:not([rel])", "all => all.map((link) => link.href)")
-            paths = {link.partition("/console/")[2] for link in links}
+            paths = {link.partition(tab.home)[2] for link in links}
             pending += paths - seen
             seen |= paths
         self.assertLessEqual({f"keys/{self.namespace}/ledger", f"findings/{self.finding}", "graph", "audit"}, seen)

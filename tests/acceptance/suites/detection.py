@@ -98,7 +98,7 @@ def setUpModule():
     tools.detection_client("webhook")
     with shop:
         shop.start()
-        shop.cluster.cli("security", "rule", "apply", shop.cluster.write("trap.yml", TRAP_RULE))
+        shop.cluster.cli("security", "rule", "set", shop.cluster.write("trap.yml", TRAP_RULE))
         for name, habit in dict(checkout=browse, catalog=browse, refunds=decrypt_one, mailer=decrypt_one).items():
             regulars[name] = shop.workload(name)
             shop.keep_calling(functools.partial(habit, regulars[name]))
@@ -269,7 +269,7 @@ class Attacks(DetectionTest):
         leaf = by_hash.certificate.read_text().partition("-----END")[0] + "-----END CERTIFICATE-----"
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(leaf)).hexdigest()
         feed = shop.cluster.write("feed.txt", f"# A threat feed\n127.99.0.0/24\n{digest}\n")
-        shop.cluster.cli("security", "indicator", "apply", "feed", feed)
+        shop.cluster.cli("security", "indicator", "set", "feed", feed)
 
         token = jwt_svid(by_address.principal)
         call = lambda: curl(token, f"{KEYS}/{KEY}:encrypt", {"plaintext": PLAINTEXT}, "--interface", "127.99.0.7")
@@ -477,10 +477,10 @@ def retire_many_versions(job):
         job.call(f"{KEYS}/{job.name}-{number}:disable", {"version": 1})
 
 
-def prune_keys(job):
-    manifest = lambda count: json.dumps({"owner": job.name, "keys": {f"{job.name}-{n}": {} for n in range(count)}})
-    shop.cli("key", "apply", "-f", "-", input=manifest(13))
-    job.cli("key", "apply", "-f", "-", "--prune", "--force", input=manifest(1))
+def apply_keys(job):
+    key = lambda number, period: json.dumps({"kind": "Key", "name": f"{job.name}-{number}", "rotation_period": period})
+    for period in ("90d", "30d"):
+        job.cli("apply", "-", input="\n---\n".join(key(number, period) for number in range(12)))
 
 
 def destroy_namespace(job):
@@ -639,7 +639,7 @@ JOBS = [
     Case("Rewrap 2,000 files", lambda job: rewrap_files(job, False), "admin"),
     Case("Rewrap 2,000 files to another key", lambda job: rewrap_files(job, True), "admin"),
     Case("Retire a version of 30 keys", retire_many_versions, "key-admin"),
-    Case("Prune 12 keys with a manifest", prune_keys, "admin"),
+    Case("Create and update 12 keys with a manifest", apply_keys, "admin"),
     Case("Destroy a namespace with 12 keys", destroy_namespace, "admin"),
     Case("Import 12 keys and then new versions, as from Vault", import_keys, "admin"),
     Case("Encrypt 3,000 data keys from AWS again", encrypt_data_keys),
@@ -809,12 +809,12 @@ class Live(DetectionTest):
 class Rules(DetectionTest):
     def test_correlation_runs_after_an_invalid_replacement(self):
         path = shop.cluster.write("own-key-material.yml", RANDOM_RULE)
-        shop.cluster.cli("security", "rule", "apply", path)
+        shop.cluster.cli("security", "rule", "set", path)
         (shop.cluster.directory / "invalid").mkdir()
         text = RANDOM_RULE.replace("outcome: allow", "outcom: allow")
         line = next(number for number, each in enumerate(text.splitlines(), 1) if "outcom:" in each)
         with self.assertRaisesRegex(CommandFailed, rf"(line |yml:){line}\b.*outcom"):
-            shop.cluster.cli("security", "rule", "apply", shop.cluster.write(f"invalid/{path.name}", text))
+            shop.cluster.cli("security", "rule", "set", shop.cluster.write(f"invalid/{path.name}", text))
 
         client, reverse = shop.workload("smuggler"), shop.workload("reverse")
         random = lambda caller: caller.call(f"namespaces/{NAMESPACE}:generateRandom", {"lengthBytes": 32})
@@ -867,7 +867,7 @@ class Safeguards(DetectionTest):
     def test_lying_agent_affects_only_its_own_host(self):
         victim = shop.workload("victim")
         # Reports from this address justify every step, including quarantine.
-        shop.cluster.cli("security", "indicator", "apply", "botnet", shop.cluster.write("botnet.txt", "203.0.113.7\n"))
+        shop.cluster.cli("security", "indicator", "set", "botnet", shop.cluster.write("botnet.txt", "203.0.113.7\n"))
         framed = shop.workload("framed")
         accuse = lambda peer, service: [traffic_record(peer, service, TRAP)]
 

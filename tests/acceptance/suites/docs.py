@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 from harness import tools, vault_tools
+from harness.approvals import with_approval
 from harness.guide import Reader, Terminal, blocks
 from harness.hosts import hosts, replace_host
 from harness.process import CommandFailed, Process, run, step, wait_for
@@ -23,7 +24,7 @@ ONE_NODE, INSTALL, RESTORE = "install/one-node.md", "install/production.md", "ru
 NODES = ["kms-1", "kms-2", "kms-3"]
 PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "REQUEST_NUMBER", "CHANGE_HASH"]
 # The prose before each block names in bold the machines that run it.
-MACHINE = re.compile(r"\*\*(every node|kms-\d|web-1|Alice|Bob)\*\*")
+MACHINE = re.compile(r"\*\*(every node|kms-\d|web-1|Alice|Bob|Carol)\*\*")
 # Starts every script. The timeout is generous, because the machine may be busy.
 PREFIX = "exec 2>&1\nexport CHANCERY_TIMEOUT=60s\n"
 SCP = re.compile(r"^scp (?:-p )?(\S+) root@([\w-]+)\.example\.org:(\S*)\n", re.MULTILINE)
@@ -263,7 +264,7 @@ class OneNode(unittest.TestCase):
 
 
 class Production(unittest.TestCase):
-    """Runs each block on the systemd host that it names. The suite itself copies Bob's public key, and the
+    """Runs each block on the systemd host that it names. The suite itself copies the admins' public keys, and the
     file of an `scp` line. It also supplies the admins' passphrases in a file, where a person would type them."""
 
     def test_restore_has_at_most_eight_steps(self):
@@ -275,7 +276,7 @@ class Production(unittest.TestCase):
         step(f"logs: {self.directory}")
         self.reader = Reader(PLACEHOLDERS)
         tools.packages()
-        names = ["s3", "alice", "bob", "web-1", *NODES]
+        names = ["s3", "alice", "bob", "carol", "web-1", *NODES]
         with hosts([f"{name}.example.org" for name in names], self.directory) as started:
             self.hosts = dict(zip(names, started))
             with self.bucket():
@@ -290,19 +291,23 @@ class Production(unittest.TestCase):
 
     def install(self):
         self.follow(INSTALL, "Prepare the workstations")
-        shutil.copy(self.hosts["bob"].path("/root/admin.pub"), self.hosts["alice"].path("/root/bob.pub"))
+        for name in ("bob", "carol"):
+            shutil.copy(self.hosts[name].path("/root/admin.pub"), self.hosts["alice"].path(f"/root/{name}.pub"))
         self.follow(INSTALL, "Configure the nodes", "Initialize the first node")
         for node in NODES[1:]:
             self.follow(INSTALL, "Join the other nodes", node=node)
         self.follow(INSTALL, "Protect and check the cluster", "Add the first workload")
 
-        step("there are only two admins, and one admin cannot add a node")
+        step("there are only three admins, and one admin cannot add a node")
         operators = self.execute("alice", "chancery auth operator list")
-        self.assertEqual(re.findall(r"^(\w+) +enrolled", operators, re.MULTILINE), ["alice", "bob"])
+        self.assertEqual(re.findall(r"^(\w+) +enrolled", operators, re.MULTILINE), ["alice", "bob", "carol"])
         self.assert_refused("bob", "chancery cluster token create --for node", "APPROVAL_REQUIRED")
+        self.assert_refused("alice", "echo secret | chancery encrypt invoices", "PERMISSION_DENIED")
 
     def lose_the_cluster(self):
         step("disable a key, create one, rotate another, and at once lose every node")
+        for role in ("key-admin", "key-user", "entry-admin"):
+            self.approved(f"chancery role grant operators/alice {role} --namespace default")
         self.execute("alice", "chancery key create leaked && chancery key disable leaked")
         self.execute("alice", "chancery key create newest && chancery key rotate invoices")
         self.execute("alice", "for key in newest invoices; do echo $key | chancery encrypt $key --out $key.chy; done")
@@ -339,7 +344,7 @@ class Production(unittest.TestCase):
     def execute(self, name, script):
         """Runs a script on a machine, and returns its standard output and errors."""
         host, output, prefix = self.hosts[name], "", PREFIX
-        if name in ("alice", "bob"):
+        if name in ("alice", "bob", "carol"):
             prefix += "export CHANCERY_PASSPHRASE_FILE=/run/passphrase\n"
         while copy := SCP.search(script):
             output += host.run(prefix + script[: copy.start()])
@@ -349,6 +354,11 @@ class Production(unittest.TestCase):
         with open(self.directory / "output.log", "a") as log:
             log.write(f"[{name}] {script}\n{output}\n")
         return output
+
+    def approved(self, script):
+        """Runs a command as Alice, with Bob's approval."""
+        bob = lambda *arguments: self.execute("bob", " ".join(["chancery", *arguments]))
+        with_approval(lambda: self.execute("alice", script), bob)
 
     def assert_refused(self, name, script, reason):
         self.assertRaisesRegex(CommandFailed, rf"\({reason}\)", self.execute, name, script)

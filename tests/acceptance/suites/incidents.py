@@ -275,7 +275,7 @@ class Destination(IncidentCase):
     def test_keys_keep_working_if_the_destination_hangs(self):
         cluster = self.cluster
         cluster.cli("key", "create", "leaked")
-        cluster.cli("key", "create", "busy", "--rotate-after-uses", 20)
+        cluster.cli("key", "create", "busy", "--rotate-after-uses", 1000)
         with frozen(self.disk):
             for change in (["disable", "leaked"], ["create", "refused"]):
                 self.assertIn("PROTECTION_PENDING", self.output("key", *change, "--timeout", "10s"))

@@ -172,7 +172,7 @@ class AgentRestart(unittest.TestCase):
             for name, mode in (("orders", "enforce"), ("good", "off"), ("bad", "off")):
                 process = ["--parent", "agents/host", "--selector", f"unix:uid:{os.getuid()}"]
                 cluster.cli("entry", "create", name, *process, "--mesh", mode, "--hint", name)
-            cluster.cli("policy", "apply", cluster.write("traffic.cedar", POLICY), "--namespace", "default")
+            cluster.cli("apply", cluster.write("traffic.cedar", POLICY), "--namespace", "default")
             good, bad = (wait_for("an SVID", lambda: self.certificate(name)) for name in ("good", "bad"))
             wait_for("the policy", lambda: self.status(bad, "/orders/1") == 200)
             cluster.cli("security", "identity", "quarantine", "bad")
@@ -248,7 +248,7 @@ class AgentRebalancing(unittest.TestCase):
             for name, mode in (("orders", "enforce"), ("good", "off"), ("bad", "off")):
                 process = ["--parent", "agents/-", "--selector", f"unix:uid:{os.getuid()}"]
                 cluster.cli("entry", "create", name, *process, "--mesh", mode, "--hint", name)
-            cluster.cli("policy", "apply", cluster.write("traffic.cedar", POLICY), "--namespace", "default")
+            cluster.cli("apply", cluster.write("traffic.cedar", POLICY), "--namespace", "default")
             good, bad = (wait_for("an SVID", lambda: self.certificate(name)) for name in ("good", "bad"))
             wait_for("the policy", lambda: self.statuses(bad) == {200})
             stop = threading.Event()

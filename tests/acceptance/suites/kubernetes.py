@@ -58,6 +58,10 @@ class Chart(unittest.TestCase):
         self.assertIn("has 3 healthy nodes", output)
         type(self).cluster_key = output.split()[-1]
         release.wait_until_ready()
+        release.connect_bob()
+        self.assertEqual(release.json("auth", "approval", "rules")["required_approvals"], 1)
+        for role in ("key-admin", "key-user"):
+            release.cli("role", "grant", "operators/root", role, "--namespace", "default")
         self.assertEqual(sorted(release.pods("agent")), NODES, "the tainted node has an agent too")
         self.assertEqual(len(release.json("agent", "list")), 3)
 
@@ -232,7 +236,9 @@ class Chart(unittest.TestCase):
         self.assertRaisesRegex(CommandFailed, "this release had a cluster", release.shell, install)
         output = wait_for("a minute without writes", lambda: release.shell(restore, CLUSTER_KEY=self.cluster_key))
         self.assertNotIn("quarantine", output)
-        self.assertIn(self.cluster_key, release.shell(join))
+        restart, init = join.splitlines()
+        release.shell(restart)
+        self.assertIn(self.cluster_key, release.shell(init))
         release.wait_until_ready()
         self.assertEqual(release.cli("decrypt", "--in", "kept.bin"), "secret")
         self.assertRaisesRegex(CommandFailed, "is disabled", release.cli, "decrypt", "--in", "disabled.bin")

@@ -75,6 +75,7 @@ class Services(unittest.TestCase):
         trust = ["--url", IdentityProvider.URL, "--jwks", self.provider.jwks]
         self.cluster.cli("auth", "identity-provider", "create", "corp", *trust, "--mesh-audience", NAMESPACE)
         self.policies = shutil.copytree(EXAMPLE / "policies", self.cluster.directory / "policies")
+        (self.policies / "scope.yaml").write_text(f"{{kind: Scope, namespace: {NAMESPACE}, kinds: [Policy]}}")
         self.apply_policies()
         self.mesh.start_agents()
         self.mesh.create_entries()
@@ -266,7 +267,7 @@ class Services(unittest.TestCase):
                         time.sleep(0.001)
                     samples.append(time.perf_counter() - start)
                     applied.result()
-            report("from starting `policy apply` to enforcement", samples)
+            report("from starting `apply` to enforcement", samples)
 
     def outage_fails_closed_after_the_limit(self):
         for node in self.cluster.nodes:
@@ -289,7 +290,7 @@ class Services(unittest.TestCase):
         self.audited("gateway", "deny", reason="stale_policy")
 
     def apply_policies(self):
-        self.cluster.cli("policy", "apply", self.policies, "--prune", "--namespace", NAMESPACE)
+        self.cluster.cli("apply", self.policies, "--prune", "--namespace", NAMESPACE)
 
     def set_mode(self, entry, mode):
         self.cluster.cli("entry", "update", entry, "--mesh", mode, "--namespace", NAMESPACE)

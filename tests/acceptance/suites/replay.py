@@ -50,7 +50,7 @@ class Replay(ClusterCase):
             cluster.add_operator(name, "key-user")
         cluster.cli("key", "create", "ledger")
         cluster.cli("security", "canary", "create", "backup")
-        cluster.cli("security", "rule", "apply", cluster.write("ledger.yml", RULE))
+        cluster.cli("security", "rule", "set", cluster.write("ledger.yml", RULE))
         cluster.cli("security", "response", "mode", "enforce", "--max-contained", "1", "--duration", "20s")
 
         step("use the keys")

@@ -277,7 +277,7 @@ class Warnings(ClusterCase):
                 text = rule(f"selection: {selection}").replace("product: test", f"product: {product}")
                 path, name = self.cluster.write(f"{file}.yml", text), file.replace("_", "-")
                 validated = rule_command("validate", path)
-                applied = rule_command("apply", path, env=self.cluster.cli_environment())
+                applied = rule_command("set", path, env=self.cluster.cli_environment())
                 self.assertEqual((validated.returncode, applied.returncode), (0, 0), validated.stderr + applied.stderr)
                 described = self.cluster.cli("security", "rule", "describe", name)
                 for output in [validated.stderr, applied.stderr, described]:

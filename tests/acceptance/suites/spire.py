@@ -116,7 +116,7 @@ class SpireImport(unittest.TestCase):
 
             step("its namespace's policy applies to it")
             rule = '@id("members") forbid (principal in Namespace::"pay", action == Action::"Encrypt", resource);'
-            cluster.cli("policy", "apply", cluster.write("members.cedar", rule), *PAY)
+            cluster.cli("apply", cluster.write("members.cedar", rule), *PAY)
             self.assertRaisesRegex(CommandFailed, "exited with 4:", self.encrypt, "--svid")
             cluster.cli("policy", "delete", "members", *PAY)
             self.encrypt("--svid")

@@ -286,7 +286,7 @@ class SideBySide(ClusterCase):
         cluster.cli("entry", "create", "proxy", *proxy, *shop)
         self.addCleanup(cluster.cli, "entry", "delete", "proxy", *shop)
         rule = f'@id("peer") permit (principal == Workload::"{id}", action == Action::"HttpRequest", resource);'
-        cluster.cli("policy", "apply", cluster.write("peer.cedar", rule), *shop)
+        cluster.cli("apply", cluster.write("peer.cedar", rule), *shop)
         chain = quote((self.spire.mint(id, "peer") / "svid.pem").read_text())
         headers = {"x-client-certificate": chain, "x-forwarded-client-cert": f'Chain="{chain}"'}
         headers |= {"x-forwarded-method": "GET", "x-forwarded-uri": "/"}

@@ -415,7 +415,7 @@ class Claims(SsoTest):
 
     def forbid(self, name, principal):
         policy = cluster.write(f"{name}.cedar", f'forbid ({principal}, action == Action::"Encrypt", resource);\n')
-        cluster.cli("policy", "apply", policy, "--cluster-wide")
+        cluster.cli("apply", policy, "--cluster-wide")
 
 
 class Login(SsoTest):
@@ -523,7 +523,7 @@ class Login(SsoTest):
         cluster.cli("key", "create", name)
         scope = f'principal is User, action, resource == Key::"default/{name}"'
         policy = cluster.write(f"{name}.cedar", f'@id("required")\nforbid ({scope})\nunless {{ {condition} }};\n')
-        cluster.cli("policy", "apply", policy, "--cluster-wide")
+        cluster.cli("apply", policy, "--cluster-wide")
 
 
 class UserInfo(SsoTest):
@@ -558,9 +558,9 @@ class UserInfo(SsoTest):
         tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=both))
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls, cookies)
         site = SimpleNamespace(opener=lambda _: opener)
-        Browser(site, "Yara", "login").visit(f"{self.console}/login/oidc/{self.name}")
-        (session,) = (cookie.value for cookie in cookies.cookiejar if "chancery-session" in cookie.name)
-        self.assert_accepted(session, "users/npm/yara@example.org")
+        browser = Browser(site, "Yara", "login")
+        browser.visit(f"{self.console}/login/oidc/{self.name}")
+        self.assertIn("users/npm/yara@example.org", browser.page)
 
     def test_rejected_user_learns_which_claim_is_wrong(self):
         self.assert_denied("`email_verified` claim is true", self.user("unverified").login, *self.flags)

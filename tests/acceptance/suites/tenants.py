@@ -48,7 +48,8 @@ class TenantCase(ClusterCase):
         directory = Path(tempfile.mkdtemp(dir=self.cluster.directory))
         for number in range(count):
             (directory / f"p{number}.cedar").write_text(f"// {comment}\n{FORBID}")
-        self.evil("policy", "apply", directory, "--prune", *flags)
+        (directory / "scope.yaml").write_text("{kind: Scope, namespace: evil, kinds: [Policy]}")
+        self.evil("apply", directory, "--prune", *flags)
 
     def count_until_refused(self, call, error, limit):
         """Runs `call(number)` until it fails with the pattern `error`, at most `limit` times. Returns the successes."""
@@ -94,12 +95,12 @@ class Attacks(TenantCase):
         cli("namespace", "update", "evil", "--max-memory", f"{quota_mib}MiB")
         self.addCleanup(cli, "namespace", "update", "evil", "--max-memory", "256MiB")
         entry = {
-            "parent_agent": "own",
+            "parent_agent": "agents/own",
             "selectors": [f"unix:path:/{number}/{'a' * 300}" for number in range(16)],
             "hint": "h" * 1000,
             "labels": {f"k{number:062}": "v" * 63 for number in range(63)},
         }
-        fill = lambda batch: self.create_entries({f"m{batch}-{n}": entry for n in range(100)}, f"memory-{batch}")
+        fill = lambda batch: self.create_entries({f"m{batch}-{n}": entry for n in range(100)})
         before = [node.process.resident_bytes() for node in self.cluster.nodes]
         self.count_until_refused(fill, f"memory quota of {quota_mib} MiB", 50)
         growth = [(node.process.resident_bytes() - old) >> 20 for node, old in zip(self.cluster.nodes, before)]
@@ -167,10 +168,10 @@ class Attacks(TenantCase):
 
     def test_containment_by_her_proxies_applies_only_to_her_services(self):
         cli = self.cluster.cli
-        cli("security", "indicator", "apply", "botnet", self.cluster.write("botnet.txt", f"{LISTED_ADDRESS}\n"))
+        cli("security", "indicator", "set", "botnet", self.cluster.write("botnet.txt", f"{LISTED_ADDRESS}\n"))
         self.addCleanup(cli, "security", "indicator", "delete", "botnet")
         uid = EVIL_ID + 1
-        self.create_entries({"spy": {"parent_agent": "-", "selectors": [f"unix:uid:{uid}"], "mesh": "enforce"}})
+        self.create_entries({"spy": {"parent_agent": "agents/-", "selectors": [f"unix:uid:{uid}"], "mesh": "enforce"}})
         claim = {"X-Client-Certificate": self.public_certificate(), "X-Forwarded-Uri": "/"}
         accuse = lambda host, *requests: self.tenants.forward_auth(host, {uid: [claim | each for each in requests]})
         for host in HOSTS:
@@ -199,9 +200,9 @@ class Attacks(TenantCase):
     def test_entries_fill_only_her_share_of_an_agent(self):
         large = lambda number: {"selectors": [f"unix:path:/{number}/{'a' * 4000}"], "hint": "h" * 1000}
         with self.bounded_memory("east"):
-            for owner, parent in (("one", "east"), ("all", "-")):
+            for owner, parent in (("one", "agents/east"), ("all", "agents/-")):
                 entries = {f"{owner}-{n}": large(n) | {"parent_agent": parent} for n in range(1000)}
-                self.assertRaisesRegex(CommandFailed, "can total at most 4 MiB", self.create_entries, entries, owner)
+                self.assertRaisesRegex(CommandFailed, "can total at most 4 MiB", self.create_entries, entries)
             self.assert_victim_gets_a_new_identity()
 
     def test_svids_fill_only_her_share_of_an_agent(self):
@@ -233,15 +234,17 @@ class Attacks(TenantCase):
 
         wait_for("the complete record of the victim's request", is_audited)
 
-    def create_entries(self, entries, owner="test"):
+    def create_entries(self, entries):
         """Creates entries as the attacker, by default for `east`. They are deleted after the test."""
 
-        def apply(entries):
-            manifest = {"owner": owner, "parent_agent": "east", "entries": entries}
-            self.evil("entry", "apply", "--prune", "--file", self.cluster.write("entries.yaml", json.dumps(manifest)))
+        def apply(documents, *flags):
+            self.evil("apply", "-", *flags, input="\n---\n".join(map(json.dumps, documents)))
 
-        self.addCleanup(apply, {})
-        apply(entries)
+        self.addCleanup(apply, [{"kind": "Scope", "namespace": "evil", "kinds": ["Entry"]}], "--prune")
+        documents = [{"kind": "Entry", "name": name, "parent_agent": "agents/east"} | entries[name] for name in entries]
+        # One run is refused as a whole, so only several fill a limit.
+        for start in range(0, len(documents), 100):
+            apply(documents[start : start + 100])
 
     def create_templates(self, **fields):
         """Gives each of her users as many identities on `east` as a process can have."""

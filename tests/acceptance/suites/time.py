@@ -112,6 +112,9 @@ class WrongClocks:
             for node in wrong:
                 test.wait_for_skew(node, 0 if is_adopted else self.error + self.lasts)
 
+        if is_majority and self.error < 0:
+            test.check_reset_is_refused()
+
         test.step("correct the clocks")
         clocks.set_error(processes, 0)
         if needs_reset:
@@ -207,7 +210,7 @@ class Scenario:
         self.cluster.cli("key", "create", key)
         self.cluster.cli("key", "disable", key)
         self.destructions[key] = self.clocks.now() + WAITING_PERIOD
-        self.cluster.approved("key", "destroy", key)
+        self.cluster.cli("key", "destroy", key)
 
     def make_changes(self):
         """Makes changes that store a time, one of them with an approval."""
@@ -236,7 +239,7 @@ class Scenario:
 
         def confirm():
             # This does nothing until a majority of the nodes has reported the new time.
-            self.cluster.approved("cluster", "confirm-time")
+            self.cluster.cli("cluster", "confirm-time")
             self.check_cluster_time(error)
 
         eventually("the cluster to adopt its clocks", confirm)
@@ -248,8 +251,13 @@ class Scenario:
         for node in cluster.nodes:
             eventually(f"{node} to notice", lambda: check_less(HOUR, abs(node.metric("clock_skew_seconds"))))
         eventually("an error that names the command", lambda: check_in("cluster reset-time", cluster.attempt("status")))
-        reset = cluster.approved if as_admin else cluster.as_seal_holder
+        reset = cluster.cli if as_admin else cluster.as_seal_holder
         eventually("the reset", lambda: reset("cluster", "reset-time"))
+
+    def check_reset_is_refused(self):
+        """A reset to clocks that are wrongly behind would shorten every credential."""
+        eventually("the cluster to notice", lambda: check_in("behind", self.cluster.attempt("status")))
+        check_in("--force", error_of(lambda: self.cluster.as_seal_holder("cluster", "reset-time")))
 
     def replace_expired_credentials(self):
         """Recovers both admins in one run, and replaces what could not be renewed while the cluster was stopped."""

@@ -358,7 +358,7 @@ class Logins(VaultTest):
         self.assertGreater(admin.using(token).read("auth/token/lookup-self")["ttl"], 364 * 24 * 3600)
         check = vault_clients.sops(admin, "apps", "logins")
         check(admin.using(token))
-        cluster.cli("auth", "token", "revoke", "--principal", principal)
+        cluster.cli("security", "identity", "revoke", principal)
         self.assertRaisesRegex(CommandFailed, "Code: 403", check, admin.using(token))
 
 
@@ -378,7 +378,7 @@ class Controls(VaultTest):
 
     def test_forbid(self):
         rule = f'forbid (principal == Workload::"{self.principal}", action == Action::"Encrypt", resource);'
-        cluster.cli("policy", "apply", cluster.write("no-encrypt.cedar", rule))
+        cluster.cli("apply", cluster.write("no-encrypt.cedar", rule))
         self.assert_status(403)
         self.assert_audited(self.principal, "Encrypt", "deny")
         # Other calls still work, and no other route encrypts.
@@ -541,6 +541,8 @@ class LiveMove(VaultTest):
         job.write("jobs/rewrap/Rows", ciphertext=old)
         job.write("jobs/rewrap/Later", ciphertext=nodes[0].write("jobs/encrypt/Later", plaintext=TEXT)["ciphertext"])
         self.assertEqual(job.send("POST", "jobs/decrypt/Rows", {"ciphertext": old})[0], 403)
+        self.assertEqual(job.send("POST", "jobs/encrypt/Rows", {"plaintext": TEXT})[0], 403)
+        self.assertEqual(job.send("POST", "jobs/rewrap/Rows", {})[0], 400)
         _, reply = job.send("POST", "jobs/random", b"bytes=3&format=hex", {"Content-Type": FORM})
         self.assertRegex(reply["data"]["random_bytes"], "^[0-9a-f]{6}$")
 
@@ -548,6 +550,8 @@ class LiveMove(VaultTest):
         cluster.cli("key", "destroy", "vault-migration", "--namespace", "jobs", "--force")
         vault.write("jobs/keys/Rows/rotate")
         self.assertEqual(migrate(vault, "apply", "jobs/Rows", "--yes")["jobs/Rows"]["action"], "update")
+        # The new primary version is imported, so a rewrap to it needs Decrypt.
+        self.assertEqual(job.send("POST", "jobs/rewrap/Rows", {"ciphertext": old})[0], 403)
 
         migrate(vault, "finish", "jobs/Rows")
         vault.write("jobs/keys/Rows/rotate")

@@ -286,7 +286,7 @@ func (s *chanceryServer) startMeshAgent(work *workspace) (*process, connection, 
 	}
 	entry := fmt.Sprintf("entry create proxy --parent agents/%s --selector unix:uid:%d --mesh enforce",
 		hostAgent, os.Geteuid())
-	for _, setup := range []string{entry, "policy apply mesh.cedar --namespace default"} {
+	for _, setup := range []string{entry, "apply mesh.cedar --namespace default"} {
 		if _, err := work.run(s.program, append(strings.Fields(setup), "--credentials", "admin")...); err != nil {
 			return nil, nil, load, err
 		}

@@ -5,7 +5,7 @@ use std::path::Path;
 use chancery_client::{Address, Client};
 use crypto::sign::P256Signer;
 use launcher::{Node, NodeConfig, WAIT_TIMEOUT, now};
-use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemTokenRequest};
+use proto::ca::v1::{IssueX509SvidRequest, RedeemTokenRequest};
 use proto::cluster::v1 as wire;
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tonic::transport::Channel;
@@ -89,14 +89,12 @@ impl Cluster {
 
     /// Returns a raw channel that authenticates with the SVID of a workload that has the `key-user` role.
     ///
-    /// The workload's entry is deleted after issuance, so that agents started later do not serve it.
+    /// The workload's entry names its own agent, so that agents started later do not serve it.
     pub(crate) async fn workload_channel(&self, name: &str) -> Result<Channel, BoxError> {
-        create_entry(self, name, "unix:uid:1999998").await?;
         let ((agent, _), key) = (self.enroll_agent(name).await?, P256Signer::generate());
+        create_entry_on(self, &format!("agents/{name}"), name, "unix:uid:1999998").await?;
         let (entry, csr) = (format!("{NAMESPACE}/entries/{name}"), ca::certificate_request(&key)?);
-        let svid =
-            agent.svids().issue_x509(IssueX509SvidRequest { entry: entry.clone(), csr, ..Default::default() }).await?;
-        self.client.entries().delete(DeleteEntryRequest { name: entry, ..Default::default() }).await?;
+        let svid = agent.svids().issue_x509(IssueX509SvidRequest { entry, csr, ..Default::default() }).await?;
         let binding = Some(wire::Binding {
             principal: svid.spiffe_id,
             role: "key-user".into(),
@@ -177,9 +175,13 @@ pub(crate) fn pinned_channel(
 
 /// Creates an entry that any agent can serve.
 pub(crate) async fn create_entry(cluster: &Cluster, name: &str, selector: &str) -> Result<(), BoxError> {
+    create_entry_on(cluster, "agents/-", name, selector).await
+}
+
+async fn create_entry_on(cluster: &Cluster, agent: &str, name: &str, selector: &str) -> Result<(), BoxError> {
     let entry = proto::ca::v1::Entry {
         path: format!("/ns/default/{name}"),
-        parent_agent: "agents/-".to_owned(),
+        parent_agent: agent.to_owned(),
         selectors: vec![selector.to_owned()],
         ..Default::default()
     };

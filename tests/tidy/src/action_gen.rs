@@ -37,6 +37,22 @@ struct Row {
     sdk: Option<String>,
     send: Option<String>,
     rpc: Option<bool>,
+    exempt: Option<String>,
+    oversight: Option<String>,
+}
+
+impl Row {
+    /// Returns the variant of `Oversight`. A row that says nothing gets the strictest one for its kind.
+    fn oversight(&self, kind: &str) -> Result<&'static str, &'static str> {
+        match (kind, self.exempt.as_deref().map(str::trim), self.oversight.as_deref()) {
+            (_, Some(""), _) => Err("needs a reason in `exempt`"),
+            ("read", None, None) | ("mutate" | "use", Some(_), None) => Ok("Exempt"),
+            ("mutate", None, None) | ("use", None, Some("approval")) => Ok("Approval"),
+            ("use", None, None) | ("mutate", None, Some("grant")) => Ok("Grant"),
+            ("mutate", None, Some("delegable")) => Ok("Delegable"),
+            _ => Err("has an invalid combination of `kind`, `exempt` and `oversight`: see CONTRIBUTING.md"),
+        }
+    }
 }
 
 /// Returns the generated files for the `actions.toml` among `files`, and the RPCs in `pool`.
@@ -82,9 +98,10 @@ impl Table {
             let (Some(number), Some(kind)) = (number, &row.kind) else {
                 return Err(format!("{service}.{method} needs a `kind` and its own `number`: {}", self.next_number()));
             };
+            let oversight = row.oversight(kind).map_err(|problem| format!("{service}.{method} {problem}"))?;
             let (name, kind) = (row.action.as_deref().unwrap_or(method), kind.to_upper_camel_case());
             let stored = row.stored.as_ref().map(|name| format!("#[serde(rename = {name:?})] ")).unwrap_or_default();
-            lines.insert(number, format!("    {stored}{name} = {service:?}.{method:?}, {kind};\n"));
+            lines.insert(number, format!("    {stored}{name} = {service:?}.{method:?}, {kind}, {oversight};\n"));
         }
         Ok(format!("\nactions! {{\n{}}}\n", lines.into_values().collect::<String>()))
     }
@@ -178,8 +195,20 @@ mod tests {
         let row = "SayHello = { number = 1, kind = 'read', group = 'read', on = ['Key'] }";
         let [sdk, actions, cedar] = generate_from(row).unwrap().map(|file| file.text);
         assert!(sdk.contains("/// Says hello.\n    read say_hello(Hello) -> Hello;"), "{sdk}");
-        assert!(actions.contains(r#"SayHello = "Greeter"."SayHello", Read;"#), "{actions}");
+        assert!(actions.contains(r#"SayHello = "Greeter"."SayHello", Read, Exempt;"#), "{actions}");
         assert!(cedar.contains("action SayHello\n    in \"read\"") && cedar.contains("resource: [Key]"), "{cedar}");
+    }
+
+    #[test]
+    fn actions_that_say_nothing_are_not_exempt() {
+        for (fields, expected) in [
+            ("kind = 'mutate'", "Mutate, Approval;"),
+            ("kind = 'use'", "Use, Grant;"),
+            ("kind = 'mutate', exempt = 'emergency stop'", "Mutate, Exempt;"),
+        ] {
+            let [_, actions, _] = generate_from(&format!("SayHello = {{ number = 1, {fields} }}")).unwrap();
+            assert!(actions.text.contains(expected), "{}", actions.text);
+        }
     }
 
     #[test]
@@ -190,6 +219,8 @@ mod tests {
             (format!("{valid}\nWave = {{ number = 1, kind = 'use', rpc = false }}"), "its own `number`: 2"),
             (format!("{valid}\nWave = {{ number = 2, kind = 'use' }}"), "or `rpc = false`"),
             (valid.replace('}', ", group = 'read' }"), "needs `on`"),
+            (valid.replace("'read'", "'mutate', exempt = ''"), "needs a reason"),
+            (valid.replace("'read'", "'use', oversight = 'delegable'"), "invalid combination"),
             (valid.replace("kind", "type"), "unknown field `type`"),
         ] {
             let error = generate_from(&rows).err().unwrap();

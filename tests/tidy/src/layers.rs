@@ -28,7 +28,7 @@ const BELOW_FEATURES: &[&str] = &[
 ];
 
 /// What every crate of the command line may depend on.
-const BELOW_CLI: &[&str] = &["client", "transport", "proto", "audit", "kms", "ca", "crypto", "types"];
+const BELOW_CLI: &[&str] = &["client", "manifest", "transport", "proto", "audit", "kms", "ca", "crypto", "types"];
 
 /// Each crate and the workspace crates that it may depend on. A crate can have several rows.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
@@ -42,8 +42,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("detect", &["types"]),
     ("compliance", &["crypto", "types"]),
     ("console", &["proto", "policy", "ca", "audit", "crypto", "types"]),
+    ("console", &["manifest"]),
     ("state", &["access", "kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
+    ("manifest", &["proto", "kms", "types"]),
     ("daemon", &[]),
     ("base2histogram", &[]),
     ("raft", &["daemon", "proto", "types"]),
@@ -97,7 +99,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// Additional dependencies allowed in tests.
-const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), ("server", &["compliance", "client"])];
+const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] =
+    &[("raft", &["ca", "crypto"]), ("server", &["compliance", "client", "manifest"])];
 
 /// Third-party crates, each with the only workspace crate that may depend on it directly.
 const RESTRICTED_CRATES: &[(&str, &str)] = &[

@@ -27,7 +27,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
             &["output"],
             &["context"],
             &["admin_socket", "cluster_time", "enrollment", "lists"],
-            &["apply"],
+            &["entries", "manifests"],
         ],
     ),
     // The top-level commands share a layer, so none can import another.
@@ -36,6 +36,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
         &[
             &["shared"],
             &[
+                "apply",
                 "audit",
                 "auth",
                 "ca",

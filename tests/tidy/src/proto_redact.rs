@@ -3,6 +3,7 @@
 //! prost ignores the option, so formatting a request would print plaintext, keys and tokens. The replacement shows at
 //! most a secret's length. Nested message types are not supported; none of ours contains a secret.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::io;
 
@@ -57,6 +58,18 @@ pub fn unmarked_secrets(pool: &DescriptorPool) -> Vec<String> {
         .filter(|f| (is_bytes_or_string(f) && looks_secret(f.name()) || is_secret_checksum(f)) && !is_secret(f))
         .map(|f| f.full_name().to_owned())
         .collect()
+}
+
+/// Returns the secret fields of a message and of the messages that it contains.
+pub fn reachable_secrets(message: MessageDescriptor) -> BTreeSet<String> {
+    let (mut pending, mut seen, mut secrets) = (vec![message], BTreeSet::new(), BTreeSet::new());
+    while let Some(message) = pending.pop() {
+        if seen.insert(message.full_name().to_owned()) {
+            secrets.extend(message.fields().filter(is_secret).map(|field| field.name().to_owned()));
+            pending.extend(message.fields().filter_map(|field| field.kind().as_message().cloned()));
+        }
+    }
+    secrets
 }
 
 /// Returns the Rust source of a message's `Debug` implementation.

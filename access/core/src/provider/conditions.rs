@@ -84,7 +84,8 @@ impl JwtConditions {
             && self.allows_long_lived >= other.allows_long_lived
     }
 
-    /// Verifies that a token is valid for the provider `name` at `now`, and meets these conditions.
+    /// Verifies that a token is valid for the provider `name` at `now`, and meets these conditions. The result expires
+    /// when the token does or the kubelet replaces it, and never if long-lived tokens are allowed.
     ///
     /// # Errors
     /// Returns the reason for the rejection.
@@ -136,7 +137,12 @@ impl JwtConditions {
         if is_legacy {
             token.claims.entry("exp").or_insert_with(|| now.after(Millis::from_secs(60)).as_unix_seconds().into());
         }
-        provider.identify(name, &token, key_id, now)
+        let user = provider.identify(name, &token, key_id, now)?;
+        let replaced = replaced.filter(|_| is_kubernetes).unwrap_or(Time::NEVER);
+        Ok(VerifiedUser {
+            expires: if self.allows_long_lived { Time::NEVER } else { user.expires.min(replaced) },
+            ..user
+        })
     }
 
     fn is_of_service_account(&self, claims: &Claims) -> bool {

@@ -1,4 +1,5 @@
-// Every call that a person makes.
+// Every call that a person makes. While approval rules are on, using a key or obtaining a certificate also needs
+// another role or policy.
 @id("admin")
 permit (
     principal in Role::"admin",

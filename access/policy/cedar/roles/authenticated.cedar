@@ -1,8 +1,9 @@
-// Every operator, user and workload may create access tokens for itself, unless a policy forbids it.
+// Every operator, user and workload may create access tokens for itself, and request approval for the changes that it
+// is allowed to make, unless a policy forbids it.
 @id("authenticated")
 permit (
     principal,
-    action in [Action::"CreateAccessToken"],
+    action in [Action::"CreateAccessToken", Action::"CreateApproval"],
     resource
 );
 

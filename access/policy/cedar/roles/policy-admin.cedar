@@ -6,7 +6,7 @@ permit (
         Action::"ApplyPolicies", Action::"ListPolicies", Action::"EvaluatePolicies", Action::"GrantRole",
         Action::"RevokeRole", Action::"ListBindings", Action::"GetPolicyStatus", Action::"GetGroup",
         Action::"ListGroups", Action::"ListIdentityProviders", Action::"ListUsers", Action::"ListScimGroups",
-        Action::"ListSignals"
+        Action::"ListSignals", Action::"ListAccess"
     ],
     resource
 );

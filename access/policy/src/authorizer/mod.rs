@@ -1,11 +1,14 @@
 //! Decides requests by the built-in roles, the cluster's policies and one namespace's policies.
 
+mod review;
+
 use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
 use types::{AcmeAccountId, Action, PathPrefixes, Principal, TrustDomain};
 
+use crate::assumption::Assumption;
 use crate::attributes::Attributes;
 use crate::cache::{Cache, Key};
 use crate::decision::Decision;
@@ -28,6 +31,8 @@ pub struct Authorizer {
     namespace: Option<Arc<PolicySet>>,
     trust_domain: Option<TrustDomain>,
     path_prefixes: PathPrefixes,
+    /// Set only for an authorizer that reviews access, and decides no real request.
+    assumption: Option<Assumption>,
 }
 
 /// The statements whose scope matches a principal, action and resource.
@@ -51,6 +56,7 @@ impl Authorizer {
             namespace,
             trust_domain: None,
             path_prefixes: PathPrefixes::default(),
+            assumption: None,
         }
     }
 
@@ -233,6 +239,9 @@ impl Authorizer {
             request.context.settings.names.iter().filter_map(|name| Pattern::parse(name)).collect();
         let is_covered = |host: &&String| patterns.iter().any(|pattern| pattern.covers(host));
         let outcome_of = |rule: &Rule, input: &Input| {
+            if let Some(assumed) = self.assumption.as_ref().and_then(|assumption| assumption.outcome(rule, input)) {
+                return Ok(assumed);
+            }
             let mut outcome = Ok(!rule.is_conditional);
             if rule.is_conditional {
                 input.evaluate(&rule.cedar, |_, result| outcome = result);

@@ -1,32 +1,31 @@
 //! `ApprovalService`: manages changes that require approval from other admins (`docs/spec/approvals.md`).
 
-use std::collections::BTreeMap;
-
 use audit::Detail;
 use kernel::common::etag::etag;
 use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::Mutation;
 use kernel::pipeline::query::Query;
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
-use kernel::wire::approval::{approval_response, parse_name, to_wire};
+use kernel::wire::approval::{approval_response, parse_name, step_to_wire, to_wire};
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::cluster::v1 as wire;
 use state::{ApprovalCommand, Command, Reply, State};
-use types::approvals::ApprovalKind;
-use types::{Refusal, Revision};
+use types::{Action, Reason, Refusal, Revision};
 
 use crate::AccessFeature;
 
 fn rules(state: &State) -> wire::ApprovalRules {
-    let Some(rules) = state.approval_rules() else {
-        return wire::ApprovalRules { etag: etag(state, Revision::NONE), ..Default::default() };
-    };
-    let required = rules.required.iter().map(|(kind, count)| (kind.as_str().to_owned(), *count)).collect();
-    wire::ApprovalRules { enabled: true, thresholds: required, etag: etag(state, rules.revision) }
+    let revision = state.approval_rules().map_or(Revision::NONE, |rules| rules.revision);
+    wire::ApprovalRules { required_approvals: state.required_approvals(), etag: etag(state, revision) }
+}
+
+fn is_requester(state: &State, name: &str, caller: &Caller) -> bool {
+    parse_name(name).ok().and_then(|id| state.approval(id)).is_some_and(|row| row.requester == caller.principal)
 }
 
 impl Mutation<AccessFeature> for wire::ApproveRequest {
@@ -53,6 +52,12 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
         Ok(Target::Cluster)
     }
 
+    /// A caller that may request approval may also withdraw its request.
+    fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
+        let is_own = is_requester(state, &self.name, caller);
+        vec![Access::new(if is_own { Action::CreateApproval } else { Action::DeleteApproval }, target)]
+    }
+
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Approval(ApprovalCommand::Delete { approval: parse_name(&self.name)?, action: Self::ACTION }))
     }
@@ -74,23 +79,9 @@ impl Mutation<AccessFeature> for wire::SetApprovalRulesRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        let missing = || Refusal::invalid("`rules` is missing: specify which changes require approval");
+        let missing = || Refusal::invalid("`rules` is missing: specify how many approvals a change requires");
         let rules = self.rules.as_ref().ok_or_else(missing)?;
-        let kind = |(name, count): (&String, &u32)| {
-            let all: Vec<_> = ApprovalKind::ALL.into_iter().map(ApprovalKind::as_str).collect();
-            let text = format!("`{name}` is not a kind of change: use one of {}", all.join(", "));
-            let kind = ApprovalKind::parse(name).ok_or_else(|| Refusal::invalid(text))?;
-            Ok::<_, Refusal>((kind, *count))
-        };
-        let required = rules.thresholds.iter().map(kind).collect::<Result<BTreeMap<_, _>, _>>()?;
-        if !rules.enabled && !required.is_empty() {
-            let text = "`required` has no effect without `enabled`: set `enabled` or omit `required`";
-            return Err(Refusal::invalid(text));
-        }
-        context.require_etag(
-            &rules.etag,
-            Command::Approval(ApprovalCommand::SetRules { required: rules.enabled.then_some(required) }),
-        )
+        context.require_etag(&rules.etag, ApprovalCommand::SetRules { required: rules.required_approvals }.into())
     }
 
     fn response(
@@ -107,8 +98,21 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
         Ok(Target::Cluster)
     }
 
+    /// A caller that may request approval may also read its own requests.
+    fn fallback_actions(&self) -> &'static [Action] {
+        &[Action::CreateApproval]
+    }
+
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Approval, Detail), Refusal> {
-        Ok((approval_response(&context.state, parse_name(&self.name)?)?, Detail::new()))
+        let (state, caller) = (&context.state, context.caller);
+        if caller.authorization.allowed_action() != Some(Action::GetApproval)
+            && !is_requester(state, &self.name, caller)
+        {
+            return Err(Refusal::new(Reason::PermissionDenied, "you can read only your own pending approvals"));
+        }
+        let id = parse_name(&self.name)?;
+        let steps = state.approval_steps(id).map(step_to_wire).collect();
+        Ok((wire::Approval { steps, ..approval_response(state, id)? }, Detail::new()))
     }
 }
 

@@ -1,5 +1,7 @@
 //! `LoginRoleService`: login roles, their secrets, and logging in with them (`docs/spec/authentication.md` §7).
 
+use std::collections::BTreeSet;
+
 use access::provider::JwtConditions;
 use audit::{Detail, Text};
 use ca::pki::IpRange;
@@ -21,7 +23,7 @@ use state::rows::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings};
 use state::{AccessTokenCommand, Command, LoginRoleCommand, Reply, State, TokenGrant, TokenOrigin};
 use types::limits::{
     LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
-    LOGIN_TTL_DEFAULT, SECRET_ID_BYTES_MIN,
+    LOGIN_TTL_DEFAULT, SECRET_ID_PAIRS_MIN,
 };
 use types::{Authentication, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
@@ -39,6 +41,8 @@ struct VerifiedLogin<'a> {
     origin: TokenOrigin,
     /// The name of the secret ID or JWT in audit records.
     credential: String,
+    /// When the JWT expires. [`Time::NEVER`] for a secret ID, because `apply` keeps a login from outlasting that.
+    expires: Time,
 }
 
 impl Mutation<AccessFeature> for wire::SetLoginRoleRequest {
@@ -138,9 +142,10 @@ impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
             return Err(Refusal::new(Reason::PreconditionFailed, text));
         }
         let secret = new_secret_id(self, context)?;
-        if !(SECRET_ID_BYTES_MIN..=LOGIN_ROLE_TEXT_BYTES_MAX).contains(&secret.len()) {
+        if secret.len() > LOGIN_ROLE_TEXT_BYTES_MAX || is_guessable(&secret) {
             return Err(Refusal::invalid(format!(
-                "a secret ID must have {SECRET_ID_BYTES_MIN} to {LOGIN_ROLE_TEXT_BYTES_MAX} bytes: create a new one"
+                "an imported secret ID must be random, like the UUIDs that Vault generates, and have at most \
+                 {LOGIN_ROLE_TEXT_BYTES_MAX} bytes: create a new one"
             )));
         }
         let (id, secret_hash) = hash_secret_id(context.keyring, state, &principal, &secret)?;
@@ -192,10 +197,12 @@ impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The role, the identity provider or the secret ID may have changed since the caller was authenticated.
-        let VerifiedLogin { settings, principal, origin, .. } =
+        let VerifiedLogin { settings, principal, origin, expires, .. } =
             verify(self, context.keyring, context.state, &context.caller.credentials())?;
-        // `apply` keeps a login from outlasting its secret ID.
-        let max_expires = settings.token_max_ttl.map_or(Time::NEVER, |max| effective_time(context.state).after(max));
+        // A login gets its first lifetime even from a JWT that is about to expire, but no renewal beyond the JWT.
+        let now = effective_time(context.state);
+        let latest = expires.max(now.after(settings.token_ttl));
+        let max_expires = settings.token_max_ttl.map_or(Time::NEVER, |max| now.after(max).min(latest));
         renewable_command(context, principal, Authentication::login_role(), origin, settings.token_ttl, max_expires)
     }
 
@@ -235,7 +242,7 @@ fn verify_at<'a>(
     if !state.login_role_allows(&principal, credentials.source.map(|source| source.ip())) {
         return Err(format!("login role `{name}` does not allow the client's address"));
     }
-    let (origin, credential) = match row.settings.jwt() {
+    let (origin, credential, expires) = match row.settings.jwt() {
         Some(jwts) if request.secret_id.is_empty() => {
             let provider = state.identity_provider(&jwts.provider).ok_or("the role's identity provider was deleted")?;
             let user = jwts.conditions.verify(&jwts.provider, &provider.config, &request.jwt, now)?;
@@ -246,7 +253,11 @@ fn verify_at<'a>(
             }
             let credential = format!("jwt:{:.32}", hex::encode(user.token_hash));
             let authentication = Authentication { external_groups: Default::default(), ..user.authentication };
-            (TokenOrigin::JwtLogin { user: user.user, authentication: Box::new(authentication) }, credential)
+            (
+                TokenOrigin::JwtLogin { user: user.user, authentication: Box::new(authentication) },
+                credential,
+                user.expires,
+            )
         }
         None if !has_jwt => {
             let hashed = hash_secret_id(keyring, state, &principal, &request.secret_id);
@@ -256,13 +267,13 @@ fn verify_at<'a>(
             if let Some(cause) = cause {
                 return Err(format!("the secret ID for login role `{name}` is not accepted: {cause}"));
             }
-            (TokenOrigin::SecretIdLogin(id), format!("secret-id:{id}"))
+            (TokenOrigin::SecretIdLogin(id), format!("secret-id:{id}"), Time::NEVER)
         }
         _ => return Err(format!("login role `{name}` takes another kind of credential")),
     };
     match state.origin_rejection(&principal, &Authentication::login_role(), &origin, now) {
         Some(cause) => Err(format!("login role `{name}` or the token's user is not accepted: {cause}")),
-        None => Ok(VerifiedLogin { settings: &row.settings, principal, origin, credential }),
+        None => Ok(VerifiedLogin { settings: &row.settings, principal, origin, credential, expires }),
     }
 }
 
@@ -286,6 +297,12 @@ fn new_secret_id(
     let id = hash_to_id(&format!("secret ID {}", derive_id(context)));
     let secret = context.keyring.token_secret(context.state.root_epoch(), id)?;
     Ok(Zeroizing::new(format!("{SECRET_ID_PREFIX}{}", hex::encode(secret.expose()))))
+}
+
+/// Returns whether a secret ID is short, or consists of repetitions and runs. This cannot prove that it is random.
+fn is_guessable(secret: &str) -> bool {
+    let pairs = secret.bytes().zip(secret.bytes().skip(1)).filter(|(first, second)| first.abs_diff(*second) > 1);
+    pairs.collect::<BTreeSet<_>>().len() < SECRET_ID_PAIRS_MIN
 }
 
 /// Returns the ID of a secret ID's row, and the hash in it. They are keyed, because the ID is public and an imported

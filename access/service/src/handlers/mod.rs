@@ -12,6 +12,7 @@ pub(crate) mod namespaces;
 pub(crate) mod operators;
 pub(crate) mod policies;
 mod policy_queue;
+mod review;
 pub(crate) mod roles;
 pub(crate) mod scim;
 pub(crate) mod signals;

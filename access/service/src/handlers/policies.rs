@@ -41,8 +41,11 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        let validated = validate(self, unsealed).await?;
-        Ok(Prepared::new(validated))
+        Ok(Prepared::new(validate(self, unsealed.fresh_state()).await?))
+    }
+
+    async fn prepare_step(&self, _unsealed: &UnsealedNode, state: &State) -> Result<Prepared, Refusal> {
+        validate(self, std::future::ready(Ok(state))).await.map(Prepared::new)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -159,14 +162,17 @@ impl Change {
 ///
 /// Unchanged policies are included, because some limits apply to the whole set. A request that only deletes is not
 /// validated, so that it works whatever the other policies contain.
-async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode) -> Result<Revision, Refusal> {
+async fn validate<S: std::ops::Deref<Target = State> + Send>(
+    request: &wire::ApplyPoliciesRequest,
+    read_state: impl Future<Output = Result<S, Refusal>> + Send,
+) -> Result<Revision, Refusal> {
     let change = Change::parse(request)?;
     let (namespace, changed) = (change.namespace.clone(), change.set.keys().cloned().collect::<BTreeSet<_>>());
     // An admin must be able to replace the cluster's policies, and to delete a tenant's, however busy the queue is.
     let must_wait = namespace.is_some() && !change.set.is_empty();
     let turn = if must_wait { Some(POLICY_QUEUE.wait(namespace.as_ref()).await) } else { None };
     let (documents, revision, prefixes) = {
-        let state = unsealed.fresh_state().await?;
+        let state = read_state.await?;
         state.check_policy_change(namespace.as_ref(), &change.set, &change.delete)?;
         let current = state.policy_set(namespace.as_ref());
         let revision = current.map_or(Revision::NONE, |row| row.revision);

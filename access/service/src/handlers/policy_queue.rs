@@ -7,7 +7,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use types::NamespaceName;
 use types::limits::CONCURRENT_POLICY_TASKS_MAX;
 
-/// The queue that `ApplyPolicies` and `EvaluatePolicies` share.
+/// The queue that `ApplyPolicies`, `EvaluatePolicies` and `ListAccess` share.
 pub(super) static POLICY_QUEUE: PolicyQueue = PolicyQueue::new();
 
 /// Runs one task at a time for the cluster and for each namespace. The cluster's does not wait for any namespace.

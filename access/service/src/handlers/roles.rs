@@ -18,7 +18,7 @@ use policy::Settings;
 use proto::cluster::v1 as wire;
 use state::{Command, Reply, RoleCommand, State};
 use types::limits::BINDING_TTL_MAX;
-use types::{Binding, Millis, Principal, Reason, Refusal, ResourceKind, Role};
+use types::{Binding, FrontEnd, Millis, Principal, Reason, Refusal, ResourceKind, Role};
 
 use crate::{AccessFeature, wire as cluster};
 
@@ -41,6 +41,12 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
             return Err(Refusal::invalid("`expire_time` is output only: set `ttl` instead"));
         }
         check_may_change(context, &binding)?;
+        let is_from_login_link =
+            context.caller.front_end == FrontEnd::Console && context.caller.authentication.is_token;
+        if is_from_login_link && (binding.scope.namespace().is_none() || binding.role == Role::PolicyAdmin) {
+            let text = "the session of a login link cannot grant `policy-admin` or a cluster-wide role: use the CLI";
+            return Err(Refusal::new(Reason::PermissionDenied, text));
+        }
         let expires = parse_ttl(self)?.map(|ttl| effective_time(context.state).after(ttl));
         Ok(Command::Role(match (self.binding.as_ref().and_then(|binding| binding.budget), expires) {
             (Some(budget), _) => RoleCommand::GrantWithBudget { binding, expires, budget: parse_budget(&budget)? },

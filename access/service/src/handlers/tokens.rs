@@ -334,13 +334,13 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
                 id.map(|id| AccessTokenCommand::Revoke { id })
                     .ok_or("`name` must be accessTokens/ID: `chancery auth token list` shows the IDs")
             }
-            ("", principal) if !principal.is_empty() => Principal::parse(principal)
-                .map(|principal| AccessTokenCommand::RevokeAll {
-                    principal: context.state.canonical_principal(principal),
-                })
-                .ok_or(
-                    "`principal` must be users/PROVIDER/NAME, operators/NAME, identityProviders/NAME or a SPIFFE ID",
-                ),
+            ("", principal) if !principal.is_empty() => match Principal::parse(principal) {
+                Some(principal @ (Principal::User(_) | Principal::Operator(_) | Principal::IdentityProvider(_))) => {
+                    Ok(AccessTokenCommand::RevokeAll { principal: context.state.canonical_principal(principal) })
+                }
+                _ => Err("`principal` must be users/PROVIDER/NAME, operators/NAME or identityProviders/NAME: for a \
+                          SPIFFE ID, call RevokeSvids"),
+            },
             _ => Err("set exactly one of `name` and `principal`"),
         };
         command.map(Command::AccessToken).map_err(Refusal::invalid)

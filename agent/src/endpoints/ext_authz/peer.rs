@@ -56,7 +56,7 @@ pub(super) fn verify_certificate(
     if let Some(peer) = cache.get(snapshot, &hash) {
         return Ok(peer);
     }
-    let validity = ca::keys::validity(der).map_err(|_| "invalid_certificate")?;
+    let mut validity = ca::keys::validity(der).map_err(|_| "invalid_certificate")?;
     // An expired SVID is verified as of its last second, so that the denial can name the peer.
     let at = now.min(Time(validity.end.0.saturating_sub(1_000)));
     let chain = [CertificateDer::from(der)];
@@ -77,9 +77,9 @@ pub(super) fn verify_certificate(
                 .map(|id| (id, None))
         }
         Err(PeerRefusal::Untrusted(..)) => {
-            let anchors = snapshot.trust().external().unexpired_anchors(at);
-            let verified = ca::verify_peer(&with_intermediates(der, forwarded), &anchors, at);
-            let id = verified.ok().filter(ca::is_external_id_allowed).ok_or("invalid_certificate")?;
+            let verified = snapshot.trust().external().verify_external_x509(&with_intermediates(der, forwarded), at);
+            let (id, accepted) = verified.ok_or("invalid_certificate")?;
+            validity = accepted;
             Ok((id, Some(LocalSvid { is_external: true, ..LocalSvid::default() })))
         }
         Err(refusal) => Err(refusal),

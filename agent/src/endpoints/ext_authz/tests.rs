@@ -369,6 +369,9 @@ fn external_peer_is_only_a_workload_and_can_be_quarantined() {
     world.set_policy(vec![MeshChange::Revocations(shop(), vec![(target, None)])]);
     assert_eq!(world.read(&svid), always_denied(403, "quarantined"));
     world.set_policy(Vec::new());
+    world.now = START.after(types::limits::SVID_TTL_MAX);
+    assert_eq!(world.read(&svid), always_denied(403, "certificate_expired"), "it must not outlast a revocation");
+    world.now = START;
     world.snapshot = snapshot(&world.ca, false, None);
     assert_eq!(world.read(&svid), invalid, "the authority was removed");
 }

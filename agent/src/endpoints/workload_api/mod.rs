@@ -121,7 +121,7 @@ impl<U: Upstream> WorkloadApi<U> {
         bundles.push(snapshot.bundle());
         let now = snapshot.clock().expiry_time();
         let verified = ca::jwt::verify(&request.svid, &request.audience, &bundles, now);
-        let svid = verified.map_err(|reason| match (&reason, snapshot.clock().skew_warning()) {
+        let mut svid = verified.map_err(|reason| match (&reason, snapshot.clock().skew_warning()) {
             (JwtRefusal::Time, Some(skew)) => Status::invalid_argument(format!("{reason}; {skew}")),
             _ => Status::invalid_argument(reason.to_string()),
         })?;
@@ -129,8 +129,8 @@ impl<U: Upstream> WorkloadApi<U> {
         let external = snapshot.trust().external();
         let is_external = !external.jwt_keys.is_empty()
             && ca::jwt::verify(&request.svid, &request.audience, &[external], now).is_ok();
-        if is_external && !ca::is_external_id_allowed(&svid.spiffe_id) {
-            return Err(Status::invalid_argument("an external authority cannot issue this SPIFFE ID"));
+        if is_external {
+            svid.check_external(now).map_err(Status::invalid_argument)?;
         }
         if snapshot.trust_policy().revocations.covers(&svid.spiffe_id, svid.serial().filter(|_| !is_external).as_ref())
         {

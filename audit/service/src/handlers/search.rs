@@ -29,7 +29,7 @@ const RECENT_MS: u64 = 60_000;
 /// Replaces the destination key of a re-encryption if it is outside the namespace that is searched.
 const OTHER_NAMESPACE: &str = "(another namespace)";
 /// The details of a re-encryption that can describe its destination key.
-const DESTINATION_DETAILS: [&str; 5] = ["alias", "to_alias", "to_refused_versions", "version", "versions"];
+const DESTINATION_DETAILS: [&str; 6] = ["alias", "route", "to_alias", "to_refused_versions", "version", "versions"];
 
 impl RelayedQuery<AuditFeature> for wire::SearchRequest {
     const HAS_SIDE_EFFECTS: bool = false;
@@ -177,7 +177,7 @@ impl Filter {
             record.leaf.clear();
         }
         if record.detail.get("denied_resource").is_some_and(|name| name != "cluster" && !is_within(name, namespace)) {
-            record.detail.remove("policy");
+            record.detail.retain(|name, _| name != "policy" && name != "route");
             record.detail.insert("denied_resource".to_owned(), OTHER_NAMESPACE.to_owned());
             record.leaf.clear();
         }

@@ -2,7 +2,9 @@
 
 use crypto::jws::{Algorithm, PublicKey};
 use serde::{Deserialize, Serialize};
-use types::{Refusal, Time};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use types::{Millis, Refusal, Time};
 use x509_parser::der_parser::asn1_rs::{Any, Class, FromBer as _};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size, claim_values};
@@ -18,6 +20,9 @@ const MESSAGE_DIGEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 4];
 pub struct AwsSigners {
     /// The RSA-2048 certificate of each region in use, in DER. Only their keys are used.
     pub certificates: Vec<Vec<u8>>,
+    /// For how long after its start an instance can enroll, if not for [`types::limits::EVIDENCE_AGE_MAX`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_instance_age: Option<Millis>,
 }
 
 impl EvidenceVerifier for AwsSigners {
@@ -37,6 +42,13 @@ impl EvidenceVerifier for AwsSigners {
             return Err("none of the attestor's certificates signed the document: add that of its region".to_owned());
         }
         Ok(claim_values(&serde_json::from_slice(document).map_err(|_| "the document is not a JSON object")?))
+    }
+
+    fn issue_time(&self, attributes: &Attributes) -> Result<Option<Time>, String> {
+        let text = attributes.get("pendingTime").and_then(|values| values.first());
+        let started = text.and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
+        let seconds = started.and_then(|started| u64::try_from(started.unix_timestamp()).ok());
+        Ok(Some(Time::EPOCH.after(Millis::from_secs(seconds.ok_or("the document has no valid `pendingTime`")?))))
     }
 
     fn check(&self) -> Result<(), Refusal> {

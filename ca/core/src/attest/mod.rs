@@ -11,8 +11,10 @@ mod x509;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::limits::{ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, SPIFFE_ID_BYTES_MAX};
-use types::{AgentName, ClusterId, NamespaceName, Reason, Refusal, SpkiHash, Time};
+use types::limits::{
+    ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, EVIDENCE_AGE_MAX, JWT_LEEWAY, SPIFFE_ID_BYTES_MAX,
+};
+use types::{AgentName, ClusterId, Millis, NamespaceName, Reason, Refusal, SpkiHash, Time};
 
 pub use aws::AwsSigners;
 pub use kubernetes::KubernetesTokens;
@@ -32,6 +34,17 @@ trait EvidenceVerifier {
     /// Returns the reason for the rejection. It is meant for the node's log only, because the candidate is
     /// unauthenticated.
     fn verify(&self, evidence: &Evidence<'_>, candidate: &AgentCandidate, now: Time) -> Result<Attributes, String>;
+
+    /// Returns when verified evidence was issued, or `None` if it is bound to the candidate's key. All other evidence
+    /// can be replayed, so its age is limited.
+    ///
+    /// # Errors
+    /// Fails if the evidence does not say. By default, that is the `iat` claim of a token.
+    fn issue_time(&self, attributes: &Attributes) -> Result<Option<Time>, String> {
+        let claim = attributes.get("iat").and_then(|values| values.first()?.parse().ok());
+        let issued = crate::jwt::parse_numeric_date(claim.as_ref()).ok_or("the token has no `iat` claim")?;
+        Ok(Some(issued))
+    }
 
     /// Validates the verifier's configuration.
     ///
@@ -64,7 +77,7 @@ pub enum Evidence<'a> {
         /// A signature over [`proof_bytes`] by the leaf's key.
         signature: &'a [u8],
     },
-    /// The identity document of an Amazon EC2 instance. It never changes or expires, and is not bound to the agent's key.
+    /// The identity document of an Amazon EC2 instance. It changes only when the instance is started again.
     AwsInstance {
         /// The document in JSON, as the metadata service returns it.
         document: &'a [u8],
@@ -108,6 +121,8 @@ pub struct AttestedAgent {
     /// The values bound to the variables in the conditions. Registration entries can select on them, as in
     /// `node:zone:eu-1`.
     pub values: TemplateValues,
+    /// When the evidence was issued, if any holder of a copy could present it with another key.
+    pub issued: Option<Time>,
 }
 
 impl Attestor {
@@ -161,6 +176,11 @@ impl Attestor {
         now: Time,
     ) -> Result<AttestedAgent, String> {
         let attributes = self.verifier().verify(evidence, candidate, now)?;
+        let issued = self.verifier().issue_time(&attributes)?;
+        let max_age = self.max_evidence_age();
+        if let Some(issued) = issued.filter(|issued| now.since(*issued) > max_age || now.after(JWT_LEEWAY) < *issued) {
+            return Err(format!("the evidence was issued at {issued}, which is not within the last {max_age}"));
+        }
         let mut values = TemplateValues::default();
         for condition in &self.conditions {
             let (name, text) = parse_condition(condition).map_err(|refusal| refusal.message)?;
@@ -177,7 +197,16 @@ impl Attestor {
         }
         let name = self.agent.fill(&values).map_err(|refusal| refusal.message)?;
         let agent = AgentName::parse(&name).map_err(|error| error.to_string())?;
-        Ok(AttestedAgent { agent, values })
+        Ok(AttestedAgent { agent, values, issued })
+    }
+
+    /// Returns for how long after it was issued a token or an instance identity document is accepted.
+    #[must_use]
+    pub fn max_evidence_age(&self) -> Millis {
+        match &self.trust_source {
+            TrustSource::Aws(AwsSigners { max_instance_age: Some(age), .. }) => *age,
+            _ => EVIDENCE_AGE_MAX,
+        }
     }
 
     fn verifier(&self) -> &dyn EvidenceVerifier {

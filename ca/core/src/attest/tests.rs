@@ -36,7 +36,8 @@ fn issuer(signer: &P256Signer) -> TrustSource {
 
 fn claims() -> Value {
     json!({
-        "iss": "https://k8s", "aud": ["chancery"], "exp": NOW.as_unix_seconds() + 600, "sub": "system:serviceaccount:chancery:agent",
+        "iss": "https://k8s", "aud": ["chancery"], "sub": "system:serviceaccount:chancery:agent",
+        "iat": NOW.as_unix_seconds(), "exp": NOW.as_unix_seconds() + 600,
         "kubernetes.io": {"namespace": "chancery", "node": {"name": "ip-1.internal", "uid": "3f-9a"}},
     })
 }
@@ -66,13 +67,16 @@ fn platform_token_enrolls_agent_named_after_node() {
     attestor.check().expect("valid");
     let attest = |token: &str| attestor.attest(&Evidence::Token(token), &CANDIDATE, NOW);
     let attested = attest(&token(&signer, &claims())).expect("attestation succeeds");
-    assert_eq!(attested.agent.as_str(), "k8s-3f-9a");
+    assert_eq!((attested.agent.as_str(), attested.issued), ("k8s-3f-9a", Some(NOW)));
     assert_eq!(attested.values.as_map().get("node").map(String::as_str), Some("3f-9a"));
 
     for (path, value) in [
         ("iss", json!("https://other")),
         ("aud", json!("api")),
         ("exp", json!(1)),
+        ("iat", Value::Null),
+        ("iat", json!(NOW.before(EVIDENCE_AGE_MAX).as_unix_seconds() - 1)),
+        ("iat", json!(NOW.as_unix_seconds() + 60)),
         ("sub", json!("system:serviceaccount:default:agent")),
         ("kubernetes.io", json!({"node": {"uid": "a/b"}})),
         ("kubernetes.io", json!({"node": {}})),
@@ -285,10 +289,12 @@ fn instance_document_needs_its_signature_and_an_account() {
     let blocks = pem::parse_many(include_str!("testdata/aws.pem")).expect("PEM");
     let (certificate, signature) = (blocks[0].contents(), blocks[1].contents());
     let document = "{\n  \"accountId\" : \"123456789012\",\n  \"billingProducts\" : null,\n  \"instanceId\" : \
-                    \"i-0123456789abcdef0\",\n  \"region\" : \"eu-west-1\"\n}";
-    let source = || TrustSource::Aws(AwsSigners { certificates: vec![certificate.to_vec()] });
+                    \"i-0123456789abcdef0\",\n  \"pendingTime\" : \"2026-11-22T14:00:00Z\",\n  \
+                    \"region\" : \"eu-west-1\"\n}";
+    let source =
+        |max_instance_age| TrustSource::Aws(AwsSigners { certificates: vec![certificate.to_vec()], max_instance_age });
     let attest = |account: &str, document: &str, signature: &[u8]| {
-        let attestor = attestor(source(), &[account, "instanceId={id}"], "{id}");
+        let attestor = attestor(source(None), &[account, "instanceId={id}"], "{id}");
         assert_eq!(attestor.check(), Ok(()));
         let evidence = Evidence::AwsInstance { document: document.as_bytes(), signature };
         attestor.attest(&evidence, &CANDIDATE, NOW).map(|attested| attested.agent.to_string())
@@ -302,5 +308,12 @@ fn instance_document_needs_its_signature_and_an_account() {
     forged[signature.len() - 7] ^= 1;
     assert!(attest(account, document, &forged).is_err_and(|reason| reason.contains("signed")));
     assert!((0..signature.len()).all(|length| attest(account, document, &signature[..length]).is_err()));
-    assert!(attestor(source(), &["accountId={account}"], "a{account}").check().is_err());
+    assert!(attestor(source(None), &["accountId={account}"], "a{account}").check().is_err());
+
+    let (evidence, later) =
+        (Evidence::AwsInstance { document: document.as_bytes(), signature }, NOW.after(EVIDENCE_AGE_MAX));
+    for (max_age, is_accepted) in [(None, false), (Some(Millis::from_days(2)), true)] {
+        let attested = attestor(source(max_age), &[account], "vm").attest(&evidence, &CANDIDATE, later);
+        assert_eq!(attested.is_ok(), is_accepted, "an old instance, with the limit {max_age:?}");
+    }
 }

@@ -61,6 +61,10 @@ impl EvidenceVerifier for MachineRoots {
         leaf_attributes(leaf_der)
     }
 
+    fn issue_time(&self, _attributes: &Attributes) -> Result<Option<Time>, String> {
+        Ok(None)
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_size("the machine root certificates", self.roots.iter().map(Vec::len).sum())?;
         let is_root = |root: &Vec<u8>| webpki::anchor_from_trusted_cert(&CertificateDer::from(root.as_slice())).is_ok();

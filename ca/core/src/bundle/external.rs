@@ -2,14 +2,17 @@
 //! SPIRE (`docs/spec/identities.md` §15).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use crypto::jws::PublicKey;
-use types::limits::{EXTERNAL_AUTHORITIES_MAX, EXTERNAL_KEY_ID_BYTES_MAX, FEDERATED_BUNDLE_BYTES_MAX};
+use rustls::pki_types::CertificateDer;
+use types::limits::{EXTERNAL_AUTHORITIES_MAX, EXTERNAL_KEY_ID_BYTES_MAX, FEDERATED_BUNDLE_BYTES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::is_under;
 use types::{Reason, Refusal, SpiffeId, SpkiHash, Time, TrustDomain};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::{Bundle, Bundles, JwtKey, jwks, to_trust_anchor};
+use crate::jwt::{JwtSvid, parse_numeric_date};
 
 /// The name attribute `O=Chancery` in DER. Every root of ours contains it and no external root may, so the SDKs can
 /// pick the roots that verify a node without parsing certificates.
@@ -81,10 +84,20 @@ impl Bundle {
         self
     }
 
+    /// Verifies an X.509-SVID against these external authorities, and returns its ID and when it is accepted.
+    ///
+    /// A revocation lasts [`SVID_TTL_MAX`], so the SVID is accepted for at most that long, whatever its lifetime.
+    #[must_use]
+    pub fn verify_external_x509(&self, chain: &[CertificateDer<'_>], now: Time) -> Option<(SpiffeId, Range<Time>)> {
+        let id = crate::verify_peer(chain, &self.unexpired_anchors(now), now).ok().filter(is_id_allowed)?;
+        let Range { start, end } = crate::keys::validity(chain.first()?).ok()?;
+        let limit = start.after(SVID_TTL_MAX);
+        (now < limit).then_some((id, start..end.min(limit)))
+    }
+
     /// Returns the roots that have not expired at `now` as trust anchors. Path validation does not check an anchor's
     /// dates, and an external root stays in the state until it is removed.
-    #[must_use]
-    pub fn unexpired_anchors(&self, now: Time) -> Bundles {
+    fn unexpired_anchors(&self, now: Time) -> Bundles {
         let is_unexpired = |root: &&Vec<u8>| crate::keys::validity(root).is_ok_and(|valid| now < valid.end);
         let roots = self.roots.iter().filter(is_unexpired).cloned().collect();
         Self { roots, ..Self::empty(self.trust_domain.clone()) }.into()
@@ -98,11 +111,27 @@ impl Bundle {
     }
 }
 
+impl JwtSvid {
+    /// Checks a JWT-SVID that an external authority signed, and limits its lifetime like that of an X.509-SVID.
+    ///
+    /// # Errors
+    /// Returns the reason if the token has a reserved ID, or could outlast a revocation.
+    pub fn check_external(&mut self, now: Time) -> Result<(), String> {
+        if !is_id_allowed(&self.spiffe_id) {
+            return Err("an external authority cannot issue this SPIFFE ID".to_owned());
+        }
+        let limit = parse_numeric_date(self.claims.get("iat")).map(|issued| issued.after(SVID_TTL_MAX));
+        let too_old = || format!("an external JWT-SVID needs an `iat` claim within the last {SVID_TTL_MAX}");
+        self.expires = self.expires.min(limit.filter(|limit| now < *limit).ok_or_else(too_old)?);
+        Ok(())
+    }
+}
+
 /// Returns whether an external authority may issue an ID. The paths under `/chancery` and `/spire` identify
-/// servers and agents.
-#[must_use]
-pub fn is_external_id_allowed(id: &SpiffeId) -> bool {
-    !id.path().is_empty() && !is_under(id.path(), "/chancery") && !is_under(id.path(), "/spire")
+/// servers and agents, and only the cluster's own tokens identify a login role.
+fn is_id_allowed(id: &SpiffeId) -> bool {
+    let path = id.path();
+    !path.is_empty() && !is_under(path, "/chancery") && !is_under(path, "/spire") && id.login_role().is_none()
 }
 
 /// Checks what webpki ignores in a root, but for which Go or OpenSSL would reject the whole bundle.

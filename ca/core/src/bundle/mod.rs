@@ -12,7 +12,6 @@ use types::limits::BUNDLE_REFRESH_HINT;
 use types::{Millis, TrustDomain};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
-pub use self::external::is_external_id_allowed;
 pub use self::jwks::read_oidc_keys;
 use crate::parsed::{KeyKind, ParsedCertificate, key_kind, rsa_key_numbers};
 use crate::{Authority, CaError, jwt};

@@ -236,6 +236,7 @@ fn check_svid_names(names: &AltNames, identity: &Identity, grant: NamespaceGrant
     ensure(id.to_string() == *uri, "SPIFFE-ID §2.4", "the SPIFFE ID is not in canonical form")?;
     ensure(!id.path().is_empty(), "X509-SVID §5.2", "a workload's SPIFFE ID must have a path")?;
     ensure(!is_reserved(&id), "invariant 13", "SPIFFE IDs under /chancery are reserved")?;
+    ensure(id.login_role().is_none(), "invariant 13", "the SPIFFE ID is reserved for a login role")?;
     grant.check_id(&id).map_err(|refusal| failure("invariant 13", refusal.message))?;
     ensure(id == identity.spiffe_id, "identities §4", "the SPIFFE ID does not match the entry")?;
     let expected_names = &identity.dns_names;

@@ -127,6 +127,7 @@ pub(crate) fn revocation(
         reason: row.reason.clone(),
         sequence: row.max_sequence.unwrap_or_default(),
         parent: format!("namespaces/{namespace}"),
+        revoked_token_count: 0,
     }
 }
 

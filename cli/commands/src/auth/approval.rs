@@ -1,10 +1,10 @@
 //! `chancery auth approval`: manages changes that need the approval of several admins (docs/spec/approvals.md).
 //!
-//! The request shown to an approver is decoded from the same bytes that the approver signs.
+//! What an approver sees is derived from the same bytes that the approver signs.
 
-use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
+use chancery_client::Client;
 use chancery_client::proto::cluster::v1::{
     Approval, ApprovalRules, ApproveRequest, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest,
     ListApprovalsRequest, SetApprovalRulesRequest,
@@ -12,35 +12,39 @@ use chancery_client::proto::cluster::v1::{
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::short_name;
+use cli_common::manifests::Connection;
 use cli_common::output::fields::{NodeName, format_fields, or_dash, table_time};
-use cli_common::output::{Columns, Show, api_json, note};
+use cli_common::output::{Columns, Show, api_json, counted, note, printable};
 use cli_common::{Context, Exit, Failure, ResultExt as _};
+use manifest::Change;
 use proto::descriptors::request_to_json;
 use serde::Serialize;
 use serde_json::Value;
-use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
-use types::{Action, Reason, Revision};
+use types::approvals::{plan_bytes, signed_bytes};
+use types::{Reason, Revision};
+
+use crate::shared::approval_steps::parse_steps;
 
 /// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ApprovalCommand {
     /// List pending approval requests
     List(FilterArgs),
-    /// Show an approval request in full, with its requester
+    /// Show an approval request in full: the call, or the diff of `chancery apply`
     Describe(ApprovalIdArgs),
     /// Approve another admin's request by signing it with your key
     ///
     /// Shows the request and asks for confirmation. The change is executed, once, when the requester repeats the
-    /// original command within 24 hours.
+    /// original command within 24 hours. A `deployer` can repeat a `chancery apply` in the requester's place.
     Approve(ApproveArgs),
-    /// Delete any admin's approval request before it expires
+    /// Delete an approval request before it expires
     Delete(ApprovalIdArgs),
-    /// Show which operations need approval
+    /// Show how many approvals a change needs
     Rules,
-    /// Set how many approvals each kind of operation needs
+    /// Set how many approvals a change needs
     ///
-    /// Once rules are set, operations with no approval threshold are denied, and changing the rules also needs
-    /// approval.
+    /// From then on, nearly every change by an admin needs approval, including a change of the rules, and the admin
+    /// role no longer allows using keys. See docs/operate/approvals.md.
     SetRules(SetRulesArgs),
 }
 
@@ -63,40 +67,45 @@ pub(crate) struct ApproveArgs {
 
 /// Arguments of `auth approval set-rules`.
 #[derive(Args, Debug)]
-#[group(required = true, multiple = true)]
 pub(crate) struct SetRulesArgs {
-    /// Number of approvals for every kind of operation not listed with --require
+    /// Number of other admins who must approve an admin's change; 0 turns approvals off
     #[arg(long, value_name = "N")]
-    all: Option<u32>,
-    /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal,
-    /// remove-node or policy; may be repeated
-    #[arg(long, value_name = "KIND=N", value_parser = parse_requirement)]
-    require: Vec<(ApprovalKind, u32)>,
-    /// Remove all rules, so that no operation needs approval
-    #[arg(long, conflicts_with_all = ["all", "require"])]
-    off: bool,
+    required: u32,
 }
 
-fn parse_requirement(text: &str) -> Result<(ApprovalKind, u32), String> {
-    let parsed = text.split_once('=').and_then(|(kind, count)| Some((ApprovalKind::parse(kind)?, count.parse().ok()?)));
-    parsed.ok_or_else(|| {
-        let kinds: Vec<_> = ApprovalKind::ALL.into_iter().map(ApprovalKind::as_str).collect();
-        format!("invalid requirement `{text}`: expected KIND=N, where KIND is one of {}", kinds.join(", "))
-    })
-}
-
-/// An approval. In the output, the other two fields replace the message's own.
+/// An approval. In the output, `change_sha256` replaces the message's own.
 #[derive(Serialize, Debug)]
 struct ApprovalView {
     #[serde(flatten, serialize_with = "api_json::serialize")]
     approval: Approval,
-    /// The request, decoded to JSON.
+    /// The request of a single call, decoded to JSON. Null for a plan.
     request: Value,
-    /// SHA-256 hash of the change, as it appears in the audit log. It is computed here, not by the node.
+    /// The diff of a plan, once it is reviewed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changes: Vec<Change>,
+    /// SHA-256 hash of the steps, as it appears in the audit log. It is computed here if the node sent the steps.
     change_sha256: String,
 }
 
 impl ApprovalView {
+    /// Returns the call, or the size of a plan.
+    fn action(&self) -> String {
+        match &self.approval {
+            Approval { plan: false, step_count: ..=1, action, .. } => action.clone(),
+            Approval { step_count, completed_steps: 0, .. } => {
+                format!("a plan of {}", counted((*step_count).into(), "step"))
+            }
+            Approval { step_count, completed_steps, .. } => {
+                format!("a plan with {completed_steps} of {step_count} steps done")
+            }
+        }
+    }
+
+    /// Returns the action with its target, if it has one.
+    fn title(&self) -> String {
+        printable(format!("{} on {}", self.action(), self.target()).trim_end_matches(" on -"))
+    }
+
     /// Returns the name of the request's target resource, or a dash if there is none.
     fn target(&self) -> String {
         // The JSON mapping writes a 64-bit ID as a string.
@@ -120,7 +129,7 @@ impl ApprovalView {
 
 const APPROVAL_COLUMNS: Columns<ApprovalView> = &[
     ("APPROVAL", |view| short_name(&view.approval.name).to_owned()),
-    ("ACTION", |view| view.approval.action.clone()),
+    ("ACTION", ApprovalView::action),
     ("TARGET", ApprovalView::target),
     ("REQUESTER", |view| short_name(&view.approval.requester).to_owned()),
     ("APPROVALS", ApprovalView::progress),
@@ -137,8 +146,11 @@ impl Show for ApprovalView {
         let policies = changes.and_then(|changes| changes.remove("set"));
         let fields = format_fields(&[
             ("name", approval.name.clone()),
-            ("action", approval.action.clone()),
-            ("request", request.to_string()),
+            ("action", self.action()),
+            match self.changes.as_slice() {
+                [] => ("request", request.to_string()),
+                changes => ("changes", manifest::summary(changes)),
+            },
             ("requester", approval.requester.clone()),
             ("approvals", format!("{} {}", self.progress(), approvers.join(" ")).trim_end().to_owned()),
             ("expires", table_time(approval.expire_time.as_ref())),
@@ -146,7 +158,10 @@ impl Show for ApprovalView {
         ]);
         let policies = policies.iter().filter_map(Value::as_object).flatten();
         let policies = policies.map(|(name, text)| format_policy(name, text.as_str().unwrap_or_default()));
-        std::iter::once(fields).chain(policies).collect::<Vec<_>>().join("\n\n")
+        // A diff can be long, so it comes first and leaves the summary on the screen.
+        let diff = self.changes.iter().map(Change::to_string).collect::<Vec<_>>().join("\n");
+        let parts: Vec<_> = [diff, fields].into_iter().chain(policies).filter(|part| !part.is_empty()).collect();
+        parts.join("\n\n")
     }
 }
 
@@ -164,22 +179,17 @@ fn format_policy(name: &str, text: &str) -> String {
 }
 
 fn rules_text(rules: &ApprovalRules) -> String {
-    if !rules.enabled {
-        return "no approval rules are set: no operation needs approval".to_owned();
+    match rules.required_approvals {
+        0 => "no approval rules are set: no operation needs approval".to_owned(),
+        count => format!("an admin's change needs the approval of {}", counted(count.into(), "other admin")),
     }
-    let describe_rule = |kind: ApprovalKind| match rules.thresholds.get(kind.as_str()) {
-        Some(1) => (kind.as_str(), "1 other admin".to_owned()),
-        Some(count) => (kind.as_str(), format!("{count} other admins")),
-        None => (kind.as_str(), "denied".to_owned()),
-    };
-    format_fields(&ApprovalKind::ALL.map(describe_rule))
 }
 
 /// Runs an `approval` subcommand.
 pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         ApprovalCommand::List(args) => list(args, context).await,
-        ApprovalCommand::Describe(args) => context.print(&to_view(get(&args, context).await?)?),
+        ApprovalCommand::Describe(args) => describe(&args, context).await,
         ApprovalCommand::Approve(args) => approve(&args, context).await,
         ApprovalCommand::Delete(args) => delete(&args, context).await,
         ApprovalCommand::Rules => {
@@ -198,19 +208,33 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     context.print_list(views?, APPROVAL_COLUMNS)
 }
 
-async fn get(args: &ApprovalIdArgs, context: &Context) -> Result<Approval, Failure> {
+async fn get(args: &ApprovalIdArgs, client: &Client) -> Result<Approval, Failure> {
     let name = format!("approvals/{}", parse_approval_number(args)?.0);
-    Ok(context.client().await?.approvals().get(GetApprovalRequest { name }).await?)
+    Ok(client.approvals().get(GetApprovalRequest { name }).await?)
+}
+
+async fn describe(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    context.print(&review(get(args, &client).await?, &client, context).await?.0)
+}
+
+/// Returns all that an approver must see, and the hash to sign. The node may be malicious, so both come from the same
+/// bytes.
+async fn review(approval: Approval, client: &Client, context: &Context) -> Result<(ApprovalView, [u8; 32]), Failure> {
+    let steps =
+        parse_steps(&approval).filter(|steps| !steps.is_empty()).ok_or_else(|| undecodable_request(&approval))?;
+    let mut view = to_view(approval)?;
+    if view.request.is_null() {
+        view.changes = manifest::review(&Connection::new(client, context), &steps).await;
+    }
+    Ok((view, change_hash(&steps)))
 }
 
 async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
     let revision = parse_approval_number(&args.target)?;
     let (client, signer) = context.client_and_key().await?;
     let name = format!("approvals/{}", revision.0);
-    let approval = client.approvals().get(GetApprovalRequest { name: name.clone() }).await?;
-    // The node may be malicious, so display, compare and sign the same bytes.
-    let change = change(&approval)?;
-    let details = to_view(approval)?;
+    let (details, change) = review(get(&args.target, &client).await?, &client, context).await?;
     if context.dry_run() {
         return context.print(&details);
     }
@@ -224,12 +248,12 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
         }
         None => confirm(&details)?,
     }
-    let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, revision, &change));
+    let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, revision, &change))?;
     let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..Default::default() };
     let Approval { signatures, required_approvals, .. } = client.approvals().approve(request).await?;
     let view = ApprovalView { approval: Approval { signatures, required_approvals, ..details.approval }, ..details };
-    let (action, target, requester) = (&view.approval.action, view.target(), &view.approval.requester);
-    let text = format!("approved {action} on {target}, requested by {requester}: {} approvals", view.progress());
+    let (title, requester) = (view.title(), &view.approval.requester);
+    let text = format!("approved {title}, requested by {requester}: {} approvals", view.progress());
     context.print_as(&view, &text)
 }
 
@@ -249,18 +273,16 @@ fn confirm(details: &ApprovalView) -> Result<(), Failure> {
 }
 
 async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure> {
-    let details = to_view(get(args, context).await?)?;
-    let Approval { name, action, .. } = &details.approval;
+    let client = context.client().await?;
+    let details = to_view(get(args, &client).await?)?;
+    let name = &details.approval.name;
     let request = DeleteApprovalRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
-    context.client().await?.approvals().delete(request).await?;
-    context.print_as(&details, &format!("deleted {name}: {action} on {}", details.target()))
+    client.approvals().delete(request).await?;
+    context.print_as(&details, &format!("deleted {name}: {}", details.title()))
 }
 
 async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure> {
-    let defaults = args.all.into_iter().flat_map(|count| ApprovalKind::ALL.map(|kind| (kind, count)));
-    let required: BTreeMap<_, _> =
-        defaults.chain(args.require).map(|(kind, n)| (kind.as_str().to_owned(), n)).collect();
-    let rules = Some(ApprovalRules { enabled: !args.off, thresholds: required, ..ApprovalRules::default() });
+    let rules = Some(ApprovalRules { required_approvals: args.required, ..ApprovalRules::default() });
     let request = SetApprovalRulesRequest { rules, validate_only: context.dry_run(), ..Default::default() };
     context.print_message(&context.client().await?.approvals().set_rules(request).await?, rules_text)
 }
@@ -273,18 +295,26 @@ fn parse_approval_number(ApprovalIdArgs { approval }: &ApprovalIdArgs) -> Result
     })
 }
 
-/// Returns the hash that an approver signs, computed from the action and the request bytes.
-fn change(approval: &Approval) -> Result<[u8; 32], Failure> {
-    let action = Action::parse(&approval.action).ok_or_else(|| undecodable_request(approval))?;
-    Ok(crypto::hash::sha256(&change_bytes(action, &approval.request)))
+/// Returns the hash that an approver signs.
+fn change_hash(steps: &[manifest::Step]) -> [u8; 32] {
+    crypto::hash::sha256(&plan_bytes(steps.iter().map(|step| (step.action, step.request.as_slice()))))
 }
 
-fn to_view(approval: Approval) -> Result<ApprovalView, Failure> {
-    Ok(ApprovalView {
-        change_sha256: hex::encode(change(&approval)?),
-        request: request_to_json(&approval.action, &approval.request).ok_or_else(|| undecodable_request(&approval))?,
-        approval,
-    })
+/// Fails unless this build can show every step completely.
+fn to_view(mut approval: Approval) -> Result<ApprovalView, Failure> {
+    let steps = parse_steps(&approval).ok_or_else(|| undecodable_request(&approval))?;
+    let requests: Option<Vec<_>> =
+        steps.iter().map(|step| request_to_json(step.action.as_str(), &step.request)).collect();
+    let mut requests = requests.ok_or_else(|| undecodable_request(&approval))?;
+    let request = requests.pop().filter(|_| !approval.plan && requests.is_empty()).unwrap_or_default();
+    let mut change_sha256 = hex::encode(&approval.change_sha256);
+    // Signatures cover only the steps, so they replace what the node says about them.
+    if let Some(first) = steps.first() {
+        first.action.as_str().clone_into(&mut approval.action);
+        approval.step_count = u32::try_from(steps.len()).unwrap_or(u32::MAX);
+        change_sha256 = hex::encode(change_hash(&steps));
+    }
+    Ok(ApprovalView { approval, request, changes: Vec::new(), change_sha256 })
 }
 
 fn undecodable_request(approval: &Approval) -> Failure {
@@ -296,7 +326,7 @@ fn undecodable_request(approval: &Approval) -> Failure {
 #[cfg(test)]
 mod tests {
     use chancery_client::proto::access::v1::{ApplyPoliciesRequest, PolicyChanges};
-    use chancery_client::proto::cluster::v1::{ApprovalRules, SetApprovalRulesRequest};
+    use chancery_client::proto::cluster::v1::Step;
     use chancery_client::proto::kms::v1::DestroyKeyRequest;
     use prost::Message as _;
     use serde_json::json;
@@ -313,12 +343,6 @@ mod tests {
         request.extend([0xf8, 0x07, 1]);
         assert_eq!(request_to_json("KeyService.DestroyKey", &request), None);
         assert_eq!(request_to_json("KeyService.Explode", &[]), None);
-
-        let required = ApprovalKind::ALL.map(|kind| (kind.as_str().to_owned(), 2)).into();
-        let rules = Some(ApprovalRules { enabled: true, thresholds: required, ..ApprovalRules::default() });
-        let request = SetApprovalRulesRequest { rules, ..Default::default() }.encode_to_vec();
-        let json = request_to_json("ApprovalService.SetApprovalRules", &request).expect("request decodes");
-        assert_eq!(json["rules"]["thresholds"]["govern"], 2);
     }
 
     #[test]
@@ -327,7 +351,8 @@ mod tests {
         let changes = Some(PolicyChanges { set: [("base".to_owned(), text)].into(), delete: vec!["old".to_owned()] });
         let request = ApplyPoliciesRequest { parent: "cluster".to_owned(), changes, ..Default::default() };
         let (action, request) = ("PolicyService.ApplyPolicies".to_owned(), request.encode_to_vec());
-        let shown = to_view(Approval { action, request, ..Approval::default() }).expect("request decodes").text();
+        let approval = Approval { steps: vec![Step { action, request }], ..Approval::default() };
+        let shown = to_view(approval).expect("request decodes").text();
         let lines =
             ["set policy base:", "// harmless", "permit (principal, action, resource);", r#"\u{1b}[1A\u{202e}"a""#];
         assert!(shown.ends_with(&lines.join("\n  | ")), "{shown}");
@@ -335,13 +360,16 @@ mod tests {
     }
 
     #[test]
-    fn approval_output_fields_are_filterable() {
-        let action = "KeyService.DestroyKey".to_owned();
-        let view = to_view(Approval { action, ..Approval::default() }).expect("approval converts to a view");
-        let pool = proto::descriptors::pool().expect("descriptors");
-        let message = pool.get_message_by_name("chancery.cluster.v1.Approval").expect("message type exists");
-        for field in serde_json::to_value(view).expect("JSON").as_object().expect("fields").keys() {
-            assert!(message.get_field_by_name(field).is_some(), "{field}");
-        }
+    fn only_the_signed_steps_decide_what_is_shown() {
+        let step = Step { action: "KeyService.DestroyKey".to_owned(), request: Vec::new() };
+        let (action, change_sha256) = ("KeyService.RotateKey".to_owned(), vec![7; 32]);
+        let claimed = Approval { action, change_sha256, step_count: 1, ..Approval::default() };
+        let view = |steps: Vec<Step>| to_view(Approval { steps, ..claimed.clone() });
+        let single = view(vec![step.clone()]).expect("decodes");
+        assert_eq!(single.title(), "KeyService.DestroyKey");
+        assert_ne!(single.change_sha256, hex::encode([7; 32]));
+        assert_eq!(view(vec![step.clone(); 2]).expect("decodes").title(), "a plan of 2 steps");
+        let unknown_field = Step { request: vec![0xf8, 0x07, 1], ..step.clone() };
+        assert!(view(vec![unknown_field, step]).is_err());
     }
 }

@@ -30,14 +30,12 @@ pub(crate) enum TokenCommand {
     ///
     /// An expired SCIM token, secret ID or fixed token is listed until it is revoked or replaced.
     List(FilterArgs),
-    /// Revoke a login or token, or all those of a principal
+    /// Revoke a login or token, and those created from it
+    ///
+    /// To revoke all credentials of an identity, use `security identity revoke`.
     Revoke {
         /// ID from `auth token list`, or accessTokens/ID; not the secret token
-        #[arg(required_unless_present = "principal", conflicts_with = "principal")]
-        id: Option<String>,
-        /// Revoke every login and token of this principal, such as users/corp/alice, and its AWS credentials
-        #[arg(long, value_name = "PRINCIPAL")]
-        principal: Option<String>,
+        id: String,
     },
 }
 
@@ -68,14 +66,12 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
             let request = ListAccessTokensRequest { filter: args.filter, ..Default::default() };
             context.print_messages(fetch_all(request, &tokens).await?, TOKEN_COLUMNS)
         }
-        TokenCommand::Revoke { id, principal } => {
-            let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));
-            let more = if principal.is_some() { ", and any AWS credentials" } else { "" };
-            let (name, principal) = (name.unwrap_or_default(), principal.unwrap_or_default());
-            let request = RevokeAccessTokensRequest { name, principal, validate_only, request_id: String::new() };
+        TokenCommand::Revoke { id } => {
+            let name = format!("accessTokens/{}", id.trim_start_matches("accessTokens/"));
+            let request = RevokeAccessTokensRequest { name, validate_only, ..Default::default() };
             let count = tokens.revoke(request).await.hint_for(Reason::NotFound, "chancery auth token list")?;
             let count = count.revoked_count;
-            context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}{more}", counted(count, "token")))
+            context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}", counted(count, "token")))
         }
     }
 }

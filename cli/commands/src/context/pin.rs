@@ -36,8 +36,7 @@ pub(crate) async fn run(command: PinCommand, context: &Context) -> Result<(), Fa
         return Err(Failure::new(Exit::Usage, message).hint("--credentials DIR, or `chancery context use NAME`"));
     };
     // Any client key may fetch the trust document, so the operator's key can stay encrypted.
-    let identity = Identity::self_signed(&P256Signer::generate(), &profile.name, now())
-        .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let identity = Identity::self_signed(&P256Signer::generate(), &profile.name, now())?;
     let endpoints = if context.addresses().is_empty() { dir.endpoints(&profile) } else { context.addresses().to_vec() };
     let config = Config { timeout: context.timeout(), ..Config::new(endpoints, identity, key) };
     let client = Client::connect(config).await.map_err(|error| match error {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use cli_common::apply::spire_entries::{ItemView, collect_parents, destination, import, parse_parent};
-use cli_common::input::manifest::entries::spire::{self, Destination, Export};
+use cli_common::entries::import::{ItemView, collect_parents, destination, import, parse_parent};
+use cli_common::entries::spire::{self, Destination, Export};
 use cli_common::input::text_file::read_text;
 use cli_common::lists::fetch_namespaces;
 use cli_common::output::{Show, note, printable};

@@ -1,6 +1,5 @@
 //! `chancery entry`: manages workload registration entries. Entries are validated by the server.
 
-pub(crate) mod apply;
 pub(crate) mod import;
 mod prune;
 mod views;
@@ -43,8 +42,6 @@ pub(crate) enum EntryCommand {
     Delete(EntryNameArgs),
     /// Print the entries in the namespace, then every change until interrupted
     Watch,
-    /// Create and update the namespace's entries to match a file
-    Apply(apply::ApplyArgs),
     /// Import SPIRE's entries, each into the namespace that owns its SPIFFE ID
     ///
     /// An entry that cannot be mapped is skipped and listed with the reason. The others are imported, and the exit code
@@ -166,7 +163,6 @@ pub(crate) async fn run(command: EntryCommand, context: &Context) -> Result<(), 
         EntryCommand::Update(args) => update(args, context).await,
         EntryCommand::Delete(args) => delete(&args.entry, context).await,
         EntryCommand::Watch => watch(context).await,
-        EntryCommand::Apply(args) => apply::run(args, context).await,
         // The hints below are for a single namespace.
         EntryCommand::Import(args) => return Box::pin(import::run(args, context)).await,
         EntryCommand::Prune(args) => prune::run(args, context).await,
@@ -229,16 +225,14 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let created = client.entries().create(request).await?;
+    let created = client.entries().create(request).await;
+    let created = created.map_err(|error| cluster_time::failure_with_hint(error, args.fields.expires))?;
     print_result(context, "created", created)
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print_messages(fetch_entries(&args, context).await?, views::ENTRY_COLUMNS)
-}
-
-pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Result<Vec<Entry>, Failure> {
-    fetch_entries_of(&context.client().await?, context.namespace(), &args.filter).await
+    let entries = fetch_entries_of(&context.client().await?, context.namespace(), &args.filter).await?;
+    context.print_messages(entries, views::ENTRY_COLUMNS)
 }
 
 /// Prints one line per change. Reconnects to another node if the stream ends.
@@ -369,7 +363,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let changed = entries.update(request).await?;
+    let changed = entries.update(request).await.map_err(|error| cluster_time::failure_with_hint(error, expires))?;
     print_result(context, "updated", changed)
 }
 

@@ -2,8 +2,7 @@
 
 use chancery_client::proto::ca::v1::{Entry, EntryState};
 use clap::Args;
-use cli_common::apply::entries::validate_and_apply;
-use cli_common::input::manifest::entries::Step;
+use cli_common::entries::{Step, validate_and_apply};
 use cli_common::input::values::{from_wire_time, parse_duration};
 use cli_common::lists::fetch_entries_of;
 use cli_common::output::note;

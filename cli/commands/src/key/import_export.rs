@@ -116,7 +116,7 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     let wrapping = wrapping.map_err(|error| failure_with_versions_hint(error, &args.wrapping_key))?;
     check_wrapping_key(&wrapping, &args.wrapping_key)?;
     let (name, validate_only) = (context.key_name(args.key.name.as_str())?, context.dry_run());
-    let pending = pending_import(context, &name, &wrapping.der, &key_material)?;
+    let pending = PendingFile::for_import(context, &name, &wrapping.der, &key_material)?;
     let wrapped = match pending.load()? {
         Some(saved) => saved,
         None if args.wrapped => key_material.expose().to_vec(),
@@ -171,17 +171,6 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
         (false, false) => format!("{action} {name} v{version}, check value {check_value}"),
     };
     context.print_message_as(&response, &summary)
-}
-
-/// Returns the file in the credentials directory that stores the wrapped key while this import waits for approval.
-fn pending_import(
-    context: &Context,
-    name: &str,
-    wrapping_key: &[u8],
-    key: &SecretBytes,
-) -> Result<PendingFile, Failure> {
-    let id = crypto::mac::hmac_sha256(key.expose(), &[name.as_bytes(), wrapping_key]);
-    Ok(PendingFile(context.credentials_dir()?.join(format!("pending-import-{}", hex::encode(id)))))
 }
 
 /// Runs `key export`.

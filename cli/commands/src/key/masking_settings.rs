@@ -1,12 +1,10 @@
-//! The masking settings of a key, as flags of `key create`, fields of a manifest and rows of `key describe`.
+//! The masking settings of a key, as flags of `key create` and rows of `key describe`.
 
 use chancery_client::proto::kms::v1::{MaskingSettings, MaskingTemplate};
 use clap::{Args, ValueEnum};
-use serde::Deserialize;
 
 /// Masking settings. The cluster checks them against the algorithm and applies the defaults.
-#[derive(Args, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
-#[serde(deny_unknown_fields, default)]
+#[derive(Args, Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MaskingSettingsArgs {
     /// With ff1-aes-256: the format of the values; cannot be changed later. FF1 is not authenticated, so unmasking with
     /// the wrong version gives a plausible wrong value
@@ -28,43 +26,35 @@ pub(crate) struct MaskingSettingsArgs {
     reveal_last: Option<u32>,
 }
 
-#[derive(ValueEnum, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-#[serde(rename_all = "kebab-case")]
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 enum Template {
     /// 12 to 19 digits that pass the Luhn check; the last four are kept
     #[value(alias = "MASKING_TEMPLATE_CARD_NUMBER")]
-    #[serde(alias = "MASKING_TEMPLATE_CARD_NUMBER")]
     CardNumber,
     /// 9 digits
     #[value(alias = "MASKING_TEMPLATE_US_SSN")]
-    #[serde(alias = "MASKING_TEMPLATE_US_SSN")]
     UsSsn,
     /// Digits and the letters A to Z; digits stay digits, and letters stay letters
     #[value(alias = "MASKING_TEMPLATE_NATIONAL_ID")]
-    #[serde(alias = "MASKING_TEMPLATE_NATIONAL_ID")]
     NationalId,
     /// At least 6 digits; a + is kept
     #[value(alias = "MASKING_TEMPLATE_PHONE_NUMBER")]
-    #[serde(alias = "MASKING_TEMPLATE_PHONE_NUMBER")]
     PhoneNumber,
     /// Characters from --alphabet
     #[value(alias = "MASKING_TEMPLATE_CUSTOM")]
-    #[serde(alias = "MASKING_TEMPLATE_CUSTOM")]
     Custom,
 }
 
 impl MaskingSettingsArgs {
     /// Returns the settings for a new key, or `None` if none were given.
     pub(crate) fn to_wire(&self) -> Option<MaskingSettings> {
-        (*self != Self::default()).then(|| self.merged_with(MaskingSettings::default()))
-    }
-
-    /// Returns whether every given setting equals that of an existing key.
-    pub(crate) fn matches(&self, current: Option<&MaskingSettings>) -> bool {
-        match current {
-            Some(current) => self.merged_with(current.clone()) == *current,
-            None => *self == Self::default(),
-        }
+        (*self != Self::default()).then(|| MaskingSettings {
+            template: self.template.map_or(0, |template| template.to_wire().into()),
+            alphabet: self.alphabet.clone().unwrap_or_default(),
+            separators: self.separators.clone().unwrap_or_default(),
+            reveal_first: self.reveal_first.unwrap_or(0),
+            reveal_last: self.reveal_last,
+        })
     }
 
     /// Returns the rows that `key describe` shows.
@@ -81,16 +71,6 @@ impl MaskingSettingsArgs {
             ("partial view", Some(partial_view)),
         ];
         rows.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
-    }
-
-    fn merged_with(&self, base: MaskingSettings) -> MaskingSettings {
-        MaskingSettings {
-            template: self.template.map_or(base.template, |template| template.to_wire().into()),
-            alphabet: self.alphabet.clone().unwrap_or(base.alphabet),
-            separators: self.separators.clone().unwrap_or(base.separators),
-            reveal_first: self.reveal_first.unwrap_or(base.reveal_first),
-            reveal_last: self.reveal_last.or(base.reveal_last),
-        }
     }
 }
 

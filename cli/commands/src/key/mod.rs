@@ -3,11 +3,9 @@
 //! Cryptographic operations are separate commands: `encrypt`, `decrypt` and `crypto`.
 
 mod alias;
-pub(crate) mod apply;
 mod forecast;
 pub(crate) mod identify;
 pub(crate) mod import_export;
-pub(crate) mod manifest;
 mod masking_settings;
 mod public_key;
 pub(crate) mod rewrap_status;
@@ -32,7 +30,6 @@ use cli_common::output::note;
 use cli_common::{Context, Exit, Failure, ResultExt as _};
 use types::{Cause, KeyName, Millis, Reason, ResourceKind};
 
-use self::apply::ApplyArgs;
 use self::masking_settings::MaskingSettingsArgs;
 use self::rewrap_status::RewrapStatusArgs;
 use self::views::{VersionView, next_rotation_suffix};
@@ -80,11 +77,6 @@ pub(crate) enum KeyCommand {
     RewrapStatus(RewrapStatusArgs),
     /// Show the next automatic rotation of one key or of all keys in the namespace, soonest first
     Forecast(forecast::ForecastArgs),
-    /// Create and update the namespace's keys to match a file
-    ///
-    /// Settings that the file omits keep their values, and applying the same file again changes nothing. All changes
-    /// are validated before any is applied.
-    Apply(ApplyArgs),
     /// Make a pre-active version primary
     Activate(KeyVersionArgs),
     /// Import key material as a new key or as the next version of a key
@@ -313,7 +305,6 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
         KeyCommand::Identify(args) => identify::run(args, context).await,
         KeyCommand::PublicKey(args) => public_key::run(args, context).await,
         KeyCommand::RewrapStatus(args) => rewrap_status::run(args, context).await,
-        KeyCommand::Apply(args) => apply::run(args, context).await,
         KeyCommand::Import(args) => import_export::import(args, context).await,
         KeyCommand::Export(args) => import_export::export(args, context).await,
         KeyCommand::Alias(command) => return alias::run(command, context).await,

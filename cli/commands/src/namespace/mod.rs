@@ -149,6 +149,9 @@ pub(crate) struct CreateArgs {
     /// are larger than the limit for shared agents
     #[arg(long, value_name = "BOOL")]
     trusted_on_shared_agents: Option<bool>,
+    /// Under approval rules, also require approval for changes by the namespace's own roles, such as its key-admin
+    #[arg(long, value_name = "BOOL")]
+    require_approval: Option<bool>,
     /// Deny issuance of this profile (kind of certificate or JWT) in the namespace; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
     denied_profiles: Vec<String>,
@@ -214,6 +217,9 @@ pub(crate) struct NamespaceChangeArgs {
     /// are larger than the limit for shared agents
     #[arg(long, value_name = "BOOL")]
     trusted_on_shared_agents: Option<bool>,
+    /// Under approval rules, also require approval for changes by the namespace's own roles, such as its key-admin
+    #[arg(long, value_name = "BOOL")]
+    require_approval: Option<bool>,
     /// Deny issuance of this profile (kind of certificate or JWT); credentials already issued stay valid until they
     /// expire; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
@@ -280,6 +286,7 @@ impl NamespaceChangeArgs {
             ("limits", !self.limits.is_empty()),
             ("selectors", selectors.is_some()),
             ("trusted_on_shared_agents", self.trusted_on_shared_agents.is_some()),
+            ("require_approval", self.require_approval.is_some()),
             ("denied_profiles", denied_profiles.is_some()),
         ];
         let namespace = Namespace {
@@ -290,6 +297,7 @@ impl NamespaceChangeArgs {
             path_prefixes: path_prefixes.unwrap_or_default(),
             selectors: selectors.unwrap_or_default(),
             trusted_on_shared_agents: self.trusted_on_shared_agents.unwrap_or_default(),
+            require_approval: self.require_approval.unwrap_or_default(),
             denied_profiles: denied_profiles.unwrap_or_default(),
             min_waiting_period: min_waiting_period.map(to_wire_duration),
             max_keys: max_keys.and_then(|OptionalLimit(limit)| limit),
@@ -329,6 +337,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         max_entries: args.max_entries.and_then(|OptionalLimit(limit)| limit),
         selectors: args.selectors,
         trusted_on_shared_agents: args.trusted_on_shared_agents.unwrap_or_default(),
+        require_approval: args.require_approval.unwrap_or_default(),
         denied_profiles: args.denied_profiles,
         ..Namespace::default()
     };

@@ -43,6 +43,7 @@ pub(super) fn namespace_text(namespace: &cluster::Namespace) -> String {
         ("path prefixes", or_dash(&prefixes.join(", "))),
         ("selectors", or_dash(&namespace.selectors.join(", "))),
         ("shared agents", if namespace.trusted_on_shared_agents { "trusted" } else { "restricted" }.to_owned()),
+        ("delegated changes", if namespace.require_approval { "need approval" } else { "allowed" }.to_owned()),
         ("denied profiles", or_dash(&namespace.denied_profiles.join(", "))),
         ("created", table_time(namespace.create_time.as_ref())),
         ("restore quarantine", quarantine),

@@ -157,7 +157,9 @@ pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
 
 async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
     args.key.out.as_deref().map(check_output).transpose()?;
-    let (imported_type, imported) = args.import.read(context).await?.unzip();
+    let (imported_type, import) = args.import.read(&args.issuer.name, context).await?.unzip();
+    let (imported, pending) = import.unzip();
+    let wrapped = imported.as_ref().and_then(|imported| imported.private_key.clone());
     let issuer = CertificateIssuer {
         name: args.issuer.name,
         subject: args.subject.unwrap_or_default(),
@@ -174,7 +176,11 @@ async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
         request_id: String::new(),
         imported,
     };
-    let issuer = pki.create_issuer(request).await?;
+    let result = pki.create_issuer(request).await;
+    if let Some((pending, wrapped)) = pending.zip(wrapped).filter(|_| !context.dry_run()) {
+        pending.update(&wrapped.wrapped_key, std::slice::from_ref(&result))?;
+    }
+    let issuer = result?;
     if imported_type.is_none() {
         return print_new_version("created", issuer, args.key.out.as_deref(), context);
     }

@@ -13,6 +13,7 @@ use types::Reason;
 use super::issuer::read_chain_file;
 use super::key_types::detect_key_type;
 use crate::shared::keys::check_wrapping_key;
+use crate::shared::pending_approval::PendingFile;
 
 /// The files of an existing CA.
 #[derive(Args, Debug)]
@@ -37,8 +38,12 @@ pub(crate) struct ImportArgs {
 }
 
 impl ImportArgs {
-    /// Reads the files and wraps the key. Returns `None` without `--private-key`.
-    pub(super) async fn read(&self, context: &Context) -> Result<Option<(CertificateKeyType, ImportedCa)>, Failure> {
+    /// Reads the files and wraps the key, unless an earlier run saved it. Returns `None` without `--private-key`.
+    pub(super) async fn read(
+        &self,
+        name: &str,
+        context: &Context,
+    ) -> Result<Option<(CertificateKeyType, (ImportedCa, PendingFile))>, Failure> {
         let (Some(key_path), Some(crl_path), Some(wrapping_name)) = (&self.private_key, &self.crl, &self.wrapping_key)
         else {
             return Ok(None);
@@ -59,10 +64,14 @@ impl ImportArgs {
         let hint = format!("chancery key create {wrapping_name} --algorithm rsa-aes-key-wrap-3072-sha-256");
         let public = context.client().await?.keys().get_public_key(request).await.hint_for(Reason::NotFound, hint)?;
         check_wrapping_key(&public, wrapping_name)?;
-        let wrapped_key = key_wrap::wrap_to(&public.der, key.expose())
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot wrap the key: {error}")))?;
+        let pending = PendingFile::for_import(context, name, &public.der, &key)?;
+        let wrapped_key = match pending.load()? {
+            Some(saved) => saved,
+            None => key_wrap::wrap_to(&public.der, key.expose())
+                .map_err(|error| Failure::new(Exit::Failed, format!("cannot wrap the key: {error}")))?,
+        };
         let (wrapping_version, format) = (public.version, KeyFormat::Pkcs8.into());
         let private_key = Some(WrappedKey { wrapping_key, wrapping_version, format, wrapped_key });
-        Ok(Some((key_type, ImportedCa { private_key, files, crl: crl.bytes().to_vec() })))
+        Ok(Some((key_type, (ImportedCa { private_key, files, crl: crl.bytes().to_vec() }, pending))))
     }
 }

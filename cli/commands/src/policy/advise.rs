@@ -263,7 +263,8 @@ fn covers(binding: &Binding, Replayed { call, evaluation, .. }: &Replayed<'_>) -
 /// Returns the role with the fewest actions that allows all of `used` and nothing that `current` does not.
 fn smallest_role(current: Role, used: &BTreeSet<Action>) -> Role {
     let limit = policy::roles::actions(current);
-    let others = Role::ALL.into_iter().filter(|role| *role != Role::Deliverer && current != Role::Deliverer);
+    let is_advisable = |role: &Role| !matches!(role, Role::Deliverer | Role::Deployer) && current != Role::Deliverer;
+    let others = Role::ALL.into_iter().filter(is_advisable);
     let candidates = others.map(|role| (role, policy::roles::actions(role)));
     let fitting = candidates.filter(|(_, actions)| actions.is_superset(used) && actions.is_subset(&limit));
     let smaller = fitting.filter(|(_, actions)| actions.len() < limit.len());
@@ -311,8 +312,9 @@ fn overdue(stored: &Policy, now: Time) -> Option<PolicyAdvice> {
     let dates: BTreeSet<&String> = statements.iter().filter_map(|found| found.annotations.get("review_by")).collect();
     let note = if dates.is_empty() {
         let applied = from_wire_time(stored.update_time.as_ref()?);
-        (now > applied.after(REVIEW_PERIOD))
-            .then(|| format!("last applied on {}; review it and apply it with --mark-reviewed", format_date(applied)))
+        (now > applied.after(REVIEW_PERIOD)).then(|| {
+            format!("last applied on {}; review it, then run `chancery policy mark-reviewed`", format_date(applied))
+        })
     } else {
         dates.into_iter().find_map(|date| match parse_rfc3339(&format!("{date}T23:59:59Z")) {
             Ok(due) => (now > due).then(|| format!("due on {date}; review it and change its @review_by")),

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use chancery_client::proto::access::v1::PolicyChanges;
 use clap::{Args, ValueEnum};
+use cli_common::input::values::short_name;
 use cli_common::output::{Show, Table, counted, note, printable};
 use cli_common::{Context, Exit, Failure};
 use serde::Serialize;
 
-use super::apply::Plan;
 use super::files::Files;
 use super::history::{History, LimitArgs};
 use super::replay::{Replayed, replay};
@@ -76,13 +77,22 @@ pub(super) async fn run(args: DiffArgs, context: &Context) -> Result<(), Failure
     let parent = args.parent.scope(context);
     let files = Files::read_valid(&args.paths, &parent)?;
     let client = context.client().await?;
-    let plan = Plan::new(&files.documents, &stored::fetch(&client, &parent).await?.policies, args.prune, false);
-    if plan.is_empty() {
+    let mut changes = PolicyChanges::default();
+    changes.set.extend(files.documents.into_iter().map(|file| (file.name.to_string(), file.text)));
+    for current in stored::fetch(&client, &parent).await?.policies {
+        let name = short_name(&current.name);
+        match changes.set.get(name) {
+            Some(text) if *text == current.text => drop(changes.set.remove(name)),
+            None if args.prune => changes.delete.push(name.to_owned()),
+            _ => {}
+        }
+    }
+    if changes == PolicyChanges::default() {
         note("note: the files are the same as the current policies");
         return context.print(&Diff::default());
     }
     let history = History::read(&client, &parent, &args.since, &args.limit).await?;
-    let diff = Diff::new(&history, &replay(&client, &parent, &history, Some(plan.changes)).await?);
+    let diff = Diff::new(&history, &replay(&client, &parent, &history, Some(changes)).await?);
     context.print(&diff)?;
     let message = match args.fail_on.into_iter().find(|finding| diff.has(*finding)) {
         None => return Ok(()),

@@ -261,7 +261,10 @@ fn api_calls(record: &Record, action: Action) -> Option<Vec<(Call, Option<Time>)
     };
     let mut calls = vec![call(action, decided_resource(action, &record.resource))];
     // A search that is limited to a namespace hides a destination outside it.
-    if let Some(destination) = detail("to").filter(|to| action == Action::ReEncrypt && to.starts_with("namespaces/")) {
+    let needs_encrypt = |to: &&str| *to != record.resource || detail("discloses").is_some();
+    if let Some(destination) =
+        detail("to").filter(|to| action == Action::ReEncrypt && to.starts_with("namespaces/")).filter(needs_encrypt)
+    {
         calls.push(call(Action::Encrypt, destination.to_owned()));
     }
     Some(calls)

@@ -1,7 +1,8 @@
-//! `chancery policy`: checks, applies and inspects Cedar policies.
+//! `chancery policy`: checks and inspects Cedar policies. `chancery apply` creates and updates them.
 
+mod access;
 mod advise;
-mod apply;
+mod change;
 mod diff;
 mod explain;
 mod files;
@@ -26,16 +27,25 @@ pub(crate) enum PolicyCommand {
     Test(test_files::TestArgs),
     /// Replay audited requests against policy files, and show which decisions would change
     Diff(diff::DiffArgs),
-    /// Create and update policies from files
-    Apply(apply::ApplyArgs),
     /// List the policies
     List(ParentArgs),
     /// Print a policy, or the built-in policy of a role
     Describe(stored::DescribeArgs),
     /// Delete policies
-    Delete(apply::DeleteArgs),
+    Delete(change::NamesArgs),
+    /// Record that policies were reviewed and need no change
+    MarkReviewed(change::NamesArgs),
     /// Show whether a request would be allowed, and why
     Explain(explain::ExplainArgs),
+    /// List who can use or change a key, or can obtain that access, and through what
+    ///
+    /// The table shortens long lists of actions. `-o json` has them all.
+    WhoCan(access::WhoCanArgs),
+    /// List what an identity can do, and through what
+    ///
+    /// It covers the whole cluster, unless you pass --namespace. A key, alias or entry is listed only if its access
+    /// differs from that of `*`.
+    WhatCan(access::WhatCanArgs),
     /// List unused role bindings and statements and overdue reviews, and propose tighter bindings
     Advise(advise::AdviseArgs),
     /// Show the policy revision that each node and agent enforces
@@ -50,11 +60,13 @@ pub(crate) async fn run(command: PolicyCommand, context: &Context) -> Result<(),
         PolicyCommand::Validate(args) => files::validate(&args, context),
         PolicyCommand::Test(args) => test_files::run(&args, context),
         PolicyCommand::Diff(args) => diff::run(args, context).await,
-        PolicyCommand::Apply(args) => apply::run(args, context).await,
         PolicyCommand::List(args) => stored::list(args, context).await,
         PolicyCommand::Describe(args) => stored::describe(args, context).await,
-        PolicyCommand::Delete(args) => apply::delete(args, context).await,
+        PolicyCommand::Delete(args) => change::delete(args, context).await,
+        PolicyCommand::MarkReviewed(args) => change::mark_reviewed(args, context).await,
         PolicyCommand::Explain(args) => explain::run(args, context).await,
+        PolicyCommand::WhoCan(args) => access::who_can(args, context).await,
+        PolicyCommand::WhatCan(args) => access::what_can(args, context).await,
         PolicyCommand::Advise(args) => advise::run(args, context).await,
         PolicyCommand::Status(args) => status::run(args, context).await,
         PolicyCommand::Schema => context.print_as(&serde_json::json!({ "schema": policy::schema() }), policy::schema()),

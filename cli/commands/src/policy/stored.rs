@@ -94,9 +94,9 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
     let view = PolicyView::from(found.ok_or_else(|| not_found(name, &parent))?);
     let Policy { name, text, update_time, updated_by } = &view.policy;
     if context.format() == Format::Table {
-        let command = format!("chancery policy apply {}.cedar {}", short_name(name), parent_flag(&parent));
+        let command = format!("chancery policy mark-reviewed {} {}", short_name(name), parent_flag(&parent));
         note(&printable(&format!("{name}, applied at {} by {updated_by}", table_time(update_time.as_ref()))));
-        note(&format!("to mark it as reviewed, run: {command} --mark-reviewed"));
+        note(&format!("to mark it as reviewed, run: {command}"));
     }
     let printable_line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
     context.print_as(&view, &text.lines().map(printable_line).collect::<Vec<_>>().join("\n"))

@@ -25,7 +25,7 @@ pub(crate) enum IndicatorCommand {
     /// Print the indicators of a list, one per line
     Describe(ListNameArgs),
     /// Create or replace a list
-    Apply(ApplyArgs),
+    Set(SetArgs),
     /// Delete a list
     Delete(ListNameArgs),
 }
@@ -38,9 +38,9 @@ pub(crate) struct ListNameArgs {
     name: String,
 }
 
-/// Arguments of `security indicator apply`.
+/// Arguments of `security indicator set`.
 #[derive(Args, Debug)]
-pub(crate) struct ApplyArgs {
+pub(crate) struct SetArgs {
     /// Name of the list: lowercase letters, digits and hyphens
     #[arg(value_parser = parse_list_name)]
     name: String,
@@ -55,7 +55,7 @@ pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<
             list(&args.filter, context).await.and_then(|all| context.print_messages(all, INDICATOR_COLUMNS))
         }
         IndicatorCommand::Describe(args) => describe(&args.name, context).await,
-        IndicatorCommand::Apply(args) => apply(args, context).await,
+        IndicatorCommand::Set(args) => set(args, context).await,
         IndicatorCommand::Delete(args) => delete(args.name, context).await,
     };
     result.hint_for(Reason::NotFound, LIST_HINT)
@@ -74,7 +74,7 @@ async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     context.print_message_as(&found, &found.indicators.join("\n"))
 }
 
-async fn apply(args: ApplyArgs, context: &Context) -> Result<(), Failure> {
+async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     let request = SetIndicatorListRequest {
         name: args.name,
         text: read_text(&args.file)?,

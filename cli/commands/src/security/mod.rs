@@ -33,7 +33,7 @@ pub(crate) enum SecurityCommand {
     /// List and undo automated responses to findings, and turn their enforcement on or off
     #[command(subcommand)]
     Response(response::ResponseCommand),
-    /// Quarantine, release or revoke workload identities
+    /// Quarantine or release an identity, or revoke its credentials
     #[command(subcommand)]
     Identity(identity::IdentityCommand),
     /// Check and report on PCI DSS, HIPAA, GDPR and NIST SP 800-53

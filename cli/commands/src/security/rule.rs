@@ -26,7 +26,7 @@ pub(crate) enum RuleCommand {
     /// Show a rule, with its Sigma YAML
     Describe(RuleNameArgs),
     /// Create or replace Sigma rules; nothing is changed if any file is invalid
-    Apply(ApplyArgs),
+    Set(SetArgs),
     /// Delete a user-written rule
     Delete(RuleNameArgs),
     /// Turn a rule on again
@@ -45,9 +45,9 @@ pub(crate) struct RuleNameArgs {
     name: String,
 }
 
-/// Arguments of `security rule apply`.
+/// Arguments of `security rule set`.
 #[derive(Args, Debug)]
-pub(crate) struct ApplyArgs {
+pub(crate) struct SetArgs {
     /// Sigma files; a rule is named after its file, without the extension
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
@@ -60,7 +60,7 @@ pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), F
             list(&args.filter, context).await.and_then(|rules| context.print_messages(rules, RULE_COLUMNS))
         }
         RuleCommand::Describe(args) => describe(&args.name, context).await,
-        RuleCommand::Apply(args) => apply(&args.files, context).await,
+        RuleCommand::Set(args) => set(&args.files, context).await,
         RuleCommand::Delete(args) => delete(args.name, context).await,
         RuleCommand::Enable(args) => set_disabled(args.name, false, context).await,
         RuleCommand::Disable(args) => set_disabled(args.name, true, context).await,
@@ -80,7 +80,7 @@ async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     context.print_message(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?, rule_text)
 }
 
-async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
+async fn set(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
     let mut requests: Vec<SetRuleRequest> = Vec::new();
     for path in files {
         let name = name_of(path)?;

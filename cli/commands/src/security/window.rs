@@ -89,7 +89,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..Default::default()
     };
-    let window = client.detection().create_window(request).await?;
+    let window = client.detection().create_window(request).await;
+    let window = window.map_err(|error| cluster_time::failure_with_hint(error, args.start))?;
     let text = format!("created {} ({kind}), which ends at {}", window.name, full_time(window.end_time.as_ref()));
     context.print_message_as(&window, &text)
 }

@@ -2,12 +2,10 @@
 
 use chancery_client::proto::kms::v1 as wire;
 use cli_common::input::values::{from_wire_duration, to_wire_duration};
-use serde::Deserialize;
 use types::{Budget, Millis, Refusal};
 
 /// A plaintext budget such as `1000/1h`, or `none`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BudgetArg(Option<Budget>);
 
 impl BudgetArg {
@@ -32,14 +30,6 @@ impl std::str::FromStr for BudgetArg {
     fn from_str(text: &str) -> Result<Self, String> {
         let budget = (text != "none").then(|| text.parse()).transpose();
         budget.map(Self).map_err(|refusal: Refusal| refusal.message)
-    }
-}
-
-impl TryFrom<String> for BudgetArg {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
     }
 }
 

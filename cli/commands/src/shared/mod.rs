@@ -1,5 +1,6 @@
 //! Code that several of this crate's commands use.
 
+pub(crate) mod approval_steps;
 pub(crate) mod armor;
 pub(crate) mod browser;
 pub(crate) mod budget;
@@ -7,6 +8,7 @@ pub(crate) mod ciphertext;
 pub(crate) mod data_io;
 pub(crate) mod destruction_receipt;
 pub(crate) mod encryption_context;
+pub(crate) mod identities;
 pub(crate) mod keys;
 pub(crate) mod pending_approval;
 pub(crate) mod recipient;

@@ -6,7 +6,8 @@
 use std::path::PathBuf;
 
 use chancery_client::Error;
-use cli_common::Failure;
+use cli_common::{Context, Failure};
+use crypto::SecretBytes;
 use transport::private_file;
 use types::Reason;
 
@@ -14,6 +15,17 @@ use types::Reason;
 pub(crate) struct PendingFile(pub(crate) PathBuf);
 
 impl PendingFile {
+    /// Returns the file in the credentials directory that stores `key`, wrapped, while its import waits for approval.
+    pub(crate) fn for_import(
+        context: &Context,
+        name: &str,
+        wrapping_key: &[u8],
+        key: &SecretBytes,
+    ) -> Result<Self, Failure> {
+        let id = crypto::mac::hmac_sha256(key.expose(), &[name.as_bytes(), wrapping_key]);
+        Ok(Self(context.credentials_dir()?.join(format!("pending-import-{}", hex::encode(id)))))
+    }
+
     /// Returns what an earlier run saved, if anything.
     pub(crate) fn load(&self) -> Result<Option<Vec<u8>>, Failure> {
         match private_file::read(&self.0) {

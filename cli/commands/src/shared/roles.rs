@@ -19,8 +19,8 @@ pub(crate) fn role_scope(role: Role, cluster_wide: bool, context: &Context) -> R
     if cluster_wide {
         return Ok(None);
     }
-    if role == Role::Admin {
-        let message = "the role `admin` applies to the whole cluster, not to a namespace";
+    if matches!(role, Role::Admin | Role::Deployer) {
+        let message = format!("the role `{role}` applies to the whole cluster, not to a namespace");
         return Err(Failure::new(Exit::Usage, message).hint("--cluster-wide"));
     }
     Ok(Some(context.namespace().clone()))

@@ -6,9 +6,8 @@ use std::path::Path;
 use chancery_client::workload::socket_path;
 use chancery_client::{BearerToken, Config, Credentials};
 use crypto::SecretBytes;
-use crypto::sign::P256Signer;
-use transport::credentials::{CredentialsDir, Profile};
-use transport::tls;
+use transport::credentials::{CredentialsDir, OperatorKey, Profile};
+use types::limits::CLIENT_SIGNATURE_TIMEOUT;
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -23,7 +22,7 @@ const TOKEN_VARIABLE: &str = "CHANCERY_TOKEN";
 pub(super) struct Credential {
     pub(super) config: Config,
     /// The private key, if the credential is an enrolled key.
-    pub(super) signer: Option<P256Signer>,
+    pub(super) signer: Option<OperatorKey>,
     /// What to try if the cluster rejects the credential. `None` keeps the default hint, which is for keys.
     pub(super) rejection_hint: Option<&'static str>,
 }
@@ -167,10 +166,12 @@ impl Context {
         };
         let (dir, profile) = &saved;
         if dir.has_key() {
-            let signer = dir.read_key(&|| self.key_passphrase())?;
-            let credentials = tls::Identity::self_signed(&signer, &profile.name, values::now())
-                .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-            let config = self.config(credentials.into(), Some(&saved))?;
+            let signer = dir.operator_key(&|| self.key_passphrase())?;
+            let mut config = self.config(signer.identity(&profile.name, values::now())?.into(), Some(&saved))?;
+            // Leave time to touch a smart card.
+            if !dir.has_key_file() && self.globals.timeout.is_none() {
+                config.timeout += CLIENT_SIGNATURE_TIMEOUT.to_std();
+            }
             return Ok(Credential { config, signer: Some(signer), rejection_hint: None });
         }
         let Some(token) = dir.read_login(BearerToken::new)? else {

@@ -11,8 +11,8 @@ use std::sync::OnceLock;
 use chancery_client::proto::cluster::v1::GetNamespaceRequest;
 use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
-use crypto::sign::P256Signer;
 use serde::Serialize;
+use transport::credentials::OperatorKey;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason, SpkiHash};
 
 use self::credentials::Credential;
@@ -36,6 +36,8 @@ pub struct Context {
     globals: GlobalArgs,
     /// The command's client, once created. It tracks how fresh the responses were.
     client: OnceLock<Client>,
+    /// The client of a key in ssh-agent. It is reused, because each new connection may need a touch.
+    ssh_agent_client: OnceLock<(Client, OperatorKey)>,
     /// What to try if the cluster rejects the command's credential.
     rejection_hint: OnceLock<&'static str>,
 }
@@ -43,7 +45,7 @@ pub struct Context {
 impl Context {
     /// Creates the context of a command. It connects only when the command asks for a client.
     pub fn new(globals: GlobalArgs) -> Self {
-        Self { globals, client: OnceLock::new(), rejection_hint: OnceLock::new() }
+        Self { globals, client: OnceLock::new(), ssh_agent_client: OnceLock::new(), rejection_hint: OnceLock::new() }
     }
 
     /// Returns the value for the `validate_only` field of mutating requests.
@@ -203,11 +205,23 @@ impl Context {
 
     /// Connects to the cluster with the credential that the options select.
     pub async fn client(&self) -> Result<Client, Failure> {
-        let Credential { config, rejection_hint, .. } = self.credential().await?;
+        Ok(self.connect_with_credential().await?.0)
+    }
+
+    /// Returns the client, and the private key if the credential is an enrolled key.
+    async fn connect_with_credential(&self) -> Result<(Client, Option<OperatorKey>), Failure> {
+        if let Some((client, key)) = self.ssh_agent_client.get() {
+            return Ok((client.clone(), Some(key.clone())));
+        }
+        let Credential { config, signer, rejection_hint } = self.credential().await?;
         if let Some(hint) = rejection_hint {
             let _ = self.rejection_hint.set(hint);
         }
-        self.connect(config).await
+        let client = self.connect(config).await?;
+        if let Some(key @ OperatorKey::SshAgent(_)) = &signer {
+            let _ = self.ssh_agent_client.set((client.clone(), key.clone()));
+        }
+        Ok((client, signer))
     }
 
     /// Returns the configuration that [`Self::client`] would connect with.
@@ -216,13 +230,13 @@ impl Context {
     }
 
     /// Like [`Self::client`], but also returns the private key. Fails unless the credential is an enrolled key.
-    pub async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
-        let Credential { config, signer, .. } = self.credential().await?;
+    pub async fn client_and_key(&self) -> Result<(Client, OperatorKey), Failure> {
+        let (client, signer) = self.connect_with_credential().await?;
         let signer = signer.ok_or_else(|| {
             Failure::new(Exit::Usage, "this command signs with an enrolled key; a login, token or SVID cannot run it")
                 .hint("--credentials DIR, with the directory of your operator key")
         })?;
-        Ok((self.connect(config).await?, signer))
+        Ok((client, signer))
     }
 
     /// If the cluster rejected the command's credential, sets the hint for that kind of credential.

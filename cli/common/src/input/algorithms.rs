@@ -31,14 +31,11 @@ fn flag_value(algorithm: kms::Algorithm) -> String {
 }
 
 /// The value of `--derivation`.
-#[derive(clap::ValueEnum, serde::Deserialize, Clone, Copy, Debug)]
-#[serde(rename_all = "lowercase")]
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
 pub enum DerivationArg {
     /// Each context has its own key
-    #[serde(alias = "DERIVATION_DERIVED")]
     Derived,
     /// Like derived, and equal plaintexts have equal ciphertexts
-    #[serde(alias = "DERIVATION_CONVERGENT")]
     Convergent,
 }
 

@@ -1,29 +1,23 @@
-//! The `mesh` field of a registration entry, as flags, manifests and tables spell it.
+//! The `mesh` field of a registration entry, as flags and tables spell it.
 
 use chancery_client::proto::ca::v1::MeshMode;
 use clap::ValueEnum;
-use serde::Deserialize;
 
 /// A value of the `mesh` field.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum MeshSetting {
     /// Record traffic that policy denies, but allow it
     #[value(alias = "MESH_MODE_MONITOR")]
-    #[serde(alias = "MESH_MODE_MONITOR")]
     Monitor,
     /// Refuse traffic that policy denies
     #[value(alias = "MESH_MODE_ENFORCE")]
-    #[serde(alias = "MESH_MODE_ENFORCE")]
     Enforce,
     /// Like enforce, but also accept paths with %2F or ; if policy allows every reading of them
     #[value(alias = "MESH_MODE_ENFORCE_EXTENDED_PATHS")]
-    #[serde(rename = "enforce-extended-paths", alias = "MESH_MODE_ENFORCE_EXTENDED_PATHS")]
     EnforceExtendedPaths,
     /// Answer no questions about this service
     #[default]
     #[value(alias = "MESH_MODE_UNSPECIFIED")]
-    #[serde(alias = "MESH_MODE_UNSPECIFIED")]
     Off,
 }
 

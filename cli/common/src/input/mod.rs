@@ -1,8 +1,7 @@
-//! Parses what the user supplies: flag values, files, manifests and passphrases.
+//! Parses what the user supplies: flag values, files and passphrases.
 
 pub mod algorithms;
 pub mod jwks_file;
-pub mod manifest;
 pub mod mesh_setting;
 pub mod pagination;
 pub mod passphrase;

@@ -5,11 +5,11 @@ use clap::Args;
 
 /// The value of a limit option: a positive number, or `none`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LimitArg(Option<u64>);
+struct LimitArg(Option<u64>);
 
 impl LimitArg {
     /// Returns the limit, or `None` for unlimited.
-    pub fn value(self) -> Option<u64> {
+    fn value(self) -> Option<u64> {
         self.0
     }
 }
@@ -66,12 +66,12 @@ fn to_usage_limits(uses_limit: Option<LimitArg>, bytes_limit: Option<LimitArg>) 
 }
 
 /// Parses a positive number of uses, or `none`.
-pub fn parse_uses(text: &str) -> Result<LimitArg, String> {
+fn parse_uses(text: &str) -> Result<LimitArg, String> {
     parse_limit(text, |text| text.parse().ok()).ok_or_else(|| "expected a positive number, or `none`".to_owned())
 }
 
 /// Parses a positive size such as `10GiB`, or `none`.
-pub fn parse_bytes(text: &str) -> Result<LimitArg, String> {
+fn parse_bytes(text: &str) -> Result<LimitArg, String> {
     parse_limit(text, parse_size).ok_or_else(|| {
         "expected a positive number of bytes, optionally with KiB, MiB, GiB or TiB, or `none`".to_owned()
     })

@@ -52,7 +52,7 @@ macro_rules! printable_messages {
 
 // A message's own secret fields are omitted. A test checks that none of these has a secret in a nested message.
 printable_messages! {
-    access: AccessToken, Group, IdentityProvider, LoginRole, Policy, ScimUser, SignalRecord;
+    access: Access, AccessToken, Group, IdentityProvider, LoginRole, Policy, ScimUser, SignalRecord;
     ca: AcmeAccount, AcmeKey, Agent, Attestor, Authority, Certificate, CertificateIssuer, Entry, ExternalAuthorities,
         PkiProfile, Relationship, Revocation;
     cluster: Approval, ApprovalRules, Backup, Binding, ClusterLimits, ClusterStatus, CompromiseRecovery, JoinToken,

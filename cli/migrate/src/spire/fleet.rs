@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cli_common::input::manifest::entries::spire::{SpireEntry, SpireSelector, plain_name, short_hash};
+use cli_common::entries::spire::{SpireEntry, SpireSelector, plain_name, short_hash};
 use types::{AgentName, Time};
 
 use super::server::Agent;
@@ -137,7 +137,7 @@ fn last_segment(id: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cli_common::input::manifest::entries::spire::SpireId;
+    use cli_common::entries::spire::SpireId;
 
     fn id(path: &str) -> SpireId {
         SpireId { trust_domain: "td".to_owned(), path: path.to_owned() }

@@ -11,11 +11,9 @@ use chancery_client::proto::cluster::v1::{
     Binding, CreateNamespaceRequest, GetNamespaceRequest, ListBindingsRequest, Namespace, UpdateNamespaceRequest,
 };
 use chancery_client::{Client, Error};
-use cli_common::apply::entries::validate_and_apply;
-use cli_common::apply::spire_entries::{ItemView, destination, import};
-use cli_common::input::manifest::OWNER_LABEL;
-use cli_common::input::manifest::entries::Step;
-use cli_common::input::manifest::entries::spire::{self, Destination, LIVE_OWNER, MappedEntry, Mapping, SpireEntry};
+use cli_common::entries::import::{ItemView, destination, import};
+use cli_common::entries::spire::{self, Destination, LIVE_OWNER, MappedEntry, Mapping, SpireEntry};
+use cli_common::entries::{OWNER_LABEL, Step, validate_and_apply};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{now, short_name};
 use cli_common::lists::{fetch_entries_of, fetch_namespaces, fetch_relationships};
@@ -299,7 +297,8 @@ impl<'a> Import<'a> {
                 continue;
             }
             if old.is_none() {
-                let detail = "trusted on shared agents, because SPIRE does not keep the entries of a host apart";
+                let detail = "trusted on shared agents, because SPIRE does not keep the entries of a host apart; it \
+                              needs a selector before it can have its own `entry-admin` there";
                 let namespace = Some(Namespace { trusted_on_shared_agents: true, ..Namespace::default() });
                 let request =
                     CreateNamespaceRequest { namespace_id: name.to_string(), namespace, ..Default::default() };

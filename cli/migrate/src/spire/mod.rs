@@ -14,7 +14,7 @@ use std::time::Duration;
 use chancery_client::Client;
 use chancery_client::proto::ca::v1::DeleteExternalAuthoritiesRequest;
 use clap::{Args, Subcommand};
-use cli_common::apply::spire_entries::{collect_parents, parse_parent};
+use cli_common::entries::import::{collect_parents, parse_parent};
 use cli_common::input::values::now;
 use cli_common::output::{counted, note, print_item};
 use cli_common::{Context, Exit, Failure};

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cli_common::input::manifest::entries::spire::{SpireEntry, SpireId, SpireSelector};
+use cli_common::entries::spire::{SpireEntry, SpireId, SpireSelector};
 use cli_common::output::printable;
 use cli_common::{Exit, Failure};
 use prost::Message;

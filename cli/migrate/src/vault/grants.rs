@@ -20,7 +20,7 @@ const OPERATIONS: [(&str, &str, Purpose, &[&str]); 8] = [
     ("encrypt", "update", Purpose::EncryptDecrypt, &["Encrypt"]),
     ("datakey/plaintext", "update", Purpose::EncryptDecrypt, &["GenerateDataKey"]),
     ("decrypt", "update", Purpose::EncryptDecrypt, &["Decrypt"]),
-    ("rewrap", "update", Purpose::EncryptDecrypt, &["ReEncrypt", "Encrypt"]),
+    ("rewrap", "update", Purpose::EncryptDecrypt, &["ReEncrypt"]),
     ("sign", "update", Purpose::SignVerify, &["Sign"]),
     // Every one of Vault's key types supports MACs.
     ("hmac", "update", Purpose::Mac, &["GenerateMac"]),
@@ -160,6 +160,11 @@ pub(super) fn translate(rules: &[Rule], engines: &[Engine]) -> Translation {
             warnings.push(format!("{what} in `{mount}` does not translate: grant `{role}` if it is needed"));
         }
     }
+    let converts =
+        |grant: &Grant| [Role::KeyEncrypter, Role::KeyDecrypter].iter().all(|role| grant.roles.contains(role));
+    if grants.iter().any(|grant| grant.actions.contains(&"ReEncrypt") && !converts(grant)) {
+        warnings.push("a rewrap to an imported version needs `Encrypt` and `Decrypt`: rotate the key first".to_owned());
+    }
     // Every token may look up, renew and revoke itself here.
     let is_builtin = |rule: &Rule| rule.pattern.starts_with("auth/token/") && rule.pattern.ends_with("-self");
     let mut unused = Vec::new();
@@ -229,8 +234,7 @@ impl Grant {
             }
         }
         let rest = OPERATIONS.iter().filter(|(name, ..)| allowed.contains(name));
-        let mut actions: Vec<_> = rest.flat_map(|(.., actions)| actions.iter().copied()).collect();
-        actions.retain(|action| *action != "Encrypt" || !roles.contains(&Role::KeyEncrypter));
+        let actions: Vec<_> = rest.flat_map(|(.., actions)| actions.iter().copied()).collect();
         (!roles.is_empty() || !actions.is_empty()).then_some(Self { scope, roles, actions, profile: None })
     }
 }
@@ -301,20 +305,22 @@ mod tests {
                 permit (principal == Workload::"spiffe://td/a", action in [Action::"GenerateRandom"], resource == Namespace::"pay");
                 --
                 creating or changing keys in `t` does not translate: grant `key-admin` if it is needed
+                a rewrap to an imported version needs `Encrypt` and `Decrypt`: rotate the key first
                 `t/decrypt/aes` does not translate, because it has `denied_parameters`"#]],
         );
     }
 
     #[test]
-    fn rewrap_needs_encrypt_and_listing_is_reported() {
+    fn rewrap_gives_no_encrypt_and_listing_is_reported() {
         check(
             "t/rewrap/aes t/keys=list",
             expect![[r#"
-                ReEncrypt, Encrypt on namespaces/pay/keys/aes
+                ReEncrypt on namespaces/pay/keys/aes
                 --
-                permit (principal == Workload::"spiffe://td/a", action in [Action::"ReEncrypt", Action::"Encrypt"], resource == Key::"pay/aes");
+                permit (principal == Workload::"spiffe://td/a", action in [Action::"ReEncrypt"], resource == Key::"pay/aes");
                 --
-                listing keys in `t` does not translate: permit `ListKeys` in a policy if it is needed"#]],
+                listing keys in `t` does not translate: permit `ListKeys` in a policy if it is needed
+                a rewrap to an imported version needs `Encrypt` and `Decrypt`: rotate the key first"#]],
         );
     }
 

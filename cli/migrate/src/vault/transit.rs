@@ -353,7 +353,11 @@ async fn move_key(
     if !source.is_exportable() {
         // The change in Vault is permanent, so first check that the cluster will accept the key.
         wrapping_key(client, &create.parent).await?;
-        keys.create(CreateKeyRequest { validate_only: true, ..create.clone() }).await?;
+        match keys.create(CreateKeyRequest { validate_only: true, ..create.clone() }).await {
+            // Only a valid request gets this error.
+            Err(error) if error.reason() == Some(Reason::ApprovalRequired) => {}
+            checked => drop(checked?),
+        }
         let path = format!("{}/keys/{}/config", source.mount, source.name);
         migration.vault.write(&path, json!({"exportable": true, "allow_plaintext_backup": true})).await?;
     }

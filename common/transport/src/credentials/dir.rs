@@ -3,20 +3,22 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use crypto::sign::P256Signer;
+use crypto::sign::{P256Signer, POINT_BYTES};
 use serde::{Deserialize, Serialize};
 use types::limits::PREVIOUS_KEY_SETS_MAX;
 use types::{ClusterId, SpkiHash};
 
-use super::CredentialsError;
 use super::key_file::{PassphraseSource, Protection, decode_key, encode_key};
+use super::{CredentialsError, OperatorKey};
 use crate::Address;
 use crate::private_file::{self, FileError};
+use crate::ssh_agent::{self, SshAgentKey};
 use crate::trust::{TrustCache, TrustDocument, TrustError};
 
 const KEY_FILE: &str = "operator.key";
 const LOGIN_FILE: &str = "login.token";
 const PROFILE_FILE: &str = "identity.json";
+const PUBLIC_KEY_FILE: &str = "operator.pub";
 const REPLACED_PINS_FILE: &str = "replaced.json";
 const TRUST_FILE: &str = "trust.json";
 
@@ -74,9 +76,15 @@ impl CredentialsDir {
         &self.0
     }
 
-    /// Returns whether the key file exists.
+    /// Returns whether the directory has a key file, or names a key in ssh-agent.
     #[must_use]
     pub fn has_key(&self) -> bool {
+        self.has_key_file() || self.0.join(PUBLIC_KEY_FILE).exists()
+    }
+
+    /// Returns whether the key file exists.
+    #[must_use]
+    pub fn has_key_file(&self) -> bool {
         self.0.join(KEY_FILE).exists()
     }
 
@@ -116,6 +124,41 @@ impl CredentialsDir {
     pub fn read_key(&self, passphrase: &dyn PassphraseSource) -> Result<P256Signer, CredentialsError> {
         let text = zeroize::Zeroizing::new(private_file::read(&self.0.join(KEY_FILE))?);
         Ok(decode_key(&text, passphrase)?)
+    }
+
+    /// Returns the key in ssh-agent if the agent has it, and otherwise reads the key file.
+    ///
+    /// # Errors
+    /// Fails like [`CredentialsDir::read_key`], or with the agent's error if there is no key file.
+    pub fn operator_key(&self, passphrase: &dyn PassphraseSource) -> Result<OperatorKey, CredentialsError> {
+        match self.ssh_public_key()?.map(SshAgentKey::find) {
+            Some(Ok(key)) => Ok(OperatorKey::SshAgent(key)),
+            Some(Err(error)) if !self.has_key_file() => Err(error.into()),
+            _ => self.read_key(passphrase).map(OperatorKey::from),
+        }
+    }
+
+    /// Returns the uncompressed point of the key to look for in ssh-agent, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt or accessible to other users.
+    pub fn ssh_public_key(&self) -> Result<Option<[u8; POINT_BYTES]>, FileError> {
+        let path = self.0.join(PUBLIC_KEY_FILE);
+        match private_file::read(&path) {
+            Ok(line) => ssh_agent::parse_public_key(&String::from_utf8_lossy(&line))
+                .map(Some)
+                .map_err(|reason| FileError::damaged(&path, reason)),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Records which key to look for in ssh-agent.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn write_ssh_public_key(&self, key: &SshAgentKey) -> Result<(), FileError> {
+        private_file::write(&self.0.join(PUBLIC_KEY_FILE), format!("{}\n", key.public_key_line()).as_bytes())
     }
 
     /// Returns whether a login is saved. It may have expired.

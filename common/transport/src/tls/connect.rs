@@ -23,6 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use types::limits::HANDSHAKE_TIMEOUT;
 
 use crate::Address;
+use crate::ssh_agent::SshAgentError;
 
 /// How a connection notices that its node is gone. It is then closed, so that its calls fail over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -77,6 +78,8 @@ pub enum ConnectFailureKind {
     UntrustedKey,
     /// The TLS handshake failed, for example because the server is not a node or rejected the client certificate.
     Handshake,
+    /// ssh-agent did not sign the handshake. Another attempt would only ask the user again.
+    SshAgent,
 }
 
 /// A failed connection attempt.
@@ -118,7 +121,8 @@ impl Connector {
         self.last_failure.lock().clone()
     }
 
-    /// Opens a TCP connection and performs the TLS handshake, within [`HANDSHAKE_TIMEOUT`].
+    /// Opens a TCP connection and performs the TLS handshake, within [`HANDSHAKE_TIMEOUT`]. Waiting for ssh-agent does
+    /// not cause a timeout, because its signature completes the handshake in the same poll.
     ///
     /// # Errors
     /// Fails if either step fails or times out. [`Connector::last_failure`] then describes the failure.
@@ -197,8 +201,14 @@ fn classify_error(error: &io::Error) -> ConnectFailureKind {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::ApplicationVerificationFailure)) => {
             ConnectFailureKind::UntrustedKey
         }
+        _ if ssh_agent_error(error).is_some() => ConnectFailureKind::SshAgent,
         _ => ConnectFailureKind::Handshake,
     }
+}
+
+fn ssh_agent_error(error: &io::Error) -> Option<&SshAgentError> {
+    let rustls::Error::Other(other) = error.get_ref()?.downcast_ref::<rustls::Error>()? else { return None };
+    other.0.downcast_ref()
 }
 
 fn describe(kind: ConnectFailureKind, error: &io::Error) -> String {
@@ -208,6 +218,8 @@ fn describe(kind: ConnectFailureKind, error: &io::Error) -> String {
             _ => error.to_string(),
         },
         ConnectFailureKind::UntrustedKey => "the node's key is not in the cluster's trust document".to_owned(),
-        ConnectFailureKind::Handshake => format!("TLS handshake failed: {error}"),
+        ConnectFailureKind::Handshake | ConnectFailureKind::SshAgent => {
+            ssh_agent_error(error).map_or_else(|| format!("TLS handshake failed: {error}"), ToString::to_string)
+        }
     }
 }

@@ -8,8 +8,10 @@ use rustls::client::ResolvesClientCert;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, Signer, SigningKey};
-use rustls::{SignatureAlgorithm, SignatureScheme};
+use rustls::{OtherError, SignatureAlgorithm, SignatureScheme};
 use types::{Millis, SpkiHash, Time};
+
+use crate::ssh_agent::SshAgentKey;
 
 /// Validity window of self-signed certificates. Our verifiers ignore these dates, because enrollment expiry is stored
 /// in the cluster state. The window is wide so that third-party tools do not report the certificate of a long-running
@@ -36,12 +38,16 @@ pub enum TlsIdentityError {
 pub struct Identity {
     pub(super) certified_key: Arc<CertifiedKey>,
     pub(super) spki: SpkiHash,
+    pub(super) is_in_ssh_agent: bool,
 }
 
 /// Adapts our signer to rustls, so that the key stays in zeroizing memory. rustls's own key types keep an unprotected
 /// copy.
 #[derive(Debug, Clone)]
-struct HandshakeKey(Arc<P256Signer>);
+enum HandshakeKey {
+    Local(Arc<P256Signer>),
+    SshAgent(SshAgentKey),
+}
 
 /// Holds a listener's certificate so that it can be replaced at runtime. The certificate is self-signed until a CA
 /// issues one for the same key.
@@ -59,6 +65,19 @@ impl Identity {
         Self::from_chain(signer.to_pkcs8().expose(), vec![der])
     }
 
+    /// Like [`Self::self_signed`], for a key in ssh-agent. The agent signs each handshake, but not the certificate,
+    /// because every signature may need a touch.
+    ///
+    /// # Errors
+    /// Fails if the certificate cannot be created.
+    pub fn from_ssh_agent(key: SshAgentKey, common_name: &str, now: Time) -> Result<Self, TlsIdentityError> {
+        let (not_before, not_after) = (now.before(BACKDATE), now.after(VALIDITY));
+        let der = ca::certificate_for_key(key.point(), &P256Signer::generate(), common_name, not_before, not_after)?;
+        let spki = ca::spki_hash(&crypto::sign::spki_from_point(key.point()));
+        let certified_key = build_certified_key(Arc::new(HandshakeKey::SshAgent(key)), spki, vec![der])?;
+        Ok(Self { certified_key, spki, is_in_ssh_agent: true })
+    }
+
     /// Creates an identity from a P-256 key (PKCS#8 DER) and a certificate chain (DER, leaf first), such as an
     /// X.509-SVID.
     ///
@@ -67,7 +86,8 @@ impl Identity {
     pub fn from_chain(pkcs8: &[u8], chain: Vec<Vec<u8>>) -> Result<Self, TlsIdentityError> {
         let signer = P256Signer::from_pkcs8(pkcs8)?;
         let spki = ca::spki_hash(&signer.spki_der());
-        Ok(Self { certified_key: build_certified_key(Arc::new(HandshakeKey(Arc::new(signer))), spki, chain)?, spki })
+        let certified_key = build_certified_key(Arc::new(HandshakeKey::Local(Arc::new(signer))), spki, chain)?;
+        Ok(Self { certified_key, spki, is_in_ssh_agent: false })
     }
 
     /// Creates an identity that presents no certificate. Its chain is empty, and its key is random and never used.
@@ -75,8 +95,14 @@ impl Identity {
     pub fn anonymous() -> Self {
         let signer = P256Signer::generate();
         let spki = ca::spki_hash(&signer.spki_der());
-        let certified_key = Arc::new(CertifiedKey::new(Vec::new(), Arc::new(HandshakeKey(Arc::new(signer)))));
-        Self { certified_key, spki }
+        let certified_key = Arc::new(CertifiedKey::new(Vec::new(), Arc::new(HandshakeKey::Local(Arc::new(signer)))));
+        Self { certified_key, spki, is_in_ssh_agent: false }
+    }
+
+    /// Returns whether ssh-agent signs the handshakes, so that each connection may wait for the user.
+    #[must_use]
+    pub const fn is_in_ssh_agent(&self) -> bool {
+        self.is_in_ssh_agent
     }
 
     /// Returns the hash of the public key, which identifies nodes, operators and agents.
@@ -164,7 +190,10 @@ impl SigningKey for HandshakeKey {
 
 impl Signer for HandshakeKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
-        Ok(self.0.sign(message))
+        match self {
+            Self::Local(signer) => Ok(signer.sign(message)),
+            Self::SshAgent(key) => key.sign(message).map_err(|error| rustls::Error::Other(OtherError(Arc::new(error)))),
+        }
     }
 
     fn scheme(&self) -> SignatureScheme {

@@ -122,7 +122,7 @@ async fn certificate_without_its_private_key_is_rejected() {
     let (server, victim, thief) = (identity("nodes/1"), identity("operators/root"), identity("thief"));
     let mut stolen = (*victim.certified_key()).clone();
     stolen.key = Arc::clone(&thief.certified_key().key);
-    let forged = Identity { certified_key: Arc::new(stolen), spki: victim.spki() };
+    let forged = Identity { certified_key: Arc::new(stolen), ..victim.clone() };
     let outcome = handshake(
         CertificateSlot::new(&server),
         AnyKeyClientVerifier::required(),

@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 macro_rules! actions {
-    ($($(#[$attribute:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
+    ($($(#[$meta:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident, $oversight:ident;)*) => {
         /// An RPC of the API, or a step that a node or an agent takes on its own.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
-            $(#[doc = concat!("`", $service, ".", $method, "`.")] $(#[$attribute])* $variant,)*
+            $(#[doc = concat!("`", $service, ".", $method, "`.")] $(#[$meta])* $variant,)*
         }
 
         impl Action {
@@ -33,6 +33,12 @@ macro_rules! actions {
                 match self { $(Self::$variant => ActionKind::$kind,)* }
             }
 
+            /// Returns what keeps one admin from taking the action alone while approval rules are on.
+            #[must_use]
+            pub const fn oversight(self) -> Oversight {
+                match self { $(Self::$variant => Oversight::$oversight,)* }
+            }
+
             /// Parses a `Service.Method` name.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
@@ -43,6 +49,12 @@ macro_rules! actions {
 }
 
 impl Action {
+    /// Returns whether a call can need approval. The state machine decides whether a particular one does.
+    #[must_use]
+    pub const fn needs_approval(self) -> bool {
+        matches!(self.oversight(), Oversight::Approval | Oversight::Delegable)
+    }
+
     /// Returns whether the action issues a certificate or JWT. Agents request these credentials before they are needed,
     /// and request all of them at once after an outage.
     #[must_use]
@@ -86,6 +98,19 @@ pub enum ActionKind {
     Use,
     /// Changes state through one Raft entry.
     Mutate,
+}
+
+/// What approval rules mean for an action of an operator, user or workload (`docs/spec/approvals.md` §1).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Oversight {
+    /// Nothing: the action is a read, or `actions.toml` gives the reason for its exemption.
+    Exempt,
+    /// The action needs approval. This is the default for a change.
+    Approval,
+    /// The action needs approval, unless it was delegated to the caller inside a namespace.
+    Delegable,
+    /// The action needs no approval, but the `admin` role does not allow it. This is the default for a use.
+    Grant,
 }
 
 include!("generated.rs");

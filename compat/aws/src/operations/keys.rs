@@ -123,7 +123,7 @@ pub(super) async fn update(call: &Call<'_>, key: &Key, field: &str, request: wir
     Ok(json!({}))
 }
 
-/// Returns the algorithm for a new key. Only Vault's algorithms have P-521, or let a request choose the padding.
+/// Returns the algorithm for a new key.
 fn algorithm(spec: &str, usage: Option<&str>) -> Result<wire::Algorithm, Error> {
     use wire::Algorithm as A;
     Ok(match (spec, usage) {
@@ -134,12 +134,12 @@ fn algorithm(spec: &str, usage: Option<&str>) -> Result<wire::Algorithm, Error> 
         ("RSA_2048", Some("ENCRYPT_DECRYPT")) => A::RsaOaep2048Sha256,
         ("RSA_3072", Some("ENCRYPT_DECRYPT")) => A::RsaOaep3072Sha256,
         ("RSA_4096", Some("ENCRYPT_DECRYPT")) => A::RsaOaep4096Sha256,
-        ("RSA_2048", Some("SIGN_VERIFY")) => A::VaultRsa2048,
-        ("RSA_3072", Some("SIGN_VERIFY")) => A::VaultRsa3072,
-        ("RSA_4096", Some("SIGN_VERIFY")) => A::VaultRsa4096,
+        ("RSA_2048", Some("SIGN_VERIFY")) => A::RsaSign2048,
+        ("RSA_3072", Some("SIGN_VERIFY")) => A::RsaSign3072,
+        ("RSA_4096", Some("SIGN_VERIFY")) => A::RsaSign4096,
         ("ECC_NIST_P256", Some("SIGN_VERIFY")) => A::EcdsaP256Sha256,
         ("ECC_NIST_P384", Some("SIGN_VERIFY")) => A::EcdsaP384Sha384,
-        ("ECC_NIST_P521", Some("SIGN_VERIFY")) => A::VaultEcdsaP521,
+        ("ECC_NIST_P521", Some("SIGN_VERIFY")) => A::EcdsaP521Sha512,
         ("ECC_NIST_EDWARDS25519", Some("SIGN_VERIFY")) => A::Ed25519,
         ("ML_DSA_44", Some("SIGN_VERIFY")) => A::MlDsa44,
         ("ML_DSA_65", Some("SIGN_VERIFY")) => A::MlDsa65,

@@ -66,7 +66,7 @@ operations! {
 }
 
 const USE_ROLES: &str = "Chancery has no key policies or grants. Give access with `chancery role grant`, and \
-                         restrict it with `chancery policy apply`";
+                         restrict it with `chancery apply`";
 
 /// Returns the name of each operation.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
@@ -74,12 +74,12 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Serves the operation `name`, and returns the JSON of its response.
-pub(crate) async fn handle(call: &Call<'_>, name: &str, body: &[u8]) -> Result<String, Error> {
+pub(crate) async fn handle(call: &Call<'_>, name: &str, fields: Result<Fields, Error>) -> Result<String, Error> {
     let (_, handler, members) = OPERATIONS.iter().find(|(known, ..)| *known == name).ok_or_else(|| {
         unsupported(name)
             .unwrap_or_else(|| Error::new("UnknownOperationException", format!("unknown operation `{name:.64}`")))
     })?;
-    let mut fields = Fields::parse(body)?;
+    let mut fields = fields?;
     if let Some(member) = fields.names().find(|member| !members.split(' ').any(|known| known == *member)) {
         return Err(unsupported_member(member));
     }

@@ -119,7 +119,7 @@ impl Token {
 
 /// Acts on the token in the field `token`, as that token. A caller that has it could send it in the header instead.
 pub(super) async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error> {
-    call.client.authenticate().await?;
+    call.client.invoke(WhoAmIRequest {}).await?;
     match call.fields.string("token")? {
         Some(token) => call.client.use_token(&token),
         None if verb == "lookup" => {}

@@ -37,8 +37,9 @@ class CryptoService:
         self, request: messages.ReEncryptRequest
     ) -> messages.ReEncryptResponse:
         """Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in
-        the namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs
-        permission to decrypt with the source key."""
+        the namespace. The plaintext does not leave the node. Changing the key, the encryption context or the additional
+        authenticated data also needs permission to decrypt and to encrypt. So does moving to an older or imported
+        version, or to another version of an exportable key."""
         return self._transport.call("ReEncrypt", request, messages.ReEncryptResponse)
 
     def sign(
@@ -172,8 +173,9 @@ class AsyncCryptoService:
         self, request: messages.ReEncryptRequest
     ) -> messages.ReEncryptResponse:
         """Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in
-        the namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs
-        permission to decrypt with the source key."""
+        the namespace. The plaintext does not leave the node. Changing the key, the encryption context or the additional
+        authenticated data also needs permission to decrypt and to encrypt. So does moving to an older or imported
+        version, or to another version of an exportable key."""
         return await self._transport.call("ReEncrypt", request, messages.ReEncryptResponse)
 
     async def sign(

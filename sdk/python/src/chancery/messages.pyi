@@ -50,6 +50,10 @@ class Algorithm(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ALGORITHM_VAULT_RSA_2048: _ClassVar[Algorithm]
     ALGORITHM_VAULT_RSA_3072: _ClassVar[Algorithm]
     ALGORITHM_VAULT_RSA_4096: _ClassVar[Algorithm]
+    ALGORITHM_RSA_SIGN_2048: _ClassVar[Algorithm]
+    ALGORITHM_RSA_SIGN_3072: _ClassVar[Algorithm]
+    ALGORITHM_RSA_SIGN_4096: _ClassVar[Algorithm]
+    ALGORITHM_ECDSA_P521_SHA_512: _ClassVar[Algorithm]
 
 class SignatureFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -113,6 +117,10 @@ ALGORITHM_VAULT_ECDSA_P521: Algorithm
 ALGORITHM_VAULT_RSA_2048: Algorithm
 ALGORITHM_VAULT_RSA_3072: Algorithm
 ALGORITHM_VAULT_RSA_4096: Algorithm
+ALGORITHM_RSA_SIGN_2048: Algorithm
+ALGORITHM_RSA_SIGN_3072: Algorithm
+ALGORITHM_RSA_SIGN_4096: Algorithm
+ALGORITHM_ECDSA_P521_SHA_512: Algorithm
 SIGNATURE_FORMAT_UNSPECIFIED: SignatureFormat
 SIGNATURE_FORMAT_DER: SignatureFormat
 SIGNATURE_FORMAT_RAW: SignatureFormat

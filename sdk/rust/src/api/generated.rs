@@ -16,11 +16,15 @@ service! {
     /// Decides requests under the current policies and, optionally, under proposed ones. It uses the current groups, role
     /// bindings and labels. It does not check credentials, suspensions or quarantines.
     local evaluate(EvaluatePoliciesRequest) -> EvaluatePoliciesResponse;
+    /// Lists who can use a key, or what an identity can do, and through which roles and policies. The answer holds for
+    /// every API. A caller that may call this only in a namespace is not shown cluster-wide roles, the members of groups,
+    /// or who controls the workloads of other namespaces.
+    read list_access(ListAccessRequest) -> ListAccessResponse;
 }
 
 service! {
     /// Manages groups, which role bindings and policies can refer to. If approval rules are enabled, every change requires
-    /// `policy` approval. A change is acknowledged once no node uses the old members.
+    /// approval. A change is acknowledged once no node uses the old members.
     Groups in access, from groups;
     /// Creates a group.
     mutate create(CreateGroupRequest) -> Group;
@@ -128,13 +132,13 @@ service! {
     /// Nodes and agents enforce revocations. Workloads that verify each other's SVIDs locally accept a revoked SVID until it
     /// expires.
     Identities in ca, from identities;
-    /// Quarantines an identity until it is released. Nodes stop issuing SVIDs for it and reject its existing SVIDs, and
+    /// Quarantines an identity until it is released. Nodes stop issuing SVIDs for it and reject all its credentials, and
     /// agents withdraw it from workloads.
     mutate quarantine(QuarantineIdentityRequest) -> Revocation;
     /// Ends a quarantine, so that SVIDs are issued again. SVIDs issued before the release remain revoked.
     mutate release(ReleaseIdentityRequest) -> Revocation;
-    /// Revokes one SVID, or all SVIDs issued so far for an identity. Nodes reject the revoked SVIDs, and agents replace
-    /// them immediately.
+    /// Revokes one SVID, or every credential issued so far for a workload or login role: SVIDs, tokens, secret IDs and AWS
+    /// credentials. Nodes reject them, and agents replace the SVIDs immediately.
     mutate revoke(RevokeSvidsRequest) -> Revocation;
     /// Lists the revocations and quarantines in a namespace.
     read list(ListRevocationsRequest) -> ListRevocationsResponse;
@@ -163,7 +167,8 @@ service! {
     read list(ListAgentsRequest) -> ListAgentsResponse;
     /// Bans an agent and revokes the SVIDs issued through it. Neither its ID nor its key can enroll again.
     mutate revoke(RevokeAgentRequest) -> Agent;
-    /// Evicts an agent, for example because its host was retired or must attest again. The agent can enroll again.
+    /// Evicts an agent, for example because its host was retired or must attest again. The agent can enroll again with
+    /// a new join token or with evidence that is issued later.
     mutate delete(DeleteAgentRequest) -> DeleteAgentResponse;
     /// Streams the calling agent's entries, trust bundles and revocations: the full state first, then changes. Only agents
     /// can call this.
@@ -441,22 +446,26 @@ service! {
 service! {
     /// Manages approval rules and pending approvals.
     ///
-    /// If the rules are enabled, a protected call fails with APPROVAL_REQUIRED and creates a pending approval. Once enough
-    /// other admins have approved it, the requester sends the same request again. An approval can be used once, and expires
-    /// after 24 hours.
+    /// An approval is an ordered list of steps. Under approval rules, a call that needs approval fails with
+    /// APPROVAL_REQUIRED and creates an approval with one step. Once enough admins have signed an approval, its steps are
+    /// sent as ordinary calls, in order. Each step can be executed once, and an approval expires after 24 hours.
     Approvals in cluster, from approvals;
-    /// Requests approval for a call without attempting the call.
+    /// Checks a list of steps in order on a copy of the state, and changes nothing. Fails if the caller is not authorized
+    /// for one of them. It works with and without approval rules.
+    read validate_plan(ValidatePlanRequest) -> ValidatePlanResponse;
+    /// Requests approval for a list of steps without executing them. If the caller has already requested the same steps
+    /// and that approval is not void, returns it.
     mutate create(CreateApprovalRequest) -> Approval;
-    /// Adds the caller's signature to a pending approval. Admins cannot approve their own requests.
+    /// Adds the caller's signature to a pending approval. A requester that already counts cannot sign.
     mutate approve(ApproveRequest) -> Approval;
-    /// Cancels a pending approval. The caller does not have to be the requester.
+    /// Cancels a pending approval. The caller must be its requester or a break-glass admin.
     mutate delete(DeleteApprovalRequest) -> DeleteApprovalResponse;
-    /// Returns a pending approval.
+    /// Returns a pending approval with its steps. A requester needs no role to read its own.
     read get(GetApprovalRequest) -> Approval;
     /// Lists pending approvals, oldest first.
     read list(ListApprovalsRequest) -> ListApprovalsResponse;
-    /// Replaces the approval rules, and revokes all unused node join tokens. Fails with PRECONDITION_FAILED if a threshold
-    /// exceeds the number of admins other than the caller.
+    /// Replaces the approval rules, and revokes all unused node join tokens. Fails with PRECONDITION_FAILED if there are
+    /// too few admins to approve a change. Turning the rules off deletes all pending approvals.
     mutate set_rules(SetApprovalRulesRequest) -> ApprovalRules;
     /// Returns the approval rules.
     read get_rules(GetApprovalRulesRequest) -> ApprovalRules;
@@ -474,7 +483,7 @@ service! {
 
 service! {
     /// Manages operators and role bindings. An operator is a person or program that authenticates with an enrolled public
-    /// key. If approval rules are enabled, most changes to admins require approval (docs/spec/approvals.md).
+    /// key. If approval rules are enabled, most changes require approval (docs/spec/approvals.md).
     Operators in cluster, from operators;
     /// Enrolls an operator's public key, or enrolls an existing operator again. Use GrantRole to give the operator
     /// permissions.
@@ -669,8 +678,9 @@ service! {
     /// of a key.
     plaintext generate_data_key(GenerateDataKeyRequest) -> GenerateDataKeyResponse;
     /// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-    /// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
-    /// to decrypt with the source key.
+    /// namespace. The plaintext does not leave the node. Changing the key, the encryption context or the additional
+    /// authenticated data also needs permission to decrypt and to encrypt. So does moving to an older or imported version,
+    /// or to another version of an exportable key.
     checksummed re_encrypt(ReEncryptRequest) -> ReEncryptResponse;
     /// Signs a message or a message digest.
     checksummed sign(SignRequest) -> SignResponse;

@@ -15,9 +15,9 @@ pub(super) static CHECKS: &[Check] = &[
     Check {
         id: "dual-control",
         title: "Sensitive changes need a second admin",
-        description: "Fails unless approval rules are set. With them, no single admin can destroy, export or import a \
-                      key, or change the seals, the admins or the cluster policies.",
-        remediation: "chancery auth approval set-rules --all 1",
+        description: "Fails unless approval rules are set. With them, an admin's changes need approval, except \
+                      emergency stops, and the `admin` role cannot use keys.",
+        remediation: "chancery auth approval set-rules --required 1",
         rule: dual_control,
     },
     Check {
@@ -26,7 +26,7 @@ pub(super) static CHECKS: &[Check] = &[
         description: "Fails for an identity provider of logins unless the cluster policies read `context.mfa` and deny \
                       a simulated admin without MFA who grants a role, creates a key or decrypts. Operators use \
                       enrolled keys and are not examined. The single sign-on guide has the policy.",
-        remediation: "chancery policy apply require-mfa.cedar --cluster-wide",
+        remediation: "chancery apply require-mfa.cedar --cluster-wide",
         rule: login_mfa,
     },
     Check {

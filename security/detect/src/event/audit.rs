@@ -95,11 +95,16 @@ impl Event {
             && self.is_one_of(&[Action::Decrypt, Action::DecryptStream, Action::ReEncrypt])
         {
             Some("ciphertext")
-        } else if (has("alias") || has("to_alias")) && self.resource.contains("/keys/") {
+        } else if (has("alias") || has("to_alias") || has("indirect")) && self.resource.contains("/keys/") {
             Some("alias")
         } else {
             has(WAS_ALLOWED).then_some(WAS_ALLOWED)
         }
+    }
+
+    /// Returns what the subject asked for, if a front end refused that before it became an operation.
+    pub(crate) fn refused_route(&self) -> Option<&str> {
+        self.text("route").filter(|_| self.is_one_of(&[Action::RefusedRequest]))
     }
 
     /// Returns a copy for which [`Self::induced_by`] says that the subject used to be allowed.

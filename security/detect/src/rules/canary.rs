@@ -28,8 +28,9 @@ pub(super) fn check(event: &Event, config: &Config) -> Option<Alert> {
     if config.canaries.is_empty() {
         return None;
     }
+    // A refused request has a key as its resource only if it would have used or exported that key.
     let is_use = event.is_key_operation()
-        || event.is_one_of(&[Action::ExportKeyVersion])
+        || event.is_one_of(&[Action::ExportKeyVersion, Action::RefusedRequest])
         || (event.original.is_some() && FOREIGN_VERBS.iter().any(|verb| event.method().starts_with(verb)));
     // A re-encryption names its destination in `to`, or in `denied_resource` if the caller may not use it.
     let used = [Some(event.resource.as_str()), event.text("to"), event.text("denied_resource")];
@@ -41,14 +42,17 @@ pub(super) fn check(event: &Event, config: &Config) -> Option<Alert> {
         Outcome::Deny => "was denied",
         Outcome::Fail => "failed",
     };
-    let (subject, method) = (subject::name(event), event.method());
+    let (subject, method) = (subject::name(event), event.refused_route().unwrap_or(event.method()));
     let summary = format!(
         "{subject} called {method} on the canary key {key}, which has no legitimate use, and the call {result}."
     );
     let mut alert = subject::alert(RULE.as_ref()?, event, summary);
     // Anyone can forge a ciphertext that names the key, and send it to a service that decrypts its input. A key admin
-    // can point an alias that others use at it.
-    if event.reason == Reason::InvalidCiphertext.as_str() || matches!(event.induced_by(), Some("ciphertext" | "alias"))
+    // can point an alias that others use at it, and a re-encryption that fails does not record its destination's alias.
+    let is_failed_destination = is_use && event.outcome != Outcome::Allow && key != without_version(&event.resource);
+    if event.reason == Reason::InvalidCiphertext.as_str()
+        || is_failed_destination
+        || matches!(event.induced_by(), Some("ciphertext" | "alias"))
     {
         alert.steps.clear();
     }

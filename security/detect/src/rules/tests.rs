@@ -84,6 +84,24 @@ fn probing_reports_distinct_denials_and_escalates() {
 }
 
 #[test]
+fn probing_counts_refused_routes_but_not_habits() {
+    let found = |reason: &str, route: &str| {
+        let refused = |n: u64| {
+            let details = json!({"route": route.replace('#', &n.to_string())});
+            Event {
+                outcome: crate::Outcome::Deny,
+                ..record(n, WEB, "ClusterService.RefusedRequest", "", reason, details)
+            }
+        };
+        !run((0..30).map(refused)).is_empty()
+    };
+    assert!(found("UNIMPLEMENTED", "GET /v1/mount#/keys") && found("UNIMPLEMENTED", "TrentService.Guess#"));
+    assert!(!found("UNIMPLEMENTED", "GET /v1/sys/internal/ui/mounts/secret/#"));
+    assert!(!found("UNIMPLEMENTED", "TrentService.GetKeyPolicy?KeyId=#"));
+    assert!(!found("INVALID_ARGUMENT", "PUT /v1/mount#/decrypt/orders"));
+}
+
+#[test]
 fn probing_ignores_harmless_denials() {
     let none = || json!({});
     let cases: [&dyn Fn(u64) -> Event; 6] = [
@@ -181,7 +199,7 @@ fn denials_that_others_can_induce_are_reported_without_steps() {
 
 #[test]
 fn tampering_reports_only_successful_weakening() {
-    let approvals = |old: &str, new: &str| json!({"old_rules": old, "new_rules": new});
+    let approvals = |old: u64, new: u64| json!({"old_required_approvals": old, "new_required_approvals": new});
     let window = |kind: &str| json!({"new_kind": kind, "new_subject": "*"});
     for (action, reason, details, expected) in [
         ("SealService.DeleteSeal", "", json!({}), Some(Severity::High)),
@@ -189,11 +207,11 @@ fn tampering_reports_only_successful_weakening() {
         ("SealService.AddSeal", DENIED, json!({}), None),
         ("SealService.SetPeerUnseal", "", json!({"new_peer_unseal": "on"}), Some(Severity::High)),
         ("SealService.SetPeerUnseal", "", json!({"new_peer_unseal": "off"}), None),
-        ("ApprovalService.SetApprovalRules", "", json!({"old_rules": "destroy=1"}), Some(Severity::High)),
-        ("ApprovalService.SetApprovalRules", "", approvals("destroy=2", "destroy=1"), Some(Severity::High)),
-        ("ApprovalService.SetApprovalRules", "", approvals("destroy=1", "destroy=1 export=1"), Some(Severity::High)),
-        ("ApprovalService.SetApprovalRules", "", approvals("destroy=1 export=1", "destroy=2"), None),
-        ("ApprovalService.SetApprovalRules", "", json!({"new_rules": "destroy=1"}), None),
+        ("ApprovalService.SetApprovalRules", "", json!({"old_required_approvals": 1}), Some(Severity::High)),
+        ("ApprovalService.SetApprovalRules", "", approvals(2, 1), Some(Severity::High)),
+        ("ApprovalService.SetApprovalRules", "", approvals(1, 0), Some(Severity::High)),
+        ("ApprovalService.SetApprovalRules", "", approvals(1, 2), None),
+        ("ApprovalService.SetApprovalRules", "", json!({"new_required_approvals": 1}), None),
         ("SecurityService.UpdateSecuritySettings", "", json!({"weakened": "mode"}), Some(Severity::High)),
         ("SecurityService.UpdateSecuritySettings", "", json!({"new_mode": "enforce"}), None),
         ("DetectionService.DeleteCanary", "", json!({"weakened": "canary"}), Some(Severity::High)),
@@ -319,6 +337,9 @@ fn canary_reports_any_use_but_no_description() {
         ("CryptoService.Encrypt", CANARY, DENIED, json!({}), Some(5)),
         ("CryptoService.Encrypt", CANARY, "", json!({"alias": "current"}), Some(0)),
         ("CryptoService.ReEncrypt", &other, DENIED, json!({"denied_resource": CANARY}), Some(0)),
+        ("CryptoService.BatchReEncrypt", &other, DENIED, json!({"denied_resource": CANARY}), Some(0)),
+        ("CryptoService.Encrypt", CANARY, "", json!({"indirect": 1}), Some(0)),
+        ("ClusterService.RefusedRequest", CANARY, DENIED, json!({"route": "GET /v1/t/backup/backup"}), Some(5)),
         ("CryptoService.Decrypt", CANARY, DENIED, json!({}), Some(0)),
         ("CryptoService.DecryptStream", CANARY, "KEY_DISABLED", json!({}), Some(0)),
         ("CryptoService.Decrypt", CANARY, "INVALID_CIPHERTEXT", json!({}), Some(0)),

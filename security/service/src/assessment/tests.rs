@@ -17,7 +17,6 @@ use state::{
     IdentityProviderCommand, KeyCommand, NewCluster, NodeChange, NodeCommand, NodeInfo, OperatorCommand, PolicyCommand,
     Proposal, RoleCommand, SealKind, State,
 };
-use types::approvals::ApprovalKind;
 use types::detection::{Alert, COMPLIANCE_RULE, EvidenceSource, ResponseMode, Severity};
 use types::{
     Action, Binding, ClusterId, EntryName, IdentityProviderName, KeyId, KeyName, Labels, MeshMode, Millis,
@@ -225,7 +224,7 @@ fn bindings_and_rules_decide_the_access_checks() {
     assert_eq!(cluster.result("admin-count", 10), "pass", "expired admins do not count");
 
     assert_eq!(cluster.result("dual-control", 0), "cluster");
-    cluster.apply(ApprovalCommand::SetRules { required: Some(BTreeMap::from([(ApprovalKind::Govern, 1)])) });
+    cluster.apply(ApprovalCommand::SetRules { required: 1 });
     assert_eq!(cluster.result("dual-control", 0), "pass");
 }
 

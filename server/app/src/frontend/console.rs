@@ -1,6 +1,7 @@
 //! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs
 //! its calls through the pipeline (ADR 0029).
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,8 @@ use kernel::node::https_fetch::ProviderFetcher;
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::context::RequestContext;
+use kernel::pipeline::refused_request;
+use kernel::pipeline::route::Route;
 use proto::access::v1::LoginOption;
 use tokio::net::TcpListener;
 use tower::ServiceExt as _;
@@ -39,6 +42,11 @@ const PROVIDER_RATE: (u64, u64) = (20, 50);
 /// How long a login waits for its turn. The console gives a whole request 30 seconds.
 const PROVIDER_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
+tokio::task_local! {
+    /// The route of the request that the console is serving, and whether one of its calls has failed.
+    static REQUEST: (Route, Cell<bool>);
+}
+
 /// Adds the console to the HTTP routes of the API port, unless it is disabled.
 pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) -> Router {
     if !node.config.console.enabled {
@@ -46,18 +54,43 @@ pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) ->
     }
     let public_origin = node.config.console.origin.clone().filter(|origin| origin.starts_with("https://"));
     let console = new_console(node, Listener::Tls { public_origin });
-    let mounted = Mounted { node: Arc::clone(node), router: console.clone().into_router(), console, budget };
+    let mounted = Mounted { node: Arc::clone(node), router: audited_router(node, console.clone()), console, budget };
     json_api.layer(from_fn_with_state(Arc::new(mounted), divert))
 }
 
 /// Serves only the console, without TLS, until the port closes. Its connections count toward the API port's limit.
 pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) {
-    super::plain::serve(listener, &node.limiters.api, node, new_console(node, Listener::Loopback).into_router()).await;
+    super::plain::serve(
+        listener,
+        &node.limiters.api,
+        node,
+        audited_router(node, new_console(node, Listener::Loopback)),
+    )
+    .await;
 }
 
 fn new_console(node: &Arc<Node>, listener: Listener) -> Console {
     let backend = NodeBackend { node: Arc::clone(node), provider_requests: ProviderQueue::new() };
     Console::new(Arc::new(backend), listener)
+}
+
+fn audited_router(node: &Arc<Node>, console: Console) -> Router {
+    console.clone().into_router().layer(from_fn_with_state((Arc::clone(node), console), audit))
+}
+
+/// Gives the request's route to its calls, and audits a request that the console itself refuses.
+async fn audit(State((node, console)): State<(Arc<Node>, Console)>, request: Request, next: Next) -> Response {
+    let route = Route::of_http(request.method(), &::console::plain_uri(request.uri()));
+    let bearer = console.session_token(&request).map(|token| Arc::new(Bearer::new(&token)));
+    let source = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
+    let run = async { (next.run(request).await, REQUEST.with(|(_, has_failed)| has_failed.get())) };
+    let (response, has_failed) = REQUEST.scope((route.clone(), Cell::new(false)), run).await;
+    if response.status().is_client_error() && !has_failed {
+        let credentials = Credentials { bearer, source, ..Credentials::anonymous(FrontEnd::Console) };
+        // Any web page can link to the console, so this must be a reason that detection does not count.
+        refused_request::record_public(&node, &credentials.with_route(route), Reason::InvalidArgument).await;
+    }
+    response
 }
 
 /// The console on the API port.
@@ -77,7 +110,7 @@ async fn divert(State(mounted): State<Arc<Mounted>>, mut request: Request, next:
     let reservation = {
         // A valid session gets the priority of a known client, so that anonymous clients cannot crowd it out.
         let recognize = || {
-            let bearer = mounted.console.session_token(request.headers()).map(|token| Arc::new(Bearer::new(token)));
+            let bearer = mounted.console.session_token(&request).map(|token| Arc::new(Bearer::new(&token)));
             Credentials { bearer, ..Credentials::anonymous(FrontEnd::Console) }.recognize(&mounted.node)
         };
         ApiConnection::protect_if(request.extensions(), || recognize().is_some());
@@ -121,9 +154,12 @@ impl Backend for NodeBackend {
                 let value = HeaderValue::from_str(&Zeroizing::new(format!("Bearer {token}")));
                 headers.insert(AUTHORIZATION, value.map_err(|_| internal("the session token is malformed"))?);
             }
-            let credentials = Credentials { source, ..Credentials::anonymous(FrontEnd::Console) };
-            let response = operation.call(&self.node, RequestContext::new(credentials, &headers), request).await?;
-            Ok(response.message)
+            let route = REQUEST.try_with(|(route, _)| route.clone()).ok();
+            let credentials = Credentials { source, route, ..Credentials::anonymous(FrontEnd::Console) };
+            let response = operation.call(&self.node, RequestContext::new(credentials, &headers), request).await;
+            let _outside_request =
+                REQUEST.try_with(|(_, has_failed)| has_failed.set(has_failed.get() || response.is_err()));
+            Ok(response?.message)
         })
     }
 

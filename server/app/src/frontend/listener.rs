@@ -160,10 +160,12 @@ async fn handshake(
 ) -> io::Result<ApiStream> {
     let (slot, time_limit, accepted) = (tcp.slot().clone(), limits::HANDSHAKE_TIMEOUT.to_std(), Instant::now());
     let hello = timeout(time_limit, LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp)).await??;
-    let remaining = time_limit.saturating_sub(accepted.elapsed());
+    let mut remaining = time_limit.saturating_sub(accepted.elapsed());
     // A node that is starting has only a self-signed certificate. Clients that pin its key may be here to unseal it.
     let pins_keys = hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == ALPN_PINNED));
-    if !pins_keys {
+    if pins_keys {
+        remaining += limits::CLIENT_SIGNATURE_TIMEOUT.to_std();
+    } else {
         wait_for_start(&started).await;
     }
     let stream = timeout(remaining, hello.into_stream(tls)).await??;

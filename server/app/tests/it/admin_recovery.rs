@@ -142,7 +142,7 @@ async fn passphrase_recovers_admin_and_failures_are_audited() {
     // A time reset needs the same proof. The clock is right, so there is nothing to reset.
     for (passphrase, expected) in [(&b"wrong"[..], Reason::UnsealFailed), (PASSPHRASE, Reason::PreconditionFailed)] {
         let request_id = chancery_client::api::request_id();
-        let request = wire::RecoverTimeRequest { passphrase: passphrase.to_vec(), shares: Vec::new(), request_id };
+        let request = wire::RecoverTimeRequest { passphrase: passphrase.to_vec(), request_id, ..Default::default() };
         let status = cluster.local_seal_client(0).await.unary(request).await.expect_err("refuses");
         assert_eq!(chancery_client::Error::from_status(&status).reason(), Some(expected));
     }

@@ -37,7 +37,7 @@ impl FakeIssuer {
     /// Issues a service account token like the one an agent receives on a Kubernetes node.
     fn token(&self, account: &str, node: &str) -> String {
         let claims = json!({
-            "iss": self.issuer, "aud": ["chancery"], "exp": now().as_unix_seconds() + 600,
+            "iss": self.issuer, "aud": ["chancery"], "iat": now().as_unix_seconds(), "exp": now().as_unix_seconds() + 600,
             "sub": format!("system:serviceaccount:chancery:{account}"), "kubernetes.io": {"node": {"uid": node}},
         });
         let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());

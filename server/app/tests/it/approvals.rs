@@ -8,17 +8,19 @@ use prost::Message as _;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use serde_json::json;
 use transport::tls::Identity;
-use types::approvals::{ApprovalKind, signed_bytes};
-use types::{Reason, Revision};
+use types::approvals::signed_bytes;
+use types::{Action, Reason, Revision};
 
-use crate::support::keys::create_request;
+use crate::support::json_client::JsonClient;
+use crate::support::keys::{create_request, encrypt_request};
 use crate::support::{Cluster, now, wait_until};
 
 const PARENT: &str = "namespaces/default";
 
 /// Enrolls another admin, and returns its client and signing key.
-async fn enroll_admin(cluster: &Cluster, root: &Client, name: &str) -> (Client, P256Signer) {
+pub(crate) async fn enroll_admin(cluster: &Cluster, root: &Client, name: &str) -> (Client, P256Signer) {
     let signer = P256Signer::generate();
     let enroll =
         wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };
@@ -37,7 +39,7 @@ async fn enroll_admin(cluster: &Cluster, root: &Client, name: &str) -> (Client, 
 }
 
 /// Approves the single pending approval request.
-async fn approve(client: &Client, signer: &P256Signer) -> wire::Approval {
+pub(crate) async fn approve(client: &Client, signer: &P256Signer) -> wire::Approval {
     let listed = client.approvals().list(wire::ListApprovalsRequest::default()).await.expect("lists").approvals;
     let [pending] = listed.as_slice() else { unreachable!("expected exactly one pending approval: {listed:?}") };
     let number = Revision(pending.name.trim_start_matches("approvals/").parse().expect("parse approval number"));
@@ -49,9 +51,8 @@ async fn approve(client: &Client, signer: &P256Signer) -> wire::Approval {
 }
 
 /// Requires one approval from another admin for every guarded operation.
-async fn require_one_approval(root: &Client) {
-    let required = ApprovalKind::ALL.map(|kind| (kind.as_str().to_owned(), 1)).into();
-    let rules = Some(wire::ApprovalRules { enabled: true, thresholds: required, ..Default::default() });
+pub(crate) async fn require_one_approval(root: &Client) {
+    let rules = Some(wire::ApprovalRules { required_approvals: 1, ..Default::default() });
     root.approvals().set_rules(wire::SetApprovalRulesRequest { rules, ..Default::default() }).await.expect("sets");
 }
 
@@ -87,7 +88,7 @@ async fn guarded_change_needs_approval_and_runs_once() {
         ("operators/root", 1, 1)
     );
     assert_eq!(
-        kms::DestroyKeyRequest::decode(approved.request.as_slice()),
+        kms::DestroyKeyRequest::decode(approved.steps[0].request.as_slice()),
         Ok(destroy.clone()),
         "approval should contain the original request"
     );
@@ -120,8 +121,8 @@ async fn approval_allows_one_export_retryable_on_any_node() {
     let cluster = Cluster::form(3).await;
     let root = cluster.client().await;
     let (alice, signer) = enroll_admin(&cluster, &root, "alice").await;
-    require_one_approval(&root).await;
     let name = create_key(&root, "archive").await;
+    require_one_approval(&root).await;
     let recipient = crypto::asymmetric::KeyType::Rsa2048.generate().expect("generation should succeed").public;
     let export = kms::ExportKeyVersionRequest {
         name: name.clone(),
@@ -189,8 +190,7 @@ async fn approval_covers_only_requested_min_rotation_period() {
     require_one_approval(&root).await;
     // Alice's update carries the etag from before any rules existed. It fails because another admin has set rules
     // since, and it creates no approval request.
-    let rules =
-        Some(wire::ApprovalRules { thresholds: [("govern".to_owned(), 1)].into(), enabled: true, ..empty_rules });
+    let rules = Some(wire::ApprovalRules { required_approvals: 0, ..empty_rules });
     let outdated = alice.approvals().set_rules(wire::SetApprovalRulesRequest { rules, ..Default::default() }).await;
     assert_eq!(outdated.expect_err("rules were set concurrently").reason(), Some(Reason::PreconditionFailed));
     let set_min_period = async |seconds| {
@@ -206,7 +206,62 @@ async fn approval_covers_only_requested_min_rotation_period() {
     approve(&alice, &signer).await;
     assert_eq!(set_min_period(1).await, approval_required, "only 30 minutes was approved");
     assert_eq!(set_min_period(1_800).await, Ok(Some(1_800)));
-    assert_eq!(set_min_period(3_600).await, Ok(Some(3_600)), "raising the minimum needs no approval");
-    assert_eq!(set_min_period(1_800).await, approval_required, "an approval can be used only once");
+    assert_eq!(set_min_period(3_600).await, approval_required, "an approval can be used only once");
+    cluster.stop_all().await;
+}
+
+fn step(action: Action, request: &impl prost::Message) -> wire::Step {
+    wire::Step { action: action.as_str().to_owned(), request: request.encode_to_vec() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
+    let mut cluster = Cluster::form(1).await;
+    let root = cluster.client().await;
+    let (alice, signer) = enroll_admin(&cluster, &root, "alice").await;
+    let admin = JsonClient::admin(&cluster);
+    let stranger = admin.enroll_operator("stranger").await;
+    admin.grant("operators/root", "key-user", "cluster").await;
+    let namespace = wire::CreateNamespaceRequest { namespace_id: "pay".into(), ..Default::default() };
+    let key = kms::CreateKeyRequest { parent: "namespaces/pay".into(), ..create_request("cards") };
+    let steps = vec![step(Action::CreateNamespace, &namespace), step(Action::CreateKey, &key)];
+    let validate = async |steps: &[wire::Step]| {
+        root.approvals().validate_plan(wire::ValidatePlanRequest { steps: steps.to_vec() }).await.expect("validates")
+    };
+    assert_eq!(validate(&steps).await, wire::ValidatePlanResponse::default(), "valid, and there are no rules");
+    let errors = validate(&[steps.as_slice(), &steps[1..]].concat()).await.errors;
+    assert_eq!(errors.iter().map(|error| (error.step, &*error.reason)).collect::<Vec<_>>(), [(2, "ALREADY_EXISTS")]);
+    // A plan may be larger than any other request.
+    let large = wire::Step { action: "Unknown".into(), request: vec![0; 500_000] };
+    assert_eq!(validate(&[large.clone(), large]).await.errors.len(), 2);
+
+    let rules_off = json!({"steps": [{"action": "ApprovalService.SetApprovalRules", "request": "CgA="}]});
+    let denied = stranger.call("ApprovalService.ValidatePlan", &rules_off).await.expect_err("has no role");
+    assert!(denied.reason == Reason::PermissionDenied && denied.message.starts_with("step 1: "), "{denied}");
+    wait_until("the audit record of the denied step", async || {
+        let search = audit::SearchRequest { principal: "operators/stranger".into(), ..Default::default() };
+        let records = root.audit().search(search).await.map(|page| page.records).unwrap_or_default();
+        records.iter().any(|record| record.detail.get("denied_action").is_some_and(|name| name == "SetApprovalRules"))
+    })
+    .await;
+
+    require_one_approval(&root).await;
+    assert!(validate(&steps).await.requires_approval);
+    let create = wire::CreateApprovalRequest { steps: steps.clone(), plan: true, ..Default::default() };
+    let name = root.approvals().create(create).await.expect("requests").name;
+    let read = stranger.call("ApprovalService.GetApproval", &json!({"name": name})).await;
+    assert_eq!(read.expect_err("is not its own").reason, Reason::PermissionDenied);
+    assert_eq!(approve(&alice, &signer).await.step_count, 2);
+    root.namespaces().create(namespace).await.expect("the first step");
+    let resumed = validate(&steps[1..]).await.approval.expect("finds the approval");
+    assert_eq!((resumed.name, resumed.completed_steps), (name, 1));
+    let encrypt = encrypt_request(&root.keys().create(key).await.expect("the second step").name);
+    assert_eq!(root.approvals().list(wire::ListApprovalsRequest::default()).await.expect("lists").approvals, []);
+
+    // The key must be wrapped under the real namespace's key, and not under one that a dry run left in the cache.
+    cluster.stop(0).await;
+    cluster.start(0).await;
+    let root = cluster.client().await;
+    wait_until("the key to work after a restart", async || root.crypto().encrypt(encrypt.clone()).await.is_ok()).await;
     cluster.stop_all().await;
 }

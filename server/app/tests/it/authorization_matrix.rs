@@ -59,7 +59,7 @@ enum Outcome {
     Passed,
 }
 
-const REQUESTS: &str = concat!(
+pub(crate) const REQUESTS: &str = concat!(
     include_str!("../../../../kms/service/tests/authz-requests.txt"),
     include_str!("../../../../ca/service/tests/authz-requests.txt"),
     include_str!("../../../../access/service/tests/authz-requests.txt"),
@@ -70,12 +70,12 @@ const REQUESTS: &str = concat!(
 );
 
 /// A row of `authz-requests.txt`.
-struct Row {
+pub(crate) struct Row {
     /// Who may make the call.
     audience: String,
     /// Whether callers with equal roles may get different outcomes.
     depends_on_credential: bool,
-    request: Value,
+    pub(crate) request: Value,
 }
 
 /// A request in the form of its HTTP route.
@@ -245,7 +245,7 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
     (groups, variables.iter().fold(table, |table, (name, value)| table.replace(*name, value)))
 }
 
-fn parse_rows(table: &str) -> BTreeMap<String, Row> {
+pub(crate) fn parse_rows(table: &str) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::new();
     for line in table.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (name, rest) = line.split_once(' ').expect("a row has an audience");

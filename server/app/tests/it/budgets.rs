@@ -48,6 +48,14 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
     let public = admin.must("KeyService.GetPublicKey", &json!({"name": letters})).await;
     let letter = oaep_encrypt(&STANDARD.decode(text(&public["der"])).expect("base64"), &[], b"hi").expect("encrypts");
     let letter = json!({"version": 1, "ciphertext": STANDARD.encode(letter)});
+    admin.must("KeyService.RotateKey", &json!({"name": cards})).await;
+    let newer = admin.must("MaskingService.Mask", &json!({"name": cards, "version": 2, "values": ["12345678"]})).await;
+    let to_older = json!({"name": cards, "sourceVersion": 2, "version": 1, "values": [newer["results"][0]["value"]]});
+    let request = json!({"parent": NAMESPACE, "keyId": "copy", "exportable": true, "budget": hourly(2)});
+    let exportable = admin.must("KeyService.CreateKey", &request).await;
+    let to_exportable =
+        json!({"parent": NAMESPACE, "ciphertext": admin.ciphertexts(text(&exportable["name"])).await.0});
+    admin.must("KeyService.RotateKey", &json!({"name": exportable["name"]})).await;
     let masked = admin.must("MaskingService.Mask", &json!({"name": cards, "version": 1, "values": ["12345678"]})).await;
     let masked = &masked["results"][0]["value"];
     let request = json!({"parent": NAMESPACE, "items": [{"subjectId": "ann", "plaintext": "aGk="}]});
@@ -75,6 +83,14 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
             2,
         ),
         (Action::BatchReEncrypt, "key-user", json!({"name": ORDERS, "items": [moved, item, moved]}), 1),
+        (Action::ReEncrypt, "key-user", to_exportable, 2),
+        (
+            Action::ReEncrypt,
+            "key-user",
+            json!({"parent": NAMESPACE, "ciphertext": single, "destinationAdditionalAuthenticatedData": "YQ=="}),
+            2,
+        ),
+        (Action::Remask, "unmasker", to_older, 2),
         (Action::Unmask, "unmasker", json!({"name": cards, "version": 1, "values": [masked, masked]}), 1),
         (
             Action::UnmaskPartial,
@@ -87,8 +103,9 @@ async fn every_action_that_returns_plaintext_is_charged_for_each_item() {
     for action in Action::ALL.iter().filter(|action| Disclosure::of_action(**action).is_some()) {
         assert!(cases.iter().any(|case| case.0 == *action), "add a case for `{action:?}`");
     }
-    for (action, role, request, calls) in cases {
-        let (name, rpc) = (action.name().to_lowercase(), action.as_str().trim_end_matches("Partial"));
+    for (number, (action, role, request, calls)) in cases.into_iter().enumerate() {
+        let (name, rpc) =
+            (format!("{}-{number}", action.name().to_lowercase()), action.as_str().trim_end_matches("Partial"));
         let caller = admin.enroll_operator(&name).await;
         // Data subjects have no key that could have a budget.
         grant(&admin, &name, role, if role == "subject-user" { hourly(2) } else { Value::Null }).await;

@@ -59,24 +59,32 @@ async fn login_link_starts_one_audited_session_on_every_node() {
 
     let code = format!("code={}", link.code);
     let redeemed = send(&cluster, follower, "POST /console/link", "a=b", &code).await;
-    let cookie = between(&redeemed, "set-cookie: ", ';');
+    let (cookie, home) = (between(&redeemed, "set-cookie: ", ';'), between(&redeemed, "location: ", '\r'));
+    let (overview, logout) = (format!("GET {home}"), format!("POST {home}logout"));
     assert_eq!(status(&send(&cluster, leader, "POST /console/link", "a=b", &code).await), "403");
-    assert_eq!(status(&send(&cluster, follower, "GET /console/", cookie, "").await), "200");
-    let page = send(&cluster, leader, "GET /console/", cookie, "").await;
+    assert_eq!(status(&send(&cluster, follower, &overview, cookie, "").await), "200");
+    assert_eq!(status(&send(&cluster, leader, "GET /console/", cookie, "").await), "303", "the cookie is not enough");
+    let page = send(&cluster, leader, &overview, cookie, "").await;
     assert_eq!(status(&page), "200");
     let api = send(&cluster, leader, "GET /v1/accessTokens", cookie, "").await;
     assert_eq!(status(&api), "401", "the JSON API should ignore cookies");
 
     let listed = admin.must("TokenService.ListAccessTokens", &json!({})).await;
     assert_eq!(listed.pointer("/accessTokens/0/name").map(text), Some(link.name.as_str()));
-    let session = admin.with_bearer(cookie.split_once('=').expect("has a value").1);
-    let refusal = session.call("TokenService.CreateLoginLink", &json!({})).await.expect_err("cannot extend itself");
-    assert_eq!(refusal.reason, Reason::PermissionDenied);
 
-    assert_eq!(status(&send(&cluster, follower, "POST /console/logout", cookie, "csrf=forged").await), "403");
+    assert_eq!(status(&send(&cluster, follower, &logout, cookie, "csrf=forged").await), "403");
     let csrf = format!("csrf={}", between(&page, r#"name="csrf" value=""#, '"'));
-    assert_eq!(status(&send(&cluster, follower, "POST /console/logout", cookie, &csrf).await), "303");
-    let ended = send(&cluster, leader, "GET /console/", cookie, "").await;
+    let grant = format!("POST {home}roles/grant");
+    for (fields, expected) in [
+        ("scope=cluster&role=auditor", "403"),
+        ("ns=default&role=policy-admin", "403"),
+        ("ns=default&role=key-user", "303"),
+    ] {
+        let form = format!("{csrf}&principal=operators/root&{fields}");
+        assert_eq!(status(&send(&cluster, follower, &grant, cookie, &form).await), expected, "{fields}");
+    }
+    assert_eq!(status(&send(&cluster, follower, &logout, cookie, &csrf).await), "303");
+    let ended = send(&cluster, leader, &overview, cookie, "").await;
     assert_eq!(between(&ended, "location: ", '\r'), "/console/login");
 
     // The audit log shows the request ID, so repeating it must not be enough to use a code again.
@@ -84,17 +92,32 @@ async fn login_link_starts_one_audited_session_on_every_node() {
         let created = admin.must("TokenService.CreateLoginLink", &json!({})).await;
         let request_id = uuid::Uuid::now_v7().to_string();
         let redeem = json!({"code": created.get("code"), "requestId": request_id, "retrySecret": retry_secret});
-        admin.must("TokenService.RedeemLoginLink", &redeem).await;
+        let session = admin.must("TokenService.RedeemLoginLink", &redeem).await;
+        let session = admin.with_bearer(text(session.get("token").expect("has a token")));
+        let refusal = session.call("ClusterService.WhoAmI", &json!({})).await.expect_err("works only in the console");
+        assert_eq!(refusal.reason, Reason::CredentialRejected);
         assert_eq!(admin.call("TokenService.RedeemLoginLink", &redeem).await.is_ok(), may_retry);
     }
 
     // The follower has forwarded the first and the last of these calls.
     let credential = link.name.replace("accessTokens/", "token:");
-    for action in ["TokenService.RedeemLoginLink", "ClusterService.WhoAmI", "TokenService.Logout"] {
+    for action in [
+        "TokenService.RedeemLoginLink",
+        "ClusterService.WhoAmI",
+        "ClusterService.RefusedRequest",
+        "TokenService.Logout",
+    ] {
         let search = SearchRequest { action: action.to_owned(), ..SearchRequest::default() };
         let is_recorded = || async {
             let records = client.audit().search(search.clone()).await.expect("searches").records;
-            records.iter().any(|record| record.credential == credential && record.front_end == "console")
+            records.iter().any(|record| {
+                record.credential == credential
+                    && record.front_end == "console"
+                    && record
+                        .detail
+                        .get("route")
+                        .is_some_and(|route| route.contains(" /console/") && !route.contains(home))
+            })
         };
         wait_until(action, is_recorded).await;
     }

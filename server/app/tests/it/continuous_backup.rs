@@ -171,7 +171,10 @@ async fn set_protections(admin: &JsonClient) -> [(&'static str, Value, Value); 4
     admin.must("SecurityService.UpdateSecuritySettings", &security).await;
     admin.enroll_operator("alice").await;
     admin.grant("operators/alice", "admin", "cluster").await;
-    let rules = json!({"enabled": true, "thresholds": {"govern": 1}});
+    for role in ["key-admin", "key-user", "subject-user"] {
+        admin.grant("operators/root", role, "cluster").await;
+    }
+    let rules = json!({"requiredApprovals": 1});
     admin.must("ApprovalService.SetApprovalRules", &json!({"rules": rules})).await;
     [
         ("MountService.ListMounts", json!({}), json!({"mounts": [{"path": "kept"}]})),

@@ -119,7 +119,10 @@ async fn audit_record_names_a_second_action_that_is_denied_on_the_same_key() {
     let (ciphertext, _) = admin.ciphertexts(CARDS).await;
     let policy = r#"forbid (principal, action == Action::"Encrypt", resource);"#;
     admin.must("PolicyService.ApplyPolicies", &json!({"parent": "cluster", "changes": {"set": {"p": policy}}})).await;
-    let request = json!({"parent": NAMESPACE, "ciphertext": ciphertext});
+    // A rewrap needs no Encrypt, but a change of the associated data does.
+    let mut request = json!({"parent": NAMESPACE, "ciphertext": ciphertext});
+    app.must("CryptoService.ReEncrypt", &request).await;
+    request["destinationAdditionalAuthenticatedData"] = "YQ==".into();
     assert_refused(&app, "CryptoService.ReEncrypt", &request, Reason::PermissionDenied, "forbidden").await;
 
     assert_eq!(denial_detail(&admin, "operators/app").await["denied_action"], "Encrypt");

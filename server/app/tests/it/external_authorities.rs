@@ -8,13 +8,15 @@ use crypto::sign::P256Signer;
 use serde_json::json;
 use server::config::WebSettings;
 use transport::tls::Identity;
-use types::{Reason, TrustDomain};
+use types::limits::SVID_TTL_MAX;
+use types::{Millis, Reason, Time, TrustDomain};
 
 use crate::federation::{fetch_json, own_bundle, start_cluster, tls_trusting};
 use crate::support::json_client::{JsonClient, text};
 use crate::support::{now, wait_until};
 
 const DOMAIN: &str = "test.chancery";
+const KEY: &[u8] = include_bytes!("../../../../tests/fuzz/src/targets/test_key.pk8");
 const SET: &str = "BundleService.SetExternalAuthorities";
 
 /// Returns the certificate of another issuer that has this name in the test data.
@@ -24,9 +26,18 @@ fn certificate(name: &str) -> Vec<u8> {
     crypto::pki_file::certificates(rest.as_bytes()).expect("PEM").remove(0)
 }
 
-fn x509_client(admin: &JsonClient, name: &str) -> JsonClient {
-    let key = include_bytes!("../../../../tests/fuzz/src/targets/test_key.pk8");
-    admin.with_identity(&Identity::from_chain(key, vec![certificate(name)]).expect("the key should match"))
+/// Returns a client with the SVID of this name, changed to be valid from `issued` and signed by `signer`.
+fn x509_client(admin: &JsonClient, name: &str, issued: Time, signer: &P256Signer) -> JsonClient {
+    let mut der = certificate(name);
+    let not_before = der.windows(12).position(|bytes| bytes == b"270115070000").expect("has the time");
+    der[not_before..][..12].copy_from_slice(&issued.to_rfc3339().replace(['-', ':', 'T'], "").as_bytes()[2..14]);
+    // The algorithm and the header of the bit string are between the signed part and the signature.
+    let signed_end = 8 + usize::from(u16::from_be_bytes([der[6], der[7]]));
+    let (head, signature) = der.split_at_mut(signed_end + 15);
+    let mut signatures = std::iter::repeat_with(|| signer.sign(&head[4..signed_end]));
+    let fitting = signatures.find(|new| new.len() == signature.len()).expect("is endless");
+    signature.copy_from_slice(&fitting);
+    admin.with_identity(&Identity::from_chain(KEY, vec![der]).expect("the key should match"))
 }
 
 /// Checks that each client is authenticated with the path `expected`, or is rejected.
@@ -45,17 +56,21 @@ async fn external_svids_are_published_but_call_the_api_only_as_allowed_workloads
     const API: &str = "/ns/default/api";
     const WEB: &str = "/ns/default/web";
     let (nodes, client) = start_cluster(DOMAIN, WebSettings::default()).await;
-    let (admin, jwt_key) = (JsonClient::admin(&nodes), P256Signer::generate());
+    let (admin, jwt_key) = (JsonClient::admin(&nodes), P256Signer::from_pkcs8(KEY).expect("valid key"));
     let options = admin.must("TokenService.GetLoginOptions", &json!({})).await;
     let id = |path: &str| format!("spiffe://{DOMAIN}{path}");
-    let jwt_client = |key: &P256Signer, path: &str| {
-        let claims = json!({"sub": id(path), "aud": options["audience"], "exp": now().as_unix_seconds() + 300});
+    let jwt_client = |key: &P256Signer, path: &str, issued: Time| {
+        let (issued, expires) = (issued.as_unix_seconds(), now().as_unix_seconds() + 300);
+        let claims = json!({"sub": id(path), "aud": options["audience"], "iat": issued, "exp": expires});
         let parts = [json!({"alg": "ES256", "kid": "other", "typ": "JWT"}), claims];
         let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         let signature = URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(key, signed.as_bytes()));
         admin.with_bearer(&format!("{signed}.{signature}"))
     };
-    let clients = |path: &str| [x509_client(&admin, &id(path)), jwt_client(&jwt_key, path)];
+    let signed_by = |key: &P256Signer, path: &str, age: Millis| {
+        [x509_client(&admin, &id(path), now().before(age), key), jwt_client(key, path, now().before(age))]
+    };
+    let clients = |path: &str| signed_by(&jwt_key, path, Millis::from_hours(1));
     let (api, web) = (clients(API), clients(WEB));
     let external = Bundle {
         roots: vec![certificate("root")],
@@ -84,7 +99,8 @@ async fn external_svids_are_published_but_call_the_api_only_as_allowed_workloads
 
     admin.must(SET, &json!({"apiAccess": true})).await;
     check(&api, Some(API), "after the opt-in").await;
-    check(&[x509_client(&admin, "forged SVID"), jwt_client(&P256Signer::generate(), API)], None, "forged").await;
+    check(&signed_by(&P256Signer::generate(), API, Millis::from_hours(1)), None, "forged").await;
+    check(&signed_by(&jwt_key, API, SVID_TTL_MAX), None, "unexpired, but older than any revocation").await;
     for path in ["/chancery/server", "/spire/agent/x"] {
         check(&clients(path), None, path).await;
     }

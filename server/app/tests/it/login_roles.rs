@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use transport::tls::Identity;
-use types::Reason;
+use types::{Millis, Reason};
 
 use crate::support::json_client::{JsonClient, text};
 use crate::support::provider::TestProvider;
@@ -29,6 +29,11 @@ async fn login_role_accepts_only_its_own_secret_ids_and_jwts() {
 
     set("other", json!({"roleId": "other"})).await;
     let role = set("app", json!({"roleId": "id"})).await;
+    for weak in ["a".repeat(16), "password".repeat(4), "0123456789abcdefghijklmnopqrstuvwxyz".to_owned()] {
+        let request = json!({"name": "loginRoles/app", "secretId": weak});
+        let refusal = admin.call("LoginRoleService.CreateLoginSecret", &request).await.expect_err("is guessable");
+        assert_eq!(refusal.reason, Reason::InvalidArgument);
+    }
     let import = json!({"name": "loginRoles/app", "secretId": IMPORTED});
     let imported = admin.must("LoginRoleService.CreateLoginSecret", &import).await;
     let from_token = admin.with_access_token().await.call("LoginRoleService.CreateLoginSecret", &import).await;
@@ -97,6 +102,15 @@ async fn login_role_accepts_only_its_own_secret_ids_and_jwts() {
             |signer: &TestProvider| json!({"authPath": "k", "role": role, "jwt": signer.sign("JWT", &claims)});
         assert_eq!(login(request(&k8s)).await.is_some(), is_accepted, "{role} {claims}");
         assert!(login(request(&forger)).await.is_none(), "{role} {claims}");
+    }
+
+    // The token expires before the login's first hour ends.
+    for (role, is_extended) in [("pods", false), ("legacy", true)] {
+        let pod =
+            login(json!({"authPath": "k", "role": role, "jwt": k8s.sign("JWT", &claims)})).await.expect("logs in");
+        let renewed = pod.must("TokenService.RenewAccessToken", &json!({"ttl": "36000s"})).await;
+        let in_two_hours = now().after(Millis::from_hours(2)).to_rfc3339();
+        assert_eq!(text(&renewed["expireTime"]) > in_two_hours.as_str(), is_extended, "{role}");
     }
     cluster.stop_all().await;
 }

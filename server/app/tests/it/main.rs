@@ -1,5 +1,6 @@
 //! Server integration tests. They share one test binary, and run nodes in-process with real sockets and files.
 
+mod access_review;
 mod acme;
 mod admin_recovery;
 mod agent_attestation;
@@ -23,6 +24,7 @@ mod compliance;
 mod compromise_recovery;
 mod console;
 mod continuous_backup;
+mod credential_revocation;
 mod denials;
 mod detector;
 mod disk_full;
@@ -39,6 +41,7 @@ mod key_lifecycle;
 mod key_settings;
 mod key_version_activity;
 mod login_roles;
+mod manifests;
 mod masking;
 mod mass_key_rotation;
 mod mesh;
@@ -60,6 +63,7 @@ mod seal_unseal;
 mod security_events;
 mod shared_resources;
 mod shutdown;
+mod single_admin;
 mod streaming_encryption;
 mod subjects;
 mod support;

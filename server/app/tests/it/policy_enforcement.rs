@@ -374,6 +374,67 @@ async fn bad_policies_fail_closed_and_a_break_glass_admin_can_fix_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn under_approval_rules_only_delegated_roles_use_keys_and_work_alone() {
+    const OTHER: &str = "namespaces/other";
+    let (cluster, admin) = set_up().await;
+    let (alice, tenant, ci) = (
+        admin.enroll_operator("alice").await,
+        admin.enroll_operator("tenant").await,
+        admin.enroll_operator("ci").await,
+    );
+    for (name, role, scope) in [
+        ("alice", "admin", "cluster"),
+        ("alice", "key-admin", NAMESPACE),
+        ("alice", "key-user", NAMESPACE),
+        ("tenant", "key-admin", "cluster"),
+        ("tenant", "policy-admin", NAMESPACE),
+        ("ci", "deployer", "cluster"),
+        ("ci", "policy-admin", "cluster"),
+    ] {
+        admin.grant(&format!("operators/{name}"), role, scope).await;
+    }
+    let policy = r#"@id("admins") forbid (principal in Role::"admin", action, resource == Key::"default/payroll");"#;
+    apply(&admin, "cluster", policy).await;
+    let update = json!({"namespace": {"name": OTHER, "requireApproval": true}, "updateMask": "requireApproval"});
+    admin.must("NamespaceService.UpdateNamespace", &update).await;
+    let (ciphertext, _) = admin.ciphertexts(CARDS).await;
+    admin.must("ApprovalService.SetApprovalRules", &json!({"rules": {"requiredApprovals": 1}})).await;
+
+    // Using a key needs a role besides `admin`, and a policy that forbids admins still applies.
+    let decrypt = json!({"name": CARDS, "ciphertext": ciphertext});
+    let Refusal { reason, message, .. } = refusal(&admin, "CryptoService.Decrypt", &decrypt).await;
+    assert!(reason == Reason::PermissionDenied && message.contains("`admin` does not allow Decrypt"), "{message}");
+    alice.must("CryptoService.Decrypt", &decrypt).await;
+    assert_forbidden(&alice, "CryptoService.Encrypt", &json!({"name": PAYROLL, "plaintext": "aGk="}), "admins").await;
+
+    let key = |parent: &str, id: &str| json!({"parent": parent, "keyId": id});
+    let policies = json!({"parent": NAMESPACE, "changes": {"set": {"open": "permit (principal, action, resource);"}}});
+    let grant = json!({"binding": {"principal": "operators/ci", "role": "key-user", "scope": NAMESPACE}});
+    for (client, rpc, request, needs_approval) in [
+        (&admin, "KeyService.CreateKey", key(NAMESPACE, "a"), true),
+        (&ci, "KeyService.CreateKey", key(NAMESPACE, "b"), true),
+        (&alice, "KeyService.CreateKey", key(NAMESPACE, "c"), false),
+        (&tenant, "KeyService.CreateKey", key(NAMESPACE, "d"), false),
+        (&tenant, "KeyService.CreateKey", key(OTHER, "e"), true),
+        (&admin, "KeyService.DisableKey", json!({"name": FOREIGN}), false),
+        (&admin, "KeyService.EnableKey", json!({"name": FOREIGN}), true),
+        (&admin, "TokenService.CreateAccessToken", json!({}), true),
+        (&tenant, "TokenService.CreateAccessToken", json!({}), false),
+        (&ci, "OperatorService.GrantRole", grant.clone(), true),
+        (&tenant, "OperatorService.GrantRole", grant, false),
+        (&admin, "PolicyService.ApplyPolicies", policies.clone(), true),
+        (&tenant, "PolicyService.ApplyPolicies", policies, false),
+        (&tenant, "KeyService.DisableKey", json!({"name": CARDS}), false),
+        // That policy now permits the tenant everything in its namespace, but destruction cannot be delegated.
+        (&tenant, "KeyService.DestroyKey", json!({"name": CARDS, "force": true}), true),
+    ] {
+        let reason = client.call(rpc, &request).await.err().map(|refusal| refusal.reason);
+        assert_eq!(reason, needs_approval.then_some(Reason::ApprovalRequired), "{rpc} {request}");
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn namespace_policy_cannot_reach_outside_its_namespace() {
     let (cluster, admin) = set_up().await;
     let tenant = admin.enroll_operator("tenant").await;

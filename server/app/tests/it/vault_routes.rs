@@ -126,10 +126,11 @@ async fn mounts(api: &mut Api) {
     let listed = json!({"transit/": {"type": "transit"}, "pki/": {"type": "pki"}, "old/keys/": null});
     api.check("GET sys/mounts", NONE, listed).await;
 
-    // This route always fails, and tells any caller with a token whether a mount exists.
+    // This route always fails, and tells only a caller with a role whether a mount exists.
     for (path, status) in [("secret/a", 400), ("transit/a", 404)] {
         let request = format!("GET sys/internal/ui/mounts/{path}");
-        assert_eq!(send(&api.no_role, &request, NONE).await.0, status);
+        assert_eq!(send(&api.admin, &request, NONE).await.0, status);
+        assert_eq!(send(&api.no_role, &request, NONE).await.0, 400);
         assert_eq!(send(&api.anonymous, &request, NONE).await.0, 403);
         api.tested.push(request);
     }

@@ -9,8 +9,9 @@ use tonic::transport::Channel;
 use tower::ServiceExt as _;
 use types::Reason;
 
-use crate::support::Cluster;
-use crate::support::json_client::{JsonClient, text};
+use crate::aws_kms_api::{Aws, post};
+use crate::support::json_client::{JsonClient, assert_contains, text};
+use crate::support::{Cluster, wait_until};
 
 /// A client with a token. Its connection has the admin's certificate, which must grant nothing.
 pub(crate) struct Vault(pub(crate) Channel, pub(crate) String);
@@ -75,6 +76,15 @@ async fn both_apis_use_both_kinds_of_key() {
         assert_eq!(vault.send("PUT", &format!("transit/{path}/native"), body).await.0, status, "{path}");
     }
 
+    // A key that the AWS KMS API created for signing has no second purpose here.
+    let aws = Aws::of(&cluster, &admin).await;
+    let arn = aws.create_key(json!({"KeySpec": "RSA_2048", "KeyUsage": "SIGN_VERIFY"})).await;
+    aws.must("CreateAlias", json!({"AliasName": "alias/signer", "TargetKeyId": arn})).await;
+    vault.write("transit/sign/signer", json!({"input": "aGk="})).await;
+    for (path, body) in [("encrypt", json!({"plaintext": "aGk="})), ("hmac", json!({"input": "aGk="}))] {
+        assert_eq!(vault.send("PUT", &format!("transit/{path}/signer"), body).await.0, 400, "{path}");
+    }
+
     // A batch is split by size and by key version, and its results keep their order.
     vault.write("transit/keys/rows", Value::Null).await;
     vault.write("transit/keys/rows/rotate", Value::Null).await;
@@ -122,6 +132,22 @@ async fn a_denied_caller_cannot_tell_which_keys_exist() {
         }
     }
 
+    // A caller without a role in its namespace cannot tell whether a mount exists.
+    let outsider = Vault::of(&cluster, &admin.enroll_operator("outsider").await).await;
+    for (method, route) in [
+        ("PUT", "encrypt/Aes"),
+        ("PUT", "datakey/wrapped/Aes"),
+        ("PUT", "config/keys"),
+        ("LIST", "keys"),
+        ("GET", "export/encryption-key/Aes"),
+        ("GET", "sys/mounts"),
+        ("GET", "auth/x"),
+    ] {
+        let body = json!({"disable_upsert": true});
+        let send = async |mount| outsider.send(method, &format!("{mount}/{route}"), body.clone()).await;
+        assert_eq!(send("transit").await, send("missing").await, "{route}");
+    }
+
     // Without a token, a malformed request does not show whether its mount exists.
     let malformed = async |path| anonymous.send("PUT", path, json!({})).await;
     assert_eq!(malformed("transit/encrypt/Aes").await, malformed("missing/encrypt/Aes").await);
@@ -138,5 +164,68 @@ async fn a_denied_caller_cannot_tell_which_keys_exist() {
     let refusal = owner.call("KeyService.UpdateKey", &rename).await.expect_err("needs a role in the namespace");
     assert_eq!(refusal.reason, Reason::PermissionDenied);
     admin.must("KeyService.UpdateKey", &rename).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn every_front_end_audits_what_the_client_asked_for() {
+    const DECOY: &str = "namespaces/default/keys/decoy";
+    let (cluster, admin, vault) = start().await;
+    vault.write("transit/keys/decoy", Value::Null).await;
+    admin.must("DetectionService.CreateCanary", &json!({"key": DECOY})).await;
+    let alias = json!({"AliasName": "alias/orders", "TargetKeyId": "native"});
+    admin.must("KeyService.CreateKey", &json!({"parent": "namespaces/default", "keyId": "native"})).await;
+    Aws::of(&cluster, &admin).await.must("CreateAlias", alias).await;
+    let native = admin.enroll_operator("app").await;
+    admin.grant("operators/app", "key-user", "namespaces/default").await;
+    let (app, aws) = (Vault::of(&cluster, &native).await, Aws::of(&cluster, &native).await);
+
+    for path in ["transit/backup/decoy", "sys/raw/core", "guess/x", &format!("auth/token/lookup/{}", app.1)] {
+        assert!(app.send("GET", path, Value::Null).await.0 >= 400, "{path}");
+    }
+    app.write("transit/encrypt/orders", json!({"plaintext": ""})).await;
+    app.write("transit/encrypt/native", json!({"plaintext": ""})).await;
+    assert_eq!(app.send("PUT", "transit/decrypt/native", json!({})).await.0, 400);
+    aws.call("PutKeyPolicy", &json!({"KeyId": "native", "Policy": "{}"})).await;
+    native.http("GET", "/v1/guess?secret=1", None).await.expect_err("is unknown");
+    let bearer = format!("Bearer {}", app.1);
+    for (path, media_type) in [("/guess.Service/Method", "application/grpc"), ("/scim/v2/corp/Bulk", "text/plain")] {
+        post(&cluster.channel(0), path, &[("authorization", &bearer), ("content-type", media_type)], String::new())
+            .await;
+    }
+
+    let refused =
+        |reason: &str| json!({"action": "ClusterService.RefusedRequest", "outcome": "deny", "reason": reason});
+    let encrypted = |indirect: Value| json!({"action": "CryptoService.Encrypt", "detail": {"indirect": indirect}});
+    let expected = [
+        ("GET /v1/transit/backup/decoy", json!({"outcome": "deny", "resource": DECOY, "detail": {"indirect": null}})),
+        ("GET /v1/sys/raw/core", refused("UNIMPLEMENTED")),
+        ("GET /v1/guess/x", refused("UNIMPLEMENTED")),
+        ("GET /v1/auth/token/lookup/*", refused("UNIMPLEMENTED")),
+        ("PUT /v1/transit/encrypt/orders", encrypted("1".into())),
+        ("PUT /v1/transit/encrypt/native", encrypted(Value::Null)),
+        ("PUT /v1/transit/decrypt/native", refused("INVALID_ARGUMENT")),
+        ("TrentService.PutKeyPolicy?KeyId=native", refused("UNIMPLEMENTED")),
+        ("GET /v1/guess", refused("UNIMPLEMENTED")),
+        ("POST /guess.Service/Method", refused("UNIMPLEMENTED")),
+        ("POST /scim/v2/corp/Bulk", refused("UNIMPLEMENTED")),
+    ];
+    let search = async |principal: &str, route: &str| {
+        let found = admin.must("AuditService.Search", &json!({"principal": principal, "pageSize": 100})).await;
+        let records = found["records"].as_array().cloned().unwrap_or_default();
+        records.into_iter().filter(|record| record["detail"]["route"] == route).collect::<Vec<_>>()
+    };
+    for (route, expected) in expected {
+        wait_until(route, || async { !search("operators/app", route).await.is_empty() }).await;
+        let records = search("operators/app", route).await;
+        assert_eq!(records.len(), 1, "{route}");
+        assert_contains(&records[0], &expected, route);
+    }
+    // The record of a change is written when it is applied.
+    let caller = admin.must("ClusterService.WhoAmI", &json!({})).await;
+    let created = search(text(&caller["principal"]), "PUT /v1/transit/keys/decoy").await;
+    assert!(created.iter().any(|record| record["action"] == "KeyService.CreateKey"), "{created:?}");
+    let has_finding = async || admin.must("FindingService.ListFindings", &json!({})).await.to_string().contains(DECOY);
+    wait_until("the finding about the canary", has_finding).await;
     cluster.stop_all().await;
 }

@@ -58,6 +58,9 @@ pub(crate) async fn recover_time(
         let key = idempotency_key(Action::RecoverTime, &request.request_id, &[])?;
         let root_epoch = unsealed.fresh_state().await?.root_epoch();
         let seal_proof = verify_seal_secret(node, &unsealed, root_epoch, secret).await?;
+        if !request.force {
+            unsealed.state().check_reset_is_plausible()?;
+        }
         commit(&unsealed, &Command::Cluster(ClusterCommand::RecoverTime(seal_proof)), key).await?;
         Ok(ResetTimeResponse { cluster_time: kernel::wire::time::timestamp(unsealed.state().time()) })
     };

@@ -9,7 +9,7 @@ use axum::body::Bytes;
 use axum::extract::{Extension, RawQuery, State};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use prost_types::Timestamp;
 use proto::access::v1::{LoginOption, LogoutRequest, RedeemLoginLinkRequest};
 use types::{Millis, Reason, Refusal};
@@ -17,6 +17,7 @@ use types::{Millis, Reason, Refusal};
 pub(crate) use self::oidc::DiscoveryCache;
 use crate::guard::{RequestInfo, field, is_foreign, message, sentence, status_of};
 use crate::public::{LinkPage, LoginPage};
+use crate::session_key::SessionKey;
 use crate::{Console, HOME, LINK_PATH, LOGIN_PATH, backend};
 
 const CALLBACK_PATH: &str = "/console/callback";
@@ -33,19 +34,19 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/logout", post(log_out))
 }
 
-async fn show_login(Extension(info): Extension<Arc<RequestInfo>>, RawQuery(query): RawQuery) -> Response {
-    login_page(&info, None, next_in(&query.unwrap_or_default())).into_response()
+async fn show_login(
+    Extension(info): Extension<Arc<RequestInfo>>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Response {
+    let has_cookie = info.session_cookie.read(&headers).is_some();
+    LoginPage { has_cookie, ..login_page(&info, None, next_in(&query.unwrap_or_default())) }.into_response()
 }
 
-/// Shows the page that submits a link's code. If another site could open it, that site could log the user in to an
-/// attacker's account (login CSRF).
+/// Shows the page that submits a link's code. The CLI's redirect file counts as another site, and such a site could log
+/// the user in to an attacker's account (login CSRF), so the user must then confirm.
 async fn show_link(headers: HeaderMap) -> Response {
-    if is_foreign(&headers) {
-        let text =
-            "Another web page opened this login link. If you created the link yourself, paste it into a new tab.";
-        return message(StatusCode::FORBIDDEN, "Open the link directly", text);
-    }
-    LinkPage {}.into_response()
+    LinkPage { needs_confirmation: is_foreign(&headers) }.into_response()
 }
 
 async fn redeem_link(
@@ -66,12 +67,9 @@ async fn redeem_link(
 }
 
 /// Revokes the session's token. If that fails the cookie stays, so that the user can try again.
-async fn log_out(
-    State(console): State<Console>,
-    Extension(info): Extension<Arc<RequestInfo>>,
-    headers: HeaderMap,
-) -> Response {
-    let result = backend::call(&*console.backend, info.token(&headers), info.source, LogoutRequest::default()).await;
+async fn log_out(State(console): State<Console>, Extension(info): Extension<Arc<RequestInfo>>) -> Response {
+    let token = info.token.as_deref().map(String::as_str);
+    let result = backend::call(&*console.backend, token, info.source, LogoutRequest::default()).await;
     if let Err(refusal) = result
         && refusal.reason != Reason::CredentialRejected
     {
@@ -92,8 +90,9 @@ fn start_session(
 ) -> Response {
     let expires = expire_time.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();
     let lifetime = Millis::from_secs(expires.saturating_sub(console.backend.now().as_unix_seconds()));
-    let mut response = Redirect::to(next).into_response();
-    info.session_cookie.set(&mut response, token, lifetime);
+    let key = SessionKey(crypto::entropy::array());
+    let mut response = Redirect::to(&key.add_to_path(next)).into_response();
+    info.session_cookie.set(&mut response, &key.encrypt(token), lifetime);
     response
 }
 
@@ -103,7 +102,7 @@ fn login_failed(info: &RequestInfo, refusal: &Refusal, next: &str) -> Response {
 
 fn login_page(info: &RequestInfo, error: Option<String>, next: String) -> LoginPage {
     let providers = info.cluster.providers.iter().map(|provider| provider_name(provider).to_owned()).collect();
-    LoginPage { providers, error, next }
+    LoginPage { providers, error, next, has_cookie: false }
 }
 
 fn provider_name(provider: &LoginOption) -> &str {
@@ -117,6 +116,7 @@ fn next_in(query: &str) -> String {
         next.starts_with(HOME)
             && next.len() <= NEXT_BYTES_MAX
             && next.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\".contains(&byte))
+            && !path.contains('~')
             && !path.split('/').any(|segment| matches!(segment, "." | ".."))
             && ![LOGIN_PATH, LINK_PATH, CALLBACK_PATH].iter().any(|own| path.starts_with(own))
     };
@@ -145,6 +145,7 @@ mod tests {
             "/console/a\r\nSet-Cookie: b",
             "/console/keys#code",
             "/console/link",
+            "/console/~00/link",
             "/console/login/oidc/corp",
             too_long.as_str(),
         ] {

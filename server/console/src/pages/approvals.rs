@@ -6,14 +6,18 @@ use axum::response::Response;
 use proto::cluster::v1::{
     Approval, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest, ListApprovalsRequest,
 };
+use proto::descriptors::request_to_json;
+use serde_json::Value;
 use types::Action;
-use types::approvals::ApprovalKind;
 
 use super::context::Context;
 use super::layout::Page;
 use super::navigation::APPROVALS;
 use super::paging::{Listing, PAGE_SIZE};
-use super::view::{Cell, Link, Part, Section, Tone, short_name};
+use super::view::{Cell, Link, Pager, Part, Section, Tone, short_name};
+
+/// The number of lines of a diff on one page.
+const DIFF_PAGE_LINES: usize = 1_000;
 
 pub(crate) async fn list(context: Context) -> Response {
     let page_token = context.param("page").to_owned();
@@ -24,7 +28,7 @@ pub(crate) async fn list(context: Context) -> Response {
         Ok(list) => Listing { items: list.approvals, next: list.next_page_token }.parts(&context, table, empty),
         Err(failure) => failure.parts(),
     };
-    Page::main(APPROVALS, "Sensitive changes that need the signatures of other admins.")
+    Page::main(APPROVALS, "Changes that need the signatures of other admins.")
         .section(Section::new("Pending requests", pending).live())
         .sections(rules)
         .render(&context)
@@ -40,7 +44,7 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     let signers: Vec<String> = approval.signatures.iter().map(|signature| signature.operator.clone()).collect();
     let facts = Part::facts([
-        ("Action", Cell::name(&approval.action)),
+        ("Action", action(&approval)),
         ("Requester", Cell::name(&approval.requester)),
         ("Approvals", progress(&approval)),
         ("Approved by", Cell::tags(&signers)),
@@ -48,22 +52,20 @@ pub(crate) async fn show(context: Context) -> Response {
         ("Expires", Cell::time(approval.expire_time)),
         ("Change hash", Cell::name(hex::encode(&approval.change_sha256))),
     ]);
-    let change = match proto::descriptors::request_to_json(&approval.action, &approval.request)
-        .and_then(|json| serde_json::to_string_pretty(&json).ok())
-    {
-        Some(json) => Part::Code(json),
-        None => Part::notice(Tone::Bad, "Do not approve it", "This node cannot show the whole request."),
-    };
+    let change = change_parts(&context, &approval).await.unwrap_or_else(|| {
+        vec![Part::notice(Tone::Bad, "Do not approve it", "This node cannot show the whole request.")]
+    });
     let text = "An admin other than the requester approves by signing with their own key, which the console does not \
-                have. The requester then repeats the change.";
-    let approve = vec![Part::Text(text.to_owned()), Part::Command(format!("chancery auth approval approve {id}"))];
+                have. This command signs only the change with this hash. The requester then repeats the change.";
+    let command = format!("chancery auth approval approve {id} --change {}", hex::encode(&approval.change_sha256));
+    let approve = vec![Part::Text(text.to_owned()), Part::Command(command)];
     // Only an admin's enrolled key, or a token that was created with it, may delete a request.
     let may_delete = context.session.who.credential == "key" && context.access.allows(Action::DeleteApproval, "");
     let delete = Link::new("Delete request", format!("{}/{id}/delete", APPROVALS.path));
     Page::detail(APPROVALS, &title, "")
         .actions(may_delete.then_some(delete))
-        .section(Section::new("Details", vec![facts]).half())
-        .section(Section::new("What it would do", vec![change]).half())
+        .section(Section::new("Details", vec![facts]))
+        .section(Section::new("What it would do", change))
         .section(Section::new("Approve", approve))
         .render(&context)
 }
@@ -87,24 +89,63 @@ pub(crate) async fn delete(context: Context) -> Response {
         .render(&context)
 }
 
+/// Returns the request of a single call, or one page of a plan's diff. Returns `None` if a step has a part that this
+/// build does not know.
+async fn change_parts(context: &Context, approval: &Approval) -> Option<Vec<Part>> {
+    if let Some(request) = single_request(approval) {
+        return Some(vec![Part::Code(format!("{request:#}"))]);
+    }
+    let mut steps = Vec::new();
+    for step in &approval.steps {
+        request_to_json(&step.action, &step.request)?;
+        steps.push(manifest::Step { action: Action::parse(&step.action)?, request: step.request.clone() });
+    }
+    let changes = manifest::review(&context.session, &steps).await;
+    let diff: String = changes.iter().map(|change| change.to_string() + "\n").collect();
+    let lines: Vec<&str> = diff.lines().collect();
+    let count = lines.len().div_ceil(DIFF_PAGE_LINES);
+    let number = context.param("page").parse::<usize>().unwrap_or(1).min(count).max(1);
+    let page = lines.chunks(DIFF_PAGE_LINES).nth(number - 1)?.join("\n");
+    let mut parts = vec![Part::Text(format!("In all: {}.", manifest::summary(&changes))), Part::Code(page)];
+    if count > 1 {
+        let text = format!("This is page {number} of {count}. An approval covers all of them.");
+        parts.insert(1, Part::notice(Tone::Warning, "The diff has several pages", text));
+        let link = |other: usize| {
+            (other != number && (1..=count).contains(&other)).then(|| context.url_with(&[("page", &other.to_string())]))
+        };
+        let (first, previous, next) = (link(1), link(number - 1), link(number + 1));
+        parts.push(Part::Pager(Pager { number: u32::try_from(number).ok()?, first, previous, next }));
+    }
+    Some(parts)
+}
+
+/// Returns the decoded request of an approval that is not a plan.
+fn single_request(approval: &Approval) -> Option<Value> {
+    match approval.steps.as_slice() {
+        [step] if !approval.plan => request_to_json(&step.action, &step.request),
+        _ => None,
+    }
+}
+
+fn action(approval: &Approval) -> Cell {
+    match approval.plan {
+        true => Cell::name("chancery apply")
+            .note(format!("{} of {} steps done", approval.completed_steps, approval.step_count)),
+        false => Cell::name(&approval.action),
+    }
+}
+
 async fn rules(context: &Context) -> Option<Section> {
     if context.is_refresh || !context.access.allows(Action::GetApprovalRules, "") {
         return None;
     }
     let parts = match context.call(GetApprovalRulesRequest {}).await {
-        Ok(rules) if rules.enabled => {
-            let rows = ApprovalKind::ALL.map(|kind| {
-                let required = match rules.thresholds.get(kind.as_str()) {
-                    None | Some(0) => Cell::badge(Tone::Bad, "always denied"),
-                    Some(count) => Cell::text(count.to_string()),
-                };
-                [Cell::name(kind.as_str()), required]
-            });
-            vec![Part::table("Approval rules", ["Kind of operation", "Other admins who must approve"], rows)]
+        Ok(rules) if rules.required_approvals > 0 => {
+            vec![Part::facts([("Other admins who must approve", Cell::text(rules.required_approvals.to_string()))])]
         }
         Ok(_) => {
-            let text = "One admin alone can destroy or export a key. To require a second admin:";
-            vec![Part::empty("Approvals are off", text, "chancery auth approval set-rules --all 1")]
+            let text = "One admin alone can use, export or destroy any key. To require a second admin:";
+            vec![Part::empty("Approvals are off", text, "chancery auth approval set-rules --required 1")]
         }
         Err(failure) => failure.parts(),
     };
@@ -114,11 +155,11 @@ async fn rules(context: &Context) -> Option<Section> {
 fn table(approvals: &[Approval]) -> Part {
     let rows = approvals.iter().map(|approval| {
         let id = short_name(&approval.name);
-        let request = proto::descriptors::request_to_json(&approval.action, &approval.request).unwrap_or_default();
+        let request = single_request(approval).unwrap_or_default();
         let target = ["name", "operatorId", "groupId", "parent"].iter().find_map(|field| request.get(field)?.as_str());
         [
             Cell::text(format!("Request {id}")).link(format!("{}/{id}", APPROVALS.path)),
-            Cell::name(&approval.action).note(target.unwrap_or_default()),
+            target.map_or_else(|| action(approval), |target| action(approval).note(target)),
             Cell::name(&approval.requester),
             progress(approval),
             Cell::time(approval.expire_time),

@@ -18,6 +18,7 @@ mod overview;
 mod paging;
 mod policies;
 mod responses;
+mod review;
 mod roles;
 mod rules;
 mod subjects;
@@ -58,6 +59,7 @@ pub(crate) fn routes() -> Router<Console> {
         .route(roles::GRANT_PATH, get(roles::grant).post(roles::grant))
         .route("/console/policies", get(policies::list))
         .route("/console/policies/explain", get(policies::explain))
+        .route(review::PATH, get(review::show))
         .route("/console/approvals", get(approvals::list))
         .route("/console/approvals/{id}", get(approvals::show))
         .route("/console/approvals/{id}/delete", get(approvals::delete).post(approvals::delete))

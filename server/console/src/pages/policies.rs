@@ -10,6 +10,7 @@ use super::context::Context;
 use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{POLICIES, parent};
+use super::review;
 use super::view::{Cell, Field, Form, Link, Part, Section, Tone, capitalize, short_name, time};
 
 const EXPLAIN_PATH: &str = "/console/policies/explain";
@@ -26,7 +27,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let sections = match list {
         Ok(list) if list.policies.is_empty() => {
             let text = "Roles decide what is allowed. Add Cedar policies for finer rules.";
-            let empty = Part::empty("No policies here", text, &format!("chancery policy apply rules.cedar {flag}"));
+            let empty = Part::empty("No policies here", text, &format!("chancery apply rules.cedar {flag}"));
             vec![Section::new("Custom policies", vec![empty])]
         }
         Ok(list) => list.policies.into_iter().map(policy_section).collect(),
@@ -34,6 +35,9 @@ pub(crate) async fn list(context: Context) -> Response {
     };
     let explain = Link::new("Explain a decision", EXPLAIN_PATH).primary();
     Page::main(POLICIES, "The Cedar policies that apply in addition to roles.")
+        .actions(
+            context.access.allows(Action::ListAccess, &namespace).then(|| Link::new("Review access", review::PATH)),
+        )
         .actions(context.access.allows(Action::EvaluatePolicies, &namespace).then_some(explain))
         .filters(Form::filters(POLICIES.path, "Apply").field(switcher))
         .sections(sections)

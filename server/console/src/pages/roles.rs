@@ -34,7 +34,9 @@ pub(crate) async fn list(context: Context) -> Response {
     let grant = Link::new("Grant role", url(GRANT_PATH, &[("ns", namespace.as_str())])).primary();
     let search_field = Field::search("q", "Search", search).placeholder("Principal, or a filter such as role = admin");
     Page::main(ROLES, "What each person, group, workload and agent may do.")
-        .actions(context.access.allows(Action::GrantRole, "").then_some(cluster_wide))
+        .actions(
+            (context.access.allows(Action::GrantRole, "") && !context.session.who.is_token).then_some(cluster_wide),
+        )
         .actions(context.access.allows(Action::GrantRole, &namespace).then_some(grant))
         .filters(Form::filters(ROLES.path, "Apply").field(switcher).field(search_field))
         .section(Section::new("Role bindings", parts))
@@ -55,7 +57,7 @@ pub(crate) async fn grant(context: Context) -> Response {
             Err(error) => failure = Some(error),
         }
     }
-    let roles = Role::ALL.into_iter().filter(|role| is_cluster_wide || *role != Role::Admin);
+    let roles = Role::ALL.into_iter().filter(|role| is_cluster_wide || !matches!(role, Role::Admin | Role::Deployer));
     let choices: Vec<_> = [("", "Select a role")].into_iter().chain(roles.map(|r| (r.as_str(), r.as_str()))).collect();
     let role = Field::select("role", "Role", context.param("role"), &choices);
     let principals = "operators/NAME, users/PROVIDER/NAME, groups/NAME, agents/NAME, or a workload's SPIFFE ID, such \

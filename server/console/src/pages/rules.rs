@@ -18,7 +18,7 @@ pub(crate) async fn list(context: Context) -> Response {
         Ok(list) => Listing { items: list.rules, next: list.next_page_token }.parts(&context, table, no_matches()),
         Err(failure) => failure.parts(),
     };
-    let add = Part::Command("chancery security rule apply my-rule.yml".to_owned());
+    let add = Part::Command("chancery security rule set my-rule.yml".to_owned());
     Page::main(RULES, "The shipped detectors and your own Sigma rules.")
         .filters(Form::filters(RULES.path, "Apply").field(Field::search("q", "Search", search).placeholder("Name")))
         .section(Section::new("All rules", parts))

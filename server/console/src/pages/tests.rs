@@ -23,9 +23,10 @@ use proto::security::v1::{Chart, Evidence, Finding, ListFindingsResponse, Servic
 use tower::ServiceExt as _;
 use types::{Action, Cause, Reason, Refusal, RequestId, Revision, SpkiHash, Time};
 
+use crate::session_key::SessionKey;
 use crate::{Backend, Call, ClusterInfo, Console, Listener, ProviderRequest};
 
-const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
+const SESSION_KEY: SessionKey = SessionKey([7; 16]);
 const NOW: Time = Time(1_800_000_000_000);
 const HOSTILE: &str = "\"><script>alert(1)</script>";
 
@@ -105,9 +106,17 @@ impl Browser {
     async fn send(&self, request: Builder, body: String) -> Reply {
         self.0.calls.lock().clear();
         let router = Console::new(self.0.clone(), Listener::Tls { public_origin: None }).into_router();
-        let request = request.header("host", "node").header("cookie", SESSION).body(Body::from(body)).unwrap();
-        let (head, body) = router.oneshot(request).await.unwrap().into_parts();
+        let cookie = format!("__Host-chancery-session-abababababab={}", SESSION_KEY.encrypt("chy_01_02"));
+        let uri = SESSION_KEY.add_to_path(&request.uri_ref().unwrap().to_string());
+        let request = request.uri(uri).header("host", "node").header("cookie", cookie).body(Body::from(body)).unwrap();
+        let (mut head, body) = router.oneshot(request).await.unwrap().into_parts();
         let html = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().to_vec()).unwrap();
+        // The tests compare paths without the session's key.
+        let without_key = |text: &str| text.replace(&SESSION_KEY.add_to_path("/console/"), "/console/");
+        if let Some(location) = head.headers.get_mut("location") {
+            *location = without_key(location.to_str().unwrap()).parse().unwrap();
+        }
+        let html = without_key(&html);
         Reply { status: head.status, headers: head.headers, html }
     }
 }
@@ -130,6 +139,25 @@ fn key(name: &str) -> Key {
 }
 
 #[tokio::test]
+async fn long_diff_is_paged_and_summarized() {
+    use proto::cluster::v1::{Approval, Step};
+    let step = |number| {
+        let request = CreateKeyRequest { key_id: format!("key-{number}"), ..Default::default() };
+        Step { action: Action::CreateKey.as_str().to_owned(), request: request.encode_to_vec() }
+    };
+    let (steps, change_sha256) = ((0..1_000).map(step).collect(), vec![0xab; 32]);
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::GetApproval, &Approval { steps, change_sha256, plan: true, ..Default::default() });
+    let first = admin.get("/console/approvals/4").await.html;
+    let command = format!("chancery auth approval approve 4 --change {}", "ab".repeat(32));
+    for text in ["key-0\n", " 1000 Key", "This is page 1 of ", "rel=\"next\"", &command] {
+        assert!(first.contains(text), "{text}");
+    }
+    let last = admin.get("/console/approvals/4?page=99").await.html;
+    assert!(!first.contains("key-999") && last.contains("key-999") && !last.contains("rel=\"next\""));
+}
+
+#[tokio::test]
 async fn every_page_renders_and_get_changes_nothing() {
     let admin = Browser::with_role("admin", "cluster");
     let overview = admin.get("/console/").await;
@@ -149,6 +177,8 @@ async fn every_page_renders_and_get_changes_nothing() {
         "/console/certificates/pay/4a",
         "/console/certificates/pay/4a/revoke?reason=superseded",
         "/console/policies/explain",
+        "/console/policies/access?principal=operators/a",
+        "/console/policies/access?key=namespaces/pay/keys/cards",
         "/console/approvals/4",
         "/console/approvals/4/delete",
         "/console/findings/4?verdict=benign",

@@ -16,12 +16,17 @@ pub(crate) struct LoginPage {
     pub(crate) error: Option<String>,
     /// The path to open after the login.
     pub(crate) next: String,
+    /// Whether the browser has a session cookie, whose key the script may know.
+    pub(crate) has_cookie: bool,
 }
 
 /// The target of a one-time link. The script submits the code from the URL's fragment.
 #[derive(Template)]
 #[template(path = "link.html")]
-pub(crate) struct LinkPage {}
+pub(crate) struct LinkPage {
+    /// Whether the script leaves it to the user to submit the code.
+    pub(crate) needs_confirmation: bool,
+}
 
 /// An error or another message.
 #[derive(Template)]

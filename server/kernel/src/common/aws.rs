@@ -29,7 +29,10 @@ static RUNTIME: LazyLock<io::Result<Runtime>> =
 pub fn open_s3(location: &S3Location) -> Result<Arc<dyn ObjectStore>, String> {
     let S3Location { bucket, prefix, endpoint, region, ca_file } = location.clone();
     let retry = RetryConfig { max_retries: REQUEST_RETRIES, retry_timeout: REQUEST_TIMEOUT, ..Default::default() };
-    let mut builder = AmazonS3Builder::from_env()
+    let builder = AmazonS3Builder::from_env();
+    let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+    let endpoint = endpoint.or_else(|| keys.iter().find_map(|key| builder.get_config_value(key)));
+    let mut builder = builder
         .with_bucket_name(bucket)
         .with_client_options(client_options(endpoint.as_deref(), ca_file.as_deref())?)
         .with_retry(retry)
@@ -50,6 +53,9 @@ pub fn client_options(endpoint: Option<&str>, ca_file: Option<&Path>) -> Result<
     let allow_http = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
     let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(allow_http);
     let Some(file) = ca_file else { return Ok(options) };
+    if allow_http {
+        return Err("`ca_file` does not apply to an http:// endpoint: remove it, or check AWS_ENDPOINT_URL".to_owned());
+    }
     let pem = std::fs::read(file).map_err(|error| format!("`{}`: {error}", file.display()))?;
     let roots = Certificate::from_pem_bundle(&pem).unwrap_or_default();
     if roots.is_empty() {

@@ -10,11 +10,13 @@ use crate::node::unsealed::UnsealedNode;
 
 /// How often the clock skew error is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a skew must last to be logged. Cluster time lags briefly after an election.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The step of the node loop that checks the clock.
 #[derive(Default)]
 pub struct ClockSkewCheck {
-    last_warning: Option<Instant>,
+    next_warning: Option<Instant>,
 }
 
 impl ClockSkewCheck {
@@ -24,9 +26,10 @@ impl ClockSkewCheck {
         let (_, steady) = unsealed.clocks_to_report();
         let skew_ms = if steady.is_some() { unsealed.clock_skew_ms() } else { 0 };
         node.metrics.set_clock_skew(skew_ms);
-        let is_logged = self.last_warning.is_some_and(|logged| logged.elapsed() < WARNING_INTERVAL);
-        if skew_ms.unsigned_abs() > CLOCK_SKEW_WARNING.0 && !is_logged {
-            self.last_warning = Some(Instant::now());
+        if skew_ms.unsigned_abs() <= CLOCK_SKEW_WARNING.0 {
+            self.next_warning = None;
+        } else if *self.next_warning.get_or_insert_with(|| Instant::now() + WARNING_DELAY) <= Instant::now() {
+            self.next_warning = Some(Instant::now() + WARNING_INTERVAL);
             tracing::error!(skew_ms, "this node's clock differs from cluster time: see `chancery cluster status`");
         }
         if unsealed.is_leader() && unsealed.state().due_time_step() {

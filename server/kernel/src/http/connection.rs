@@ -28,7 +28,7 @@ impl ApiConnection {
         match extensions.get::<Self>() {
             Some(Self { source, certificates, spki, .. }) => {
                 let certificates = Arc::clone(certificates);
-                Credentials { certificates, spki: *spki, bearer: None, source: Some(*source), front_end }
+                Credentials { certificates, spki: *spki, bearer: None, source: Some(*source), front_end, route: None }
             }
             None => Credentials::anonymous(front_end),
         }

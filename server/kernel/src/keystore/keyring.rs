@@ -100,6 +100,12 @@ impl Keyring {
         keyring
     }
 
+    /// Returns a keyring with the same root keys and its own cache. A dry run must use one if it can create a namespace,
+    /// because the cache would keep that namespace's key under its name.
+    pub(crate) fn for_dry_run(&self) -> Self {
+        Self { roots: RwLock::new(self.roots.read().clone()), ..Self::new(self.cluster, []) }
+    }
+
     /// Returns the cache of unwrapped keys, so that the state machine can wipe destroyed ones.
     #[must_use]
     pub fn key_cache(&self) -> Arc<KeyCache> {

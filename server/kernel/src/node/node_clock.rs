@@ -2,7 +2,7 @@
 
 use state::{ClockOffset, ClockSample, ClockStatus, State, SteadyClock, SteadyTime};
 use types::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
-use types::{Reason, Refusal, Time};
+use types::{Millis, Reason, Refusal, Time};
 
 use crate::common::clock;
 use crate::node::unsealed::UnsealedNode;
@@ -57,8 +57,12 @@ impl UnsealedNode {
 
     /// Returns how many milliseconds the wall clock is ahead of cluster time. Negative if it is behind.
     pub(crate) fn clock_skew_ms(&self) -> i64 {
-        let (clock, sample) = self.read_clock(&self.state());
-        sample.wall.0.cast_signed().saturating_sub(clock.steady(sample).0.cast_signed())
+        let state = self.state();
+        let (clock, sample) = self.read_clock(&state);
+        // The steady clock follows a wall clock that is slightly ahead, which only the node's last report shows.
+        let lead = state.report(self.node).and_then(|own| Some(own.steady?.time.since(own.at)));
+        let cluster_time = clock.steady(sample).before(lead.unwrap_or(Millis::ZERO).min(CLOCK_SKEW_MAX));
+        sample.wall.0.cast_signed().saturating_sub(cluster_time.0.cast_signed())
     }
 
     /// Replaces a recent reading of the wall clock with [`Self::now`] if the wall clock is wrong.

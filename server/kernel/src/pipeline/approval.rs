@@ -1,24 +1,29 @@
-//! Creates an approval on the caller's behalf when a request is refused for lack of one, which saves the caller a
-//! separate call (`docs/spec/approvals.md`).
+//! Creates approvals: for a plan, and on the caller's behalf when a request is refused for lack of one
+//! (`docs/spec/approvals.md`).
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::CreateApprovalRequest;
-use state::{ApprovalCommand, Command, Reply};
-use types::{Action, Cause, Reason, Refusal};
+use state::{ApprovalCommand, ApprovalStep, Command, Reply, RequesterKind, State};
+use types::approvals::awaiting_signatures;
+use types::limits::PLAN_STEPS_MAX;
+use types::{Action, Cause, Principal, Reason, Refusal, Revision, Role};
 
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::context::{Response, ResponseFuture};
 use super::mutation::erased::{AnyMutation, erase};
 use super::mutation::execution::execute_on_leader;
-use super::mutation::{Mutation, MutationContext, ensure_request_id};
+use super::mutation::plan::{self, Validator, at_step, holds_role};
+use super::mutation::{Mutation, MutationContext, Prepared, ensure_request_id};
+use super::query::trim;
 use super::target::Target;
 use crate::node::Node;
 use crate::node::election_wait::ElectionWait;
-use crate::node::unsealed::UnsealedNode;
+use crate::node::rate_limits::Cost;
+use crate::node::unsealed::{ProposalError, UnsealedNode};
 use crate::request_fields;
 use crate::wire::approval::{approval_response, parse_name};
 
@@ -43,8 +48,12 @@ async fn create_approval(
     request: Vec<u8>,
     refusal: Refusal,
 ) -> Refusal {
+    if matches!(refusal.cause(), Some(Cause::ApprovalPending(_))) {
+        return refusal;
+    }
     let scope = AuditScope::new(node, Action::CreateApproval);
-    let mut message = CreateApprovalRequest { action: action.as_str().to_owned(), request, ..Default::default() };
+    let steps = vec![wire::Step { action: action.as_str().to_owned(), request }];
+    let mut message = CreateApprovalRequest { steps, ..Default::default() };
     ensure_request_id(&mut message.request_id);
     let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller, ElectionWait::default()).await;
     let result = result.and_then(Response::decode::<wire::Approval>);
@@ -56,12 +65,8 @@ async fn create_approval(
             return Refusal::new(Reason::ApprovalRequired, text);
         }
     };
-    let (given, required, name) = (approval.signatures.len(), approval.required_approvals, approval.name);
-    let text = format!(
-        "{given} of {required} other admins have approved this request: have each run `chancery auth approval approve \
-         {name}`, then send the request again"
-    );
-    Refusal::new(Reason::ApprovalRequired, text).with_cause(parse_name(&name).ok().map(Cause::ApprovalPending))
+    let status = |id| awaiting_signatures(id, approval.signatures.len(), approval.required_approvals);
+    parse_name(&approval.name).map_or(refusal, status)
 }
 
 /// Like [`request_approval`], for a key operation, which does not go through the leader. Returns `refused` unchanged
@@ -107,6 +112,13 @@ fn execute_for_caller<'a>(
     })
 }
 
+/// Steps that the caller is authorized for, and the void approvals of the same steps.
+#[derive(Clone)]
+struct CheckedSteps {
+    steps: Vec<ApprovalStep>,
+    replaces: Vec<Revision>,
+}
+
 impl Mutation<()> for wire::CreateApprovalRequest {
     request_fields!(dry);
 
@@ -114,16 +126,51 @@ impl Mutation<()> for wire::CreateApprovalRequest {
         Ok(Target::Cluster)
     }
 
-    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        if context.caller.spki.is_none() {
-            let text = "a bearer credential cannot request approval: send the request with an enrolled key";
-            return Err(Refusal::new(Reason::PermissionDenied, text));
+    fn trim(&mut self) {
+        trim(&mut self.steps, PLAN_STEPS_MAX);
+    }
+
+    fn cost(&self, _state: &State) -> Cost {
+        plan::cost(&self.steps)
+    }
+
+    async fn prepare_for(
+        &self,
+        node: &Arc<Node>,
+        unsealed: &UnsealedNode,
+        caller: &Caller,
+    ) -> Result<Prepared, ProposalError> {
+        let state = unsealed.fresh_state().await?;
+        let validator = Validator { node, unsealed, state: &state, caller };
+        if self.plan {
+            let (check, errors) = validator.run(&self.steps).await?;
+            if let Some((index, refusal)) = errors.into_iter().next() {
+                return Err(at_step(index, refusal).into());
+            }
+            let replaces = check.matches.iter().filter(|(_, is_void)| *is_void).map(|(id, _)| *id).collect();
+            return Ok(Prepared::new(CheckedSteps { steps: check.steps, replaces }));
         }
-        let action = Action::parse(&self.action).ok_or_else(|| {
-            let text = format!("`{}` is not a known method: use a name such as KeyService.DestroyKey", self.action);
-            Refusal::new(Reason::InvalidArgument, text)
-        })?;
-        Ok(Command::Approval(ApprovalCommand::Request { action, request: self.request.clone() }))
+        let [step] = self.steps.as_slice() else {
+            return Err(Refusal::invalid("`steps` must have exactly one item, unless `plan` is set").into());
+        };
+        // The request may be redacted, so it can be authorized but not executed.
+        let (message, target) = validator.decode(step, false)?;
+        validator.authorize(&message, &target).await?;
+        let steps = vec![ApprovalStep { action: message.action(), request: step.request.clone(), target: None }];
+        Ok(Prepared::new(CheckedSteps { steps, replaces: Vec::new() }))
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (state, caller) = (context.state, context.caller);
+        let checked = context.prepared.get::<CheckedSteps>().cloned();
+        let CheckedSteps { steps, replaces } =
+            checked.ok_or_else(|| Refusal::new(Reason::Internal, "the steps were not checked"))?;
+        let kind = match &caller.principal {
+            Principal::Operator(name) if caller.spki.is_some() && state.is_admin(name) => RequesterKind::Approver,
+            _ if caller.is_admin(state) || holds_role(state, caller, Role::Deployer) => RequesterKind::Privileged,
+            _ => RequesterKind::Other,
+        };
+        Ok(Command::Approval(ApprovalCommand::Request { steps, is_plan: self.plan, kind, replaces }))
     }
 
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Approval, Refusal> {

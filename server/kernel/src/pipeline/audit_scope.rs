@@ -65,7 +65,8 @@ impl<'a> AuditScope<'a> {
         event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());
         event.request_id = request_id;
         event.outcome = outcome;
-        let detail = self.denied_versions.add_to_detail(target, detail).merge(&caller.authorization.detail);
+        let decision = caller.authorization.denied_step.get().unwrap_or(&caller.authorization.detail);
+        let detail = self.denied_versions.add_to_detail(target, caller.add_route(detail)).merge(decision);
         event.detail = match target.and_then(Target::alias) {
             Some(alias) => detail.text("alias", alias.as_str()),
             None => detail,

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use access::provider::VerifiedUser;
-use audit::{Event, Tenant, Text};
+use audit::{Detail, Event, Tenant, Text};
 use ca::acme::Thumbprint;
 use ca::{AuthorityState, Bundle, Bundles};
 use http::HeaderMap;
@@ -28,6 +28,7 @@ use crate::node::{Node, provider_keys};
 use crate::pipeline::authz::Authorization;
 use crate::pipeline::bearer::{Bearer, Holder, token_credential};
 use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
+use crate::pipeline::route::Route;
 
 /// An authenticated caller.
 #[derive(Clone, Debug)]
@@ -176,6 +177,11 @@ impl Caller {
         }
     }
 
+    /// Adds the route that the client asked for, if there is one, to the details of an audit record.
+    pub(super) fn add_route(&self, detail: Detail) -> Detail {
+        self.credentials.route.iter().fold(detail, |detail, route| route.add_to_detail(detail))
+    }
+
     /// Returns the credentials of the caller's connection.
     pub fn credentials(&self) -> Credentials {
         self.credentials.clone()
@@ -209,12 +215,19 @@ pub struct Credentials {
     pub source: Option<SocketAddr>,
     /// The protocol over which the request arrived.
     pub front_end: FrontEnd,
+    /// What the client asked for, unless that was the native call itself.
+    pub route: Option<Route>,
 }
 
 impl Credentials {
     /// Returns the credentials of a client with no certificate and no network address.
     pub fn anonymous(front_end: FrontEnd) -> Self {
-        Self { certificates: Arc::default(), spki: None, bearer: None, source: None, front_end }
+        Self { certificates: Arc::default(), spki: None, bearer: None, source: None, front_end, route: None }
+    }
+
+    /// Adds what the client asked for.
+    pub fn with_route(self, route: Route) -> Self {
+        Self { route: Some(route), ..self }
     }
 
     /// Adds the bearer credential in a request's headers, if there is one. The admin socket accepts none.
@@ -268,6 +281,7 @@ impl Credentials {
             front_end: self.front_end.as_str().to_owned(),
             bearer_token: text(false),
             aws_session_token: text(true),
+            route: self.route.as_ref().map_or("", Route::as_str).to_owned(),
         }
     }
 
@@ -287,6 +301,7 @@ impl Credentials {
             front_end: FrontEnd::parse(&request.front_end)
                 .filter(|front_end| *front_end != FrontEnd::AdminSocket)
                 .unwrap_or(FrontEnd::Grpc),
+            route: (!request.route.is_empty()).then(|| Route::new(&request.route)),
         }
     }
 }
@@ -323,7 +338,7 @@ pub fn check_unexpired<T>(state: &State, check: impl Fn(Time) -> Result<T, Refus
 
 fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> Result<Caller, Refusal> {
     if let Some(bearer) = &credentials.bearer {
-        return match bearer.identify(state, credentials.source, now) {
+        return match bearer.identify(state, credentials.source, credentials.front_end, now) {
             Some((holder, None)) => Ok(Caller::for_bearer(holder, credentials)),
             Some((_, Some(_))) | None => Err(bearer_rejected()),
         };
@@ -348,7 +363,7 @@ fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> R
 pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) -> Option<(Caller, &'static str)> {
     let now = expiry_time(state);
     if let Some(bearer) = &credentials.bearer {
-        let (holder, cause) = bearer.identify(state, credentials.source, now)?;
+        let (holder, cause) = bearer.identify(state, credentials.source, credentials.front_end, now)?;
         return Some((Caller::for_bearer(holder, credentials), cause?));
     }
     let spki = credentials.spki?;

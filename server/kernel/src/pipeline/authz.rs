@@ -1,17 +1,18 @@
 //! Authorization: builds policy requests from the applied state, and decides them.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use audit::Detail;
 use policy::roles::{
-    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, IDENTITY_PROVIDER, JOIN_TOKEN,
-    LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
+    ACME_ACCOUNT, ADMIN_SEPARATION, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, IDENTITY_PROVIDER,
+    JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
+use types::action::Oversight;
 use types::detection::ResponseStep;
 use types::limits::POLICY_REQUEST_WORK_MAX;
-use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role};
+use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role, Scope};
 
 use super::access::Access;
 use super::authn::Caller;
@@ -30,12 +31,21 @@ pub struct Authorization {
     accesses: Option<Arc<Vec<Access>>>,
     /// The deciding policy and the context that it saw, for the audit record.
     pub detail: Detail,
+    /// See [`state::RequestOrigin::is_delegated`].
+    pub is_delegated: bool,
+    /// The details of a denied step of a plan, which replace `detail` in the audit record.
+    pub(super) denied_step: OnceLock<Detail>,
 }
 
 impl Authorization {
     /// Returns the action of the first access, or `None` if the request was denied.
     pub fn allowed_action(&self) -> Option<Action> {
         self.accesses.as_ref()?.first().map(|access| access.action)
+    }
+
+    /// Returns whether the request needed `action`, and was allowed.
+    pub fn includes(&self, action: Action) -> bool {
+        self.accesses.as_ref().is_some_and(|accesses| accesses.iter().any(|access| access.action == action))
     }
 }
 
@@ -52,8 +62,14 @@ pub(super) fn authorize_request(
 ) -> Result<(), Refusal> {
     // The record of a batch of entries has the namespace as its resource, so it does not imply the first access.
     let (result, detail) = check_all(unsealed, state, caller, &accesses, action == Action::BatchWriteEntries);
-    caller.authorization = Authorization { accesses: result.is_ok().then(|| Arc::new(accesses)), detail };
-    result
+    let is_delegated = result.as_ref().is_ok_and(|is_delegated| *is_delegated);
+    caller.authorization = Authorization {
+        accesses: result.is_ok().then(|| Arc::new(accesses)),
+        detail,
+        is_delegated,
+        denied_step: OnceLock::new(),
+    };
+    result.map(drop)
 }
 
 /// Returns whether the caller of a denied request is allowed the weaker `access`. If so, that decision replaces the
@@ -67,7 +83,12 @@ pub(super) fn authorize_fallback(
     let accesses = vec![access];
     let (result, detail) = check_all(unsealed, state, caller, &accesses, false);
     if result.is_ok() {
-        caller.authorization = Authorization { accesses: Some(Arc::new(accesses)), detail };
+        caller.authorization = Authorization {
+            accesses: Some(Arc::new(accesses)),
+            detail,
+            is_delegated: false,
+            denied_step: OnceLock::new(),
+        };
     }
     result.is_ok()
 }
@@ -83,7 +104,7 @@ pub fn authorize(
     action: Action,
     target: &Target,
 ) -> Result<(), Refusal> {
-    check_all(unsealed, state, caller, &[Access::new(action, target)], false).0
+    check_all(unsealed, state, caller, &[Access::new(action, target)], false).0.map(drop)
 }
 
 /// Authenticates the caller and authorizes its request again. A stream calls this before each message, and other
@@ -94,7 +115,7 @@ pub fn authorize(
 /// [`authorize_request`].
 pub fn reauthorize(unsealed: &UnsealedNode, state: &StateView, caller: &Caller) -> Result<(), Refusal> {
     let accesses = caller.authorization.accesses.as_deref().map_or(&[][..], Vec::as_slice);
-    check_all(unsealed, state, &caller.reauthenticate(state)?, accesses, false).0
+    check_all(unsealed, state, &caller.reauthenticate(state)?, accesses, false).0.map(drop)
 }
 
 /// Builds the policy request for a hypothetical call. `context` supplies the time, address, encryption context and
@@ -138,17 +159,55 @@ pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Deci
         Principal::IdentityProvider(_) => built_in(IDENTITY_PROVIDER),
         Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),
         Principal::Agent(_) | Principal::Operator(_) | Principal::User(_) | Principal::Workload(_) => {
-            match authorizer.decide(request) {
+            match decide_by_policy(authorizer, request) {
                 denial if !denial.is_allowed() && is_break_glass(state, request) => {
                     Decision::Permit("break-glass".into())
                 }
-                permit if permit.is_allowed() && request.action == Action::CreateAcmeKey => {
-                    authorizer.deny_delegation(request).unwrap_or(permit)
+                permit if permit.is_allowed() && excludes_admin_role(state, request) => {
+                    decide_without_admin_role(authorizer, request)
                 }
                 decision => decision,
             }
         }
     }
+}
+
+fn decide_by_policy(authorizer: &Authorizer, request: &Request) -> Decision {
+    match authorizer.decide(request) {
+        permit if permit.is_allowed() && request.action == Action::CreateAcmeKey => {
+            authorizer.deny_delegation(request).unwrap_or(permit)
+        }
+        decision => decision,
+    }
+}
+
+/// Returns whether an admin wants to use a key or obtain a certificate while approval rules are on (invariant 17).
+fn excludes_admin_role(state: &State, request: &Request) -> bool {
+    request.roles.contains(&Role::Admin)
+        && request.action.oversight() == Oversight::Grant
+        && state.approval_rules().is_some()
+}
+
+/// Decides a request again that was allowed with the `admin` role. Both decisions are needed, because a policy can
+/// forbid that role.
+fn decide_without_admin_role(authorizer: &Authorizer, request: &Request) -> Decision {
+    let mut request = request.clone();
+    request.roles.remove(&Role::Admin);
+    match authorizer.decide(&request) {
+        Decision::NoPermit => Decision::Forbid { policy: ADMIN_SEPARATION.into(), would_permit: true },
+        decision => decision,
+    }
+}
+
+/// Returns whether an allowed request is also allowed without the caller's cluster-wide administrative roles.
+pub fn is_delegated(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
+    let Request { principal, groups, resource, context, .. } = request;
+    let bindings = state.active_bindings(principal, groups, context.now).into_iter().filter(|binding| {
+        binding.scope != Scope::Cluster || !matches!(binding.role, Role::Admin | Role::Deployer | Role::PolicyAdmin)
+    });
+    let roles = policy::roles_on(principal, bindings, resource, &context.settings);
+    // Not `decide`, which lets a break-glass admin change every namespace's policies.
+    decide_by_policy(authorizer, &Request { roles, ..request.clone() }).is_allowed()
 }
 
 /// Returns whether an admin with an enrolled key is administering policy, which no policy can deny.
@@ -160,15 +219,15 @@ fn is_break_glass(state: &State, request: &Request) -> bool {
         && state.bindings_of(&request.principal).any(|binding| binding.role == Role::Admin)
 }
 
-/// Decides `accesses` in order. Returns the audit details of the denied one, or else of the first. They name a denied
-/// access if it differs from the first, or if `names_first` is set.
+/// Decides `accesses` in order. Returns whether all of them are delegated, and the audit details of the denied one, or
+/// else of the first. They name a denied access if it differs from the first, or if `names_first` is set.
 fn check_all(
     unsealed: &UnsealedNode,
     state: &StateView,
     caller: &Caller,
     accesses: &[Access],
     names_first: bool,
-) -> (Result<(), Refusal>, Detail) {
+) -> (Result<bool, Refusal>, Detail) {
     let Some(first) = accesses.first() else {
         return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
     };
@@ -178,6 +237,7 @@ fn check_all(
     }
     let (now, source_ip) = (expiry_time(state), caller.source.map(|source| source.ip().to_canonical()));
     let (mut first_detail, mut allowed, mut work) = (None, Vec::<&Access>::new(), 0_usize);
+    let mut all_delegated = first.action.oversight() == Oversight::Delegable && state.approval_rules().is_some();
     for access in accesses {
         // Accesses that differ only in their encryption context are decided once, unless a policy reads it.
         if allowed.iter().any(|other| {
@@ -223,6 +283,7 @@ fn check_all(
                 detail,
             );
         }
+        all_delegated = all_delegated && is_delegated(&authorizer, state, &request);
         first_detail.get_or_insert_with(|| audit_detail(&request, &decision));
         if accesses.len() > 1 {
             work = work.saturating_add(authorizer.namespace_work(&request));
@@ -231,7 +292,7 @@ fn check_all(
             }
         }
     }
-    (Ok(()), first_detail.unwrap_or_default())
+    (Ok(all_delegated), first_detail.unwrap_or_default())
 }
 
 /// Returns whether a denied request would be allowed if no automated response had raised its principal's risk level.

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use state::rows::IdentityProvider;
 use state::{AccessTokenKind, AwsSession, State, TokenOrigin, codec};
 use types::limits::BEARER_BYTES_MAX;
-use types::{Authentication, CredentialKind, Millis, Principal, Revision, SpiffeId, Time, TokenId};
+use types::{Authentication, CredentialKind, FrontEnd, Millis, Principal, Revision, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
 
 /// The start of every login and access token. Secret scanners can search for it.
@@ -182,13 +182,16 @@ impl Bearer {
         &self,
         state: &State,
         source: Option<SocketAddr>,
+        front_end: FrontEnd,
         now: Time,
     ) -> Option<(Holder, Option<&'static str>)> {
-        let wrong_address = |holder: &Holder| {
-            let is_misplaced = holder.authentication.kind == CredentialKind::LoginRole
-                && !state.login_role_allows(&holder.principal, source.map(|source| source.ip()));
-            is_misplaced.then_some("wrong_address")
-        };
+        let (holder, rejection) = self.holder(state, front_end, now)?;
+        let is_misplaced = matches!(&holder.principal, Principal::Workload(id) if id.login_role().is_some())
+            && !state.login_role_allows(&holder.principal, source.map(|source| source.ip()));
+        Some((holder, rejection.or(is_misplaced.then_some("wrong_address"))))
+    }
+
+    fn holder(&self, state: &State, front_end: FrontEnd, now: Time) -> Option<(Holder, Option<&'static str>)> {
         match &self.form {
             Form::Token { id, secret_hash } => {
                 let row = state.access_token(id).filter(|row| row.grant.kind() != AccessTokenKind::SecretId)?;
@@ -204,8 +207,10 @@ impl Bearer {
                     token: Some(*id),
                     origin: is_login.then_some(TokenOrigin::Login(*id)),
                 };
-                let rejection = state.access_token_rejection(row, now).or_else(|| wrong_address(&holder));
-                Some((holder, rejection))
+                let rejection = state.access_token_rejection(row, now);
+                // The session of a login link can do only what the console's pages offer.
+                let is_outside_console = row.link.is_some() && front_end != FrontEnd::Console;
+                Some((holder, rejection.or(is_outside_console.then_some("outside_console"))))
             }
             Form::AwsSession(session, credential) => {
                 let holder = Holder {
@@ -216,8 +221,7 @@ impl Bearer {
                     token: session.origin.parent(),
                     origin: None,
                 };
-                let rejection = state.aws_session_rejection(session, now).or_else(|| wrong_address(&holder));
-                Some((holder, rejection))
+                Some((holder, state.aws_session_rejection(session, now)))
             }
             Form::Jwt(jwt) => {
                 let holder = self.verify_cached(state, jwt, now)?;
@@ -310,10 +314,8 @@ impl Bearer {
     /// Verifies a JWT-SVID of an external authority. Its other claims are ignored, so that it cannot name an agent.
     fn verify_external(&self, state: &State, audience: &str, time: Time) -> Result<Holder, String> {
         let bundle = state.external_api_bundle().ok_or("the JWT-SVID is not signed by a trusted authority")?;
-        let svid = ca::jwt::verify(&self.text, audience, &[&bundle], time).map_err(|error| error.to_string())?;
-        if !ca::is_external_id_allowed(&svid.spiffe_id) {
-            return Err("an external authority cannot issue this SPIFFE ID".to_owned());
-        }
+        let mut svid = ca::jwt::verify(&self.text, audience, &[&bundle], time).map_err(|error| error.to_string())?;
+        svid.check_external(time)?;
         let (signed, _) = self.text.rsplit_once('.').unwrap_or_default();
         Ok(Holder {
             principal: Principal::Workload(svid.spiffe_id),

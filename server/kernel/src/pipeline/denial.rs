@@ -1,6 +1,7 @@
 //! The error for a denied request. It gives the reason only to a caller that may know that the target exists
 //! (invariant 10).
 
+use policy::roles::ADMIN_SEPARATION;
 use policy::{Decision, Request, Settings};
 use state::State;
 use types::{Action, Binding, FrontEnd, NamespaceName, Principal, Reason, Refusal, ResourceKind, Scope};
@@ -46,6 +47,13 @@ pub(crate) fn refusal(
         }
     };
     match decision {
+        // Only an admin gets this, and it may know what exists.
+        Decision::Forbid { policy, .. } if **policy == *ADMIN_SEPARATION => {
+            return denied(format!(
+                "the role `admin` does not allow {name} while approval rules are on: use an identity that has a role \
+                 for it, or request one with `chancery role grant`, which another admin must approve"
+            ));
+        }
         Decision::Forbid { policy, .. } if is_visible || is_cluster_wide => {
             return denied(format!(
                 "{name} is forbidden by the policy `{policy}`: ask its owner, or run `chancery policy explain`"
@@ -126,6 +134,7 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::ApplyPolicies
         | A::ListPolicies
         | A::EvaluatePolicies
+        | A::ListAccess
         | A::GrantRole
         | A::RevokeRole
         | A::ListBindings

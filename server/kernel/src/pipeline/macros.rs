@@ -17,6 +17,10 @@ macro_rules! request_fields {
             self.validate_only
         }
 
+        fn with_dry_run(self) -> Self {
+            Self { validate_only: true, ..self }
+        }
+
         fn without_dry_run(self) -> Self {
             Self { validate_only: false, ..self }
         }

@@ -103,9 +103,21 @@ impl Operation {
         matches!(self.handler, Handler::Streaming(_))
     }
 
+    /// Returns whether the request is a list of steps, which may be larger than other requests.
+    pub fn takes_plan(&self) -> bool {
+        [Action::ValidatePlan.as_str(), Action::CreateApproval.as_str()].contains(&self.name)
+    }
+
     /// Returns whether another node may forward the operation to this one.
     pub const fn is_forwarded(&self) -> bool {
         self.mutation.is_some() || matches!(self.handler, Handler::Relayed(_))
+    }
+
+    /// Decodes the request of an approval's step. An operation whose handler does more than propose a command can only
+    /// be approved by itself, and not in a plan.
+    pub(super) fn decode_step(&self, request: &[u8], is_plan: bool) -> Option<Result<AnyMutation, Refusal>> {
+        let decode = self.mutation.filter(|_| !is_plan || matches!(self.handler, Handler::Mutation(_)))?;
+        Some(decode(request))
     }
 
     /// Executes an encoded request that another node has forwarded with its caller's credentials.

@@ -93,8 +93,7 @@ impl PeerCertificates {
         }
         let svid = ca::verify_peer(&self.chain, &roots(), now).ok().map(|id| self.with_serial(id));
         let svid = svid.or_else(|| {
-            let id = ca::verify_peer(&self.chain, &external()?.unexpired_anchors(now), now).ok();
-            let id = id.filter(ca::is_external_id_allowed)?;
+            let (id, _) = external()?.verify_external_x509(&self.chain, now)?;
             Some(VerifiedSvid { id, serial: None, agent: None, is_external: true })
         });
         *cached() = Some((cache_key, svid.clone()));

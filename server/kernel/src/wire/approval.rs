@@ -1,11 +1,14 @@
 //! Converts approvals to protobuf messages.
 
 use proto::cluster::v1 as wire;
-use state::State;
 use state::rows::PendingChange;
+use state::{ApprovalStep, State};
 use types::{Reason, Refusal, ResourceKind, Revision};
 
 use super::time::timestamp;
+
+/// The size up to which every response has the step of an approval that is not a plan, so that lists can show it.
+const SMALL_REQUEST_BYTES: usize = 2_048;
 
 /// Parses a resource name of the form `approvals/{n}`.
 ///
@@ -18,7 +21,12 @@ pub fn parse_name(name: &str) -> Result<Revision, Refusal> {
     })
 }
 
-/// Converts an approval, with the signatures that are still valid.
+/// Converts a step.
+pub fn step_to_wire(step: &ApprovalStep) -> wire::Step {
+    wire::Step { action: step.action.as_str().to_owned(), request: step.request.clone() }
+}
+
+/// Converts an approval, with the signatures that are still valid. Only one small request is included.
 pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approval {
     let valid_signatures = state.valid_signatures(row, state.time());
     let signature = |(operator, signature): (&types::OperatorName, &state::rows::Signature)| wire::Signature {
@@ -27,15 +35,24 @@ pub fn to_wire(state: &State, id: Revision, row: &PendingChange) -> wire::Approv
         spki: signature.spki.clone(),
         signature: signature.signature.clone(),
     };
+    let first = state.approval_steps(id).next();
     wire::Approval {
         name: format!("approvals/{}", id.0),
-        action: row.action.as_str().to_owned(),
-        request: row.request.clone(),
+        action: first.map_or("", |step| step.action.as_str()).to_owned(),
+        steps: first
+            .filter(|_| !row.is_plan && row.bytes <= SMALL_REQUEST_BYTES)
+            .map(step_to_wire)
+            .into_iter()
+            .collect(),
+        step_count: row.step_count,
+        completed_steps: row.completed,
+        requester_counts: state.requester_counts(row, state.time()),
+        plan: row.is_plan,
         change_sha256: row.change_hash.to_vec(),
         requester: row.requester.to_string(),
         create_time: timestamp(row.requested_at),
         expire_time: timestamp(State::approval_expiry(row)),
-        required_approvals: state.approvals_required(row),
+        required_approvals: state.required_signatures(row, state.time()),
         signatures: valid_signatures.map(signature).collect(),
     }
 }

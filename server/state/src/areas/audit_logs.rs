@@ -7,7 +7,7 @@ use types::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINK_NAME_
 use types::{Action, NodeId, Reason, Refusal, ResourceKind};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{AuditCommand, AuditLog, AuditSink, CloseCause, ClosedLog, LostRange, PruneCause, Reply};
 use crate::store::State;
 
@@ -19,10 +19,10 @@ pub(crate) fn describe(command: &AuditCommand) -> Description<'_> {
         AuditCommand::Delivered { .. } => Action::ReportDelivered,
         AuditCommand::Lost { node, .. } => {
             let target = Target::node(*node);
-            return Description::new(Action::AcceptGap, target, Actor::Caller, Approval::Never, Impact::NONE);
+            return Description::new(Action::AcceptGap, target, Actor::Caller, Impact::NONE);
         }
     };
-    Description::new(action, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+    Description::new(action, Target::cluster(), Actor::AnyNode, Impact::NONE)
 }
 
 /// Applies a command. An accepted one gets an audit record only if its handler adds details.

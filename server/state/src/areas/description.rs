@@ -1,6 +1,6 @@
 //! The classification of a command: its audit fields, preconditions, actor, approval and impact.
 
-use types::approvals::ApprovalKind;
+use types::action::Oversight;
 use types::{
     AcmeAccountId, Action, AgentName, IdentityProviderName, NamespaceName, NodeId, OperatorName, Principal, Revision,
     Time, TokenId,
@@ -11,26 +11,43 @@ use crate::store::State;
 
 /// Everything that the engine must know about a command without executing it.
 ///
-/// Each area has one `describe` function that builds this in an exhaustive match. No field has a default, so a new
-/// command does not compile until it is classified.
+/// Each area has one `describe` function that builds this in an exhaustive match, so a new command does not compile
+/// until it is classified. Whether it needs approval follows from its action.
 pub(crate) struct Description<'a> {
     /// The action in the audit record: the RPC that proposes the command.
     pub(crate) action: Action,
     pub(crate) target: Target<'a>,
     pub(crate) actor: Actor<'a>,
-    pub(crate) approval: Approval<'a>,
     pub(crate) impact: Impact,
+    /// Whether a caller that holds a delegated role can make the change without approval.
+    pub(crate) is_delegable: bool,
+    exemption: Option<Exemption<'a>>,
 }
 
+type Exemption<'a> = Box<dyn Fn(&ApprovalContext<'_>) -> bool + 'a>;
+
 impl<'a> Description<'a> {
-    pub(crate) fn new(
-        action: Action,
-        target: Target<'a>,
-        actor: Actor<'a>,
-        approval: Approval<'a>,
-        impact: Impact,
-    ) -> Self {
-        Self { action, target, actor, approval, impact }
+    pub(crate) fn new(action: Action, target: Target<'a>, actor: Actor<'a>, impact: Impact) -> Self {
+        let is_delegable = action.oversight() == Oversight::Delegable;
+        Self { action, target, actor, impact, is_delegable, exemption: None }
+    }
+
+    /// Waives approval if `condition` holds when the command is applied. `docs/spec/approvals.md` §1 lists every use.
+    pub(crate) fn exempt_if(self, condition: impl Fn(&ApprovalContext<'_>) -> bool + 'a) -> Self {
+        Self { exemption: Some(Box::new(condition)), ..self }
+    }
+
+    /// Returns whether `proposal`, whose command this describes, needs approval (invariant 17).
+    pub(crate) fn needs_approval(&self, state: &State, proposal: &Proposal, leader_time: Time) -> bool {
+        if state.approval_rules().is_none() || !is_governed(&proposal.actor) || !self.action.needs_approval() {
+            return false;
+        }
+        let namespace = self.target.namespace.and_then(|name| state.namespace(name));
+        let is_delegated = self.is_delegable
+            && proposal.origin.is_delegated
+            && namespace.is_some_and(|row| !row.settings.require_approval);
+        let ctx = ApprovalContext { state, actor: &proposal.actor, leader_time };
+        !is_delegated && !self.exemption.as_ref().is_some_and(|is_exempt| is_exempt(&ctx))
     }
 }
 
@@ -120,8 +137,7 @@ pub(crate) enum Actor<'a> {
 impl Actor<'_> {
     pub(crate) fn permits(self, proposal: &Proposal) -> bool {
         let Proposal { actor, preconditions, request, .. } = proposal;
-        let is_caller = matches!(actor, Principal::Operator(_) | Principal::Workload(_) | Principal::User(_))
-            && preconditions.is_some();
+        let is_caller = is_governed(actor) && preconditions.is_some();
         let is_node = matches!(actor, Principal::Node(_));
         match self {
             Self::Caller => is_caller,
@@ -140,33 +156,12 @@ impl Actor<'_> {
     }
 }
 
-/// The approval by other admins that a command needs while approvals are enabled (`docs/spec/approvals.md`).
-pub(crate) enum Approval<'a> {
-    /// Each feature's `tests/approvals.txt` gives the reason for each operation that needs none.
-    Never,
-    Always(ApprovalKind),
-    /// Depends on the state or the actor. See [`Approval::when`].
-    Conditional(ApprovalKind, ApprovalCondition<'a>),
+/// Returns whether roles, policies and approval rules govern the changes of `actor`.
+const fn is_governed(actor: &Principal) -> bool {
+    matches!(actor, Principal::Operator(_) | Principal::Workload(_) | Principal::User(_))
 }
 
-type ApprovalCondition<'a> = Box<dyn Fn(&ApprovalContext<'_>) -> bool + 'a>;
-
-impl<'a> Approval<'a> {
-    /// Requires approval if `condition` holds when the command is applied.
-    pub(crate) fn when(kind: ApprovalKind, condition: impl Fn(&ApprovalContext<'_>) -> bool + 'a) -> Self {
-        Self::Conditional(kind, Box::new(condition))
-    }
-
-    pub(crate) fn required_kind(&self, ctx: &ApprovalContext<'_>) -> Option<ApprovalKind> {
-        match self {
-            Self::Never => None,
-            Self::Always(kind) => Some(*kind),
-            Self::Conditional(kind, condition) => condition(ctx).then_some(*kind),
-        }
-    }
-}
-
-/// The inputs of an approval condition.
+/// The inputs of an exemption from approval.
 pub(crate) struct ApprovalContext<'a> {
     pub(crate) state: &'a State,
     pub(crate) actor: &'a Principal,
@@ -174,20 +169,9 @@ pub(crate) struct ApprovalContext<'a> {
 }
 
 impl ApprovalContext<'_> {
-    pub(crate) fn is_actor(&self, name: &OperatorName) -> bool {
-        matches!(self.actor, Principal::Operator(actor) if actor == name)
-    }
-
-    pub(crate) fn is_actor_suspended(&self) -> bool {
-        self.state.suspension_end(self.actor, self.leader_time).is_some()
-    }
-
-    pub(crate) fn has_valid_credential(&self, name: &OperatorName) -> bool {
-        self.state.check_credential(&Principal::Operator(name.clone()), self.leader_time).is_ok()
-    }
-
     pub(crate) fn is_approver(&self, name: &OperatorName) -> bool {
-        self.state.is_admin(name) && self.has_valid_credential(name)
+        self.state.is_admin(name)
+            && self.state.check_credential(&Principal::Operator(name.clone()), self.leader_time).is_ok()
     }
 }
 

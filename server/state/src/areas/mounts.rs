@@ -8,7 +8,7 @@ use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, Resource
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
-use super::description::{Actor, Approval, Description, Impact, Target};
+use super::description::{Actor, Description, Impact, Target};
 use super::values::Values;
 use crate::model::{Mount, MountCommand, MountKind, MountSettings, Reply};
 use crate::store::State;
@@ -21,7 +21,7 @@ pub(crate) fn describe(command: &MountCommand) -> Description<'_> {
     };
     let target =
         Target::named(format!("mounts/{path}")).with_revision(move |state| state.mount(path).map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, Approval::Never, impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &MountCommand) -> HandlerResult {

@@ -8,7 +8,7 @@ use kms::{Key, VersionState};
 use types::{Action, KeyId, NodeId, Reason, Refusal, Revision};
 
 use super::context::{ApplyContext, HandlerResult, refuse};
-use super::description::{Actor, Approval, Description, Impact, Target};
+use super::description::{Actor, Description, Impact, Target};
 use crate::model::{
     Cut, MaterialId, Placement, Protection, ProtectionCommand, Reply, SegmentHead, StoredSegment, UnprotectedMaterial,
 };
@@ -145,7 +145,7 @@ impl State {
 }
 
 pub(crate) fn describe(_: &ProtectionCommand) -> Description<'_> {
-    Description::new(Action::CreateBackup, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+    Description::new(Action::CreateBackup, Target::cluster(), Actor::AnyNode, Impact::NONE)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ProtectionCommand) -> HandlerResult {

@@ -87,8 +87,8 @@ impl State {
             effects: Vec::new(),
             detail: Detail::new(),
         };
-        let reply = match approval_check::check(ctx.state, proposal, &description.approval, ctx.leader_time) {
-            Ok(approval) => areas::apply(&mut ctx, proposal).inspect(|_| approval_check::consume(&mut ctx, approval)),
+        let reply = match approval_check::check(ctx.state, proposal, description, ctx.leader_time) {
+            Ok(matches) => areas::apply(&mut ctx, proposal).inspect(|_| approval_check::consume(&mut ctx, &matches)),
             Err(refusal) => Err(refusal),
         };
         let ApplyContext { effects, detail, .. } = ctx;

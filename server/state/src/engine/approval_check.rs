@@ -1,107 +1,169 @@
-//! Checks that a command has the approvals it needs, and consumes them once it has succeeded.
+//! Checks that a command has the approvals it needs, and advances them once it has succeeded.
 
 use audit::Detail;
-use types::{Member, Principal, Reason, Refusal, Revision, Time};
+use types::{Cause, Member, Principal, Reason, Refusal, Revision, Time};
 
 use crate::areas;
-use crate::areas::access::approvals::approver_names;
-use crate::areas::context::{ApplyContext, refuse};
-use crate::areas::description::{Approval, ApprovalContext};
-use crate::model::{Command, GroupCommand, Proposal, RoleCommand};
-use crate::store::State;
+use crate::areas::access::approvals;
+use crate::areas::context::ApplyContext;
+use crate::areas::description::Description;
+use crate::model::{Command, GroupCommand, KeyCommand, OperatorCommand, PendingChange, Proposal, RoleCommand};
+use crate::store::{State, codec};
+
+/// The approvals whose next step is a proposal.
+#[derive(Default)]
+pub(crate) struct Matches {
+    /// All of them advance, because plans can start with the same steps.
+    approvals: Vec<Revision>,
+    /// One that has all its signatures, and the names of its approvers.
+    approved: Option<(Revision, String)>,
+}
 
 impl State {
-    /// Runs the command on a copy of the state and returns whether it would change anything. Preconditions and
-    /// approvals are not checked.
+    /// Checks a proposal's approvals in advance, so that the leader does not append an entry that would be refused.
     ///
     /// # Errors
-    /// Returns the handler's refusal.
-    pub(crate) fn would_change(&self, proposal: &Proposal, leader_time: Time) -> Result<bool, Refusal> {
-        let mut copy = self.clone();
+    /// Returns `ApprovalRequired` if approvals are missing, or the error of a command that would fail anyway.
+    pub fn check_approved(&self, proposal: &Proposal) -> Result<(), Refusal> {
+        check(self, proposal, &areas::describe(&proposal.command), self.time().max(proposal.at)).map(drop)
+    }
+
+    /// Runs a command's handler as the entry after the last one, and returns whether it had effects outside the state.
+    /// Preconditions and approvals are not checked, so call this only on a copy of the state.
+    pub(super) fn run_unchecked(&mut self, proposal: &Proposal, leader_time: Time) -> Result<bool, Refusal> {
+        let (index, awaited) = (self.index().saturating_add(1), self.protection().awaited);
+        self.progress_mut().index = index;
         let mut ctx = ApplyContext {
             now: self.time(),
             leader_time,
-            state: &mut copy,
+            state: self,
             actor: &proposal.actor,
-            revision: types::Revision(self.index().saturating_add(1)),
+            revision: Revision(index),
             effects: Vec::new(),
             detail: Detail::new(),
         };
         areas::apply(&mut ctx, proposal)?;
-        Ok(!ctx.effects.is_empty() || copy.content_hash() != self.content_hash())
-    }
-
-    /// Checks a proposal's approvals in advance, so that the leader does not append an entry that would be refused.
-    ///
-    /// # Errors
-    /// Returns the errors of [`State::check_change_approved`].
-    pub fn check_approved(&self, proposal: &Proposal) -> Result<(), Refusal> {
-        let rule = areas::describe(&proposal.command).approval;
-        check(self, proposal, &rule, self.time().max(proposal.at)).map(drop)
+        let has_effects = !ctx.effects.is_empty();
+        // That a response waits until the entry is protected is not a change.
+        self.await_protection(awaited);
+        Ok(has_effects)
     }
 }
 
-/// Checks that a proposal has enough approvals, and returns the approval request that it uses, if it needs one.
+/// Checks that a proposal has enough approvals, and returns those whose next step it is, even if it needs none.
 ///
 /// Approvals are only demanded for a command that would succeed and change something. This lets a repeated command find
 /// that its change has already been made.
 ///
 /// # Errors
-/// Returns `ApprovalRequired` if approvals are missing, or `PermissionDenied` if the rules set no threshold for the
-/// operation. If approvals are missing and the command would fail anyway, returns that error instead.
+/// Returns `ApprovalRequired` if approvals are missing. If the command would fail anyway, returns that error instead.
 pub(crate) fn check(
     state: &State,
     proposal: &Proposal,
-    rule: &Approval<'_>,
+    description: &Description<'_>,
     leader_time: Time,
-) -> Result<Option<Revision>, Refusal> {
-    match find_approval(state, proposal, rule, leader_time) {
-        Err(refusal) if refusal.reason == Reason::ApprovalRequired => {
-            if state.would_change(proposal, leader_time)? {
-                Err(refusal)
-            } else {
-                Ok(None)
-            }
+) -> Result<Matches, Refusal> {
+    let Proposal { actor, origin, command, .. } = proposal;
+    // Without a request there is nothing an approver could have signed, so use a hash that matches no approval.
+    let request_hash = proposal.request.map_or([0; 32], |request| request.body_hash);
+    let (mut matches, mut refusal) = (Matches::default(), None);
+    for (id, row) in state.approvals_at_step(actor, origin.is_deployer, request_hash, leader_time) {
+        let void = check_not_void(state, (id, row), row.completed, command, Revision(state.index())).err();
+        if void.is_none() {
+            matches.approvals.push(id);
         }
-        result => result,
+        if void.is_none() && state.missing_signatures(row, leader_time) == 0 {
+            matches.approved.get_or_insert_with(|| (id, approver_names(state, row, actor, leader_time)));
+        } else if row.requester == *actor || row.completed > 0 {
+            refusal = Some(void.unwrap_or_else(|| state.approval_required(Some((id, row)), leader_time)));
+        }
+    }
+    if matches.approved.is_none() && description.needs_approval(state, proposal, leader_time) {
+        let mut copy = state.clone();
+        if copy.run_unchecked(proposal, leader_time)? || copy.content_hash() != state.content_hash() {
+            return Err(refusal.unwrap_or_else(|| state.approval_required(None, leader_time)));
+        }
+    }
+    Ok(matches)
+}
+
+/// Advances the approvals after their step was executed, so that it cannot be executed twice.
+pub(crate) fn consume(ctx: &mut ApplyContext<'_>, matches: &Matches) {
+    for approval_id in &matches.approvals {
+        approvals::advance(ctx, *approval_id);
+    }
+    if let Some((approval_id, approvers)) = &matches.approved {
+        ctx.audit_text("approval", &format!("approvals/{}", approval_id.0));
+        ctx.audit_text("approved_by", approvers);
     }
 }
 
-fn find_approval(
+/// Checks that `command`, the approval's step at `index`, still means what it meant when it was requested. The entries
+/// after `last_real` are the earlier steps of a dry run.
+pub(super) fn check_not_void(
     state: &State,
-    proposal: &Proposal,
-    rule: &Approval<'_>,
-    leader_time: Time,
-) -> Result<Option<Revision>, Refusal> {
-    let ctx = ApprovalContext { state, actor: &proposal.actor, leader_time };
-    let Some(kind) = rule.required_kind(&ctx) else { return Ok(None) };
-    // Without a request there is nothing an approver could have signed, so use a hash that matches no approval.
-    let change_hash = proposal.request.map_or([0; 32], |request| request.body_hash);
-    let approval = state.check_change_approved(kind, &proposal.actor, &change_hash, leader_time)?;
-    if let Some(approval_id) = approval
-        && let Some(grantee) = changed_grantee(state, &proposal.command, approval_id)
-    {
+    (id, row): (Revision, &PendingChange),
+    index: u32,
+    command: &Command,
+    last_real: Revision,
+) -> Result<(), Refusal> {
+    let is_own = |revision: Revision| revision > last_real || state.executed_step_table().contains(&(id, revision));
+    let is_target_unchanged = || match state.step_table().get(&(id, index)).and_then(|step| step.target) {
+        Some(version) => target_version(state, command) == version,
+        None => is_own(state.resource_revision(command)),
+    };
+    let change = match changed_grantee(state, command, |revision| revision > id && !is_own(revision)) {
         // The approvals were given for the holder of this name when they were requested. The name may now belong to
         // someone else.
-        let change = if matches!(grantee, Principal::Group(_)) { "changed" } else { "enrolled or re-enrolled" };
-        let message = format!(
-            "`{grantee}` was {change} after approvals/{} was requested: delete that request and create a new one",
-            approval_id.0
-        );
-        return refuse(Reason::ApprovalRequired, message);
-    }
-    Ok(approval)
+        Some(grantee @ Principal::Group(_)) => format!("`{grantee}` was changed"),
+        Some(grantee) => format!("`{grantee}` was enrolled or re-enrolled"),
+        None if row.is_plan && !is_target_unchanged() => format!("`{}` was changed", command.action_and_resource().1),
+        None => return Ok(()),
+    };
+    let message = format!("{change} after approvals/{} was requested: delete that request and create a new one", id.0);
+    Err(Refusal::new(Reason::ApprovalRequired, message).with_cause(Cause::ApprovalPending(id)))
 }
 
-/// Returns an operator or group that would gain access from `command`, and that changed after the entry `since`.
-fn changed_grantee<'a>(state: &'a State, command: &'a Command, since: Revision) -> Option<&'a Principal> {
+/// Returns a number that changes when a command's target does. It is usually the target's revision.
+pub(super) fn target_version(state: &State, command: &Command) -> u64 {
+    match command {
+        // A rotation changes a key's revision, but not what an update does, so hash everything else.
+        Command::Key(KeyCommand::Update { namespace, name, .. }) => state.key(namespace, name).map_or(0, |key| {
+            let rotation = key.rotation.as_ref().map(|rotation| (rotation.period, key.is_rotation_paused()));
+            let (primary, last_version, version_count, revision) = (0, 0, 0, Revision::NONE);
+            let key = kms::Key { rotation: None, primary, last_version, version_count, revision, ..key.clone() };
+            hash_number(&(key, rotation))
+        }),
+        Command::ApiTls(_) => hash_number(&state.api_tls_row().get(&()).map(|row| &row.names)),
+        // An admin must not be able to void its own removal, such as by shortening its credential.
+        Command::Operator(
+            OperatorCommand::Revoke { .. } | OperatorCommand::EnsureRevoked { .. } | OperatorCommand::Suspend { .. },
+        ) => 0,
+        _ => state.resource_revision(command).0,
+    }
+}
+
+fn hash_number(value: &impl serde::Serialize) -> u64 {
+    crypto::hash::sha256(&codec::encode(value)).first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// Returns an operator or group that would gain access from `command`, and whose revision `is_changed`.
+fn changed_grantee<'a>(
+    state: &'a State,
+    command: &'a Command,
+    is_changed: impl Fn(Revision) -> bool,
+) -> Option<&'a Principal> {
     let has_changed = |principal: &Principal| match principal {
-        Principal::Operator(name) => state.operator(name).is_none_or(|row| row.revision > since),
-        Principal::Group(name) => state.group(name).is_none_or(|row| row.revision > since),
+        Principal::Operator(name) => state.operator(name).is_some_and(|row| is_changed(row.revision)),
+        Principal::Group(name) => state.group(name).is_some_and(|row| is_changed(row.revision)),
         _ => false,
     };
     let members = match command {
-        Command::Role(RoleCommand::Grant(binding) | RoleCommand::GrantUntil(binding, _)) => match &binding.principal {
+        Command::Role(
+            RoleCommand::Grant(binding)
+            | RoleCommand::GrantUntil(binding, _)
+            | RoleCommand::GrantWithBudget { binding, .. },
+        ) => match &binding.principal {
             principal if has_changed(principal) => return Some(principal),
             Principal::Group(name) => &state.group(name)?.members,
             _ => return None,
@@ -115,11 +177,12 @@ fn changed_grantee<'a>(state: &'a State, command: &'a Command, since: Revision) 
     })
 }
 
-/// Deletes the approval request after its change was made, so that it cannot be used twice.
-pub(crate) fn consume(ctx: &mut ApplyContext<'_>, approval: Option<Revision>) {
-    let Some(approval_id) = approval else { return };
-    let Some(approvers) = ctx.state.approval_table().get(&approval_id).map(approver_names) else { return };
-    ctx.state.remove_approval(&approval_id);
-    ctx.audit_text("approval", &format!("approvals/{}", approval_id.0));
-    ctx.audit_text("approved_by", &approvers);
+/// Names the admins that count for an approval. A requester that counts is left out if it is the record's `actor`.
+fn approver_names(state: &State, row: &PendingChange, actor: &Principal, leader_time: Time) -> String {
+    let requester = match &row.requester {
+        Principal::Operator(name) if row.requester != *actor && state.requester_counts(row, leader_time) => Some(name),
+        _ => None,
+    };
+    let names = requester.into_iter().chain(state.valid_signatures(row, leader_time).map(|(name, _)| name));
+    names.map(types::OperatorName::as_str).collect::<Vec<_>>().join(" ")
 }

@@ -4,6 +4,7 @@ mod apply;
 mod approval_check;
 pub(crate) mod divergence;
 mod idempotency;
+pub(crate) mod plan_check;
 mod preconditions;
 pub(crate) mod steady_clock;
 pub(crate) mod versions;

@@ -81,10 +81,8 @@ impl SupportedVersions {
             return Ok(());
         }
         self.check_action(state, areas::describe(command).action)?;
-        if let Command::Approval(ApprovalCommand::Request { action, .. } | ApprovalCommand::Delete { action, .. }) =
-            command
-        {
-            self.check_action(state, *action)?;
+        if let Command::Approval(ApprovalCommand::Request { steps, .. }) = command {
+            steps.iter().try_for_each(|step| self.check_action(state, step.action))?;
         }
         check_reached(state, (self.command_version)(command))
     }

@@ -25,7 +25,8 @@ pub enum AccessTokenCommand {
         /// The token.
         id: TokenId,
     },
-    /// Revokes all tokens of a principal.
+    /// Revokes all tokens and AWS credentials of a principal. For a user, it also revokes the JWTs and ID tokens of
+    /// earlier authentications.
     RevokeAll {
         /// The principal.
         principal: Principal,

@@ -49,6 +49,9 @@ pub struct Admission {
     pub attestor: AttestorName,
     /// Values of the attestor's template variables.
     pub values: BTreeMap<String, String>,
+    /// When the evidence was issued, by its issuer's clock, unless it was bound to the agent's key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issued: Option<Time>,
 }
 
 /// A workload agent.

@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::approvals::ApprovalKind;
 use types::{Action, OperatorName, Principal, Revision, Time};
 
 /// A change to an approval request or the approval rules.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ApprovalCommand {
-    /// Requests other admins' approval for a change (`docs/spec/approvals.md`).
+    /// Requests approval for a list of steps (`docs/spec/approvals.md`).
     Request {
-        /// The RPC to approve.
-        action: Action,
-        /// The encoded request, without a request ID.
-        request: Vec<u8>,
+        /// The steps, in order.
+        steps: Vec<ApprovalStep>,
+        /// See [`PendingChange::is_plan`].
+        is_plan: bool,
+        /// What kind of requester the actor is.
+        kind: RequesterKind,
+        /// Void approvals of the same steps. Those that the actor requested are deleted.
+        replaces: Vec<Revision>,
     },
     /// Approves a pending change.
     Approve {
@@ -33,33 +36,64 @@ pub enum ApprovalCommand {
         /// the approval is its only state change, as with a key export.
         action: Action,
     },
-    /// Sets how many approvals each kind of change requires.
+    /// Sets how many approvals a change requires.
     SetRules {
-        /// Required approvals per kind of change. `None` disables approvals.
-        required: Option<BTreeMap<ApprovalKind, u32>>,
+        /// See [`ApprovalRules::required`]. Zero disables approvals.
+        required: u32,
     },
 }
 
-/// The rules that say which changes need other admins' approval. If this row is absent, no change needs approval.
+/// The approval rules. If this row is absent, no change needs approval.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ApprovalRules {
-    /// Required number of approvals per kind of change. Kinds that are not listed are denied.
-    pub required: BTreeMap<ApprovalKind, u32>,
+    /// How many break-glass admins must agree to a change in addition to the first. At least 1.
+    pub required: u32,
     /// The entry that last changed this row.
     pub revision: Revision,
 }
 
-/// A change that is waiting for approvals.
+/// Who requested an approval. Each kind has its own capacity, so that it cannot crowd out the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RequesterKind {
+    /// A break-glass admin that used its enrolled key. It counts as the first approver.
+    Approver,
+    /// Any other caller with the `admin` or `deployer` role.
+    Privileged,
+    /// Any other caller.
+    Other,
+}
+
+/// One call of an approval.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PendingChange {
-    /// The RPC to approve.
+pub struct ApprovalStep {
+    /// The RPC.
     pub action: Action,
     /// The encoded request, without a request ID.
     pub request: Vec<u8>,
-    /// Hash of [`types::approvals::change_bytes`], which approvers sign.
+    /// In a plan, the version that the step's target must still have, or `None` if an earlier step writes the target.
+    pub target: Option<u64>,
+}
+
+/// A list of steps that is waiting for approvals, or is being executed. The steps have their own table, so that
+/// executing one does not rewrite the others.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PendingChange {
+    /// Hash of [`types::approvals::plan_bytes`], which approvers sign.
     pub change_hash: [u8; 32],
-    /// The requester, who is the only principal that may execute the change.
+    /// Hash of the next step's [`types::approvals::change_bytes`].
+    pub next_hash: [u8; 32],
+    /// Number of steps.
+    pub step_count: u32,
+    /// Number of steps that were executed.
+    pub completed: u32,
+    /// Size of all steps, as the limits count it.
+    pub bytes: usize,
+    /// If true, a deployer may also execute the steps, and a change to one of their targets makes the approval void.
+    pub is_plan: bool,
+    /// The principal that requested the approval.
     pub requester: Principal,
+    /// What kind of requester that was.
+    pub kind: RequesterKind,
     /// Cluster time of the request.
     pub requested_at: Time,
     /// The leader's clock at the time of the request. Expiry is also checked against the leader's clock, which keeps

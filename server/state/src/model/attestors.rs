@@ -30,6 +30,9 @@ pub enum AttestorCommand {
         agent: AgentName,
         /// Values of the attestor's template variables.
         values: BTreeMap<String, String>,
+        /// When the evidence was issued, unless it is bound to the agent's key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        issued: Option<Time>,
         /// SHA-256 of the agent's public key.
         spki: SpkiHash,
         /// When the enrollment expires.

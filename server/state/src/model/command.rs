@@ -57,6 +57,14 @@ pub struct RequestOrigin {
     /// The audit details of the authorization: the deciding policy and the context that it saw.
     #[serde(default, skip_serializing_if = "audit::Detail::is_empty")]
     pub decision: audit::Detail,
+    /// Whether policy allows the request without the caller's cluster-wide administrative roles. Such a change inside a
+    /// namespace may need no approval.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_delegated: bool,
+    /// Whether the caller holds the `deployer` role and that role allows the request, so that it may be a step of
+    /// another principal's plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deployer: bool,
 }
 
 impl Proposal {

@@ -126,6 +126,9 @@ pub struct NamespaceSettings {
     /// Whether the namespace is exempt from the rules that protect the other namespaces of its agents.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub trusted_on_shared_agents: bool,
+    /// Whether changes by the namespace's own roles also need approval while approval rules are on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub require_approval: bool,
 }
 
 impl Default for NamespaceSettings {
@@ -144,6 +147,7 @@ impl Default for NamespaceSettings {
             path_prefixes: Vec::new(),
             memory_max_mib: None,
             trusted_on_shared_agents: false,
+            require_approval: false,
         }
     }
 }

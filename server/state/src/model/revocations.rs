@@ -26,7 +26,7 @@ pub enum RevocationAction {
     Quarantine,
     /// Resume issuance. SVIDs issued before the release stay revoked.
     ReleaseQuarantine,
-    /// Revoke the SVIDs issued so far.
+    /// Revoke the SVIDs issued so far, and all stored credentials of the identity.
     Revoke,
 }
 

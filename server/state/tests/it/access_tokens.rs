@@ -3,16 +3,16 @@
 
 use access::provider::{LoginSettings, ProviderConfig};
 use state::{
-    AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, IdentityProviderCommand, NamespaceCommand,
-    OperatorCommand, Reply, RevocationAction, TokenGrant, TokenOrigin,
+    AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, EntryCommand, IdentityProviderCommand,
+    NamespaceCommand, OperatorCommand, Reply, RevocationAction, TokenGrant, TokenOrigin,
 };
 use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_LINK_TTL, LOGINS_PER_USER_MAX};
 use types::{
-    Authentication, CredentialKind, IdentityProviderName, Millis, NamespaceName, NodeId, OperatorName, Principal,
-    Reason, SpkiHash, Time, TokenId,
+    Authentication, CredentialKind, EntryName, IdentityProviderName, Millis, NamespaceName, NodeId, OperatorName,
+    Principal, Reason, SpkiHash, Time, TokenId,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, entry_body, proposal};
 use crate::time::publish_authority;
 use crate::trust::{revocation_command, svid_serial};
 
@@ -202,6 +202,9 @@ fn workload_token_ends_with_its_svid() {
     // A taint leaves an authority in the bundle only if it has been active.
     let activate = Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Activate });
     base.propose(proposal(Principal::Node(NodeId(1)), activate)).reply.expect("activates");
+    let (namespace, entry) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
+    let body = entry_body("/ns/default/api", ca::Parent::AnyAgent);
+    base.execute(EntryCommand::Create { namespace: namespace.clone(), name: entry.clone(), body }).expect("registers");
     let origin = TokenOrigin::Svid { serial: Some(svid_serial(&base, 1)), authority };
     assert_eq!(create(&mut base, API, 1, origin.clone()), Ok(()));
 
@@ -213,6 +216,7 @@ fn workload_token_ends_with_its_svid() {
         (revocation_command(API, RevocationAction::Quarantine), Some("revoked")),
         (Command::Authority(AuthorityCommand::Taint { authority, force: false }), Some("revoked")),
         (Command::Authority(AuthorityCommand::Taint { authority, force: true }), Some("revoked")),
+        (EntryCommand::Delete { namespace, name: entry }.into(), Some("revoked")),
         (close, Some("namespace_closed")),
     ] {
         let mut cluster = Cluster { state: base.state.clone(), index: base.index };

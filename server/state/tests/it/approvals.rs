@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
 use state::{
-    ApprovalCommand, ClusterCommand, Command, IdempotencyKey, JoinKind, NamespaceCommand, NamespaceSettings,
-    NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply, RoleCommand, RootKeyCommand,
+    ApprovalCommand, ApprovalStep, ClusterCommand, Command, IdempotencyKey, JoinKind, NamespaceCommand,
+    NamespaceSettings, NodeCommand, OperatorCommand, PeerUnsealCommand, PlanCheck, Proposal, Reply, RequesterKind,
+    RoleCommand, RootKeyCommand,
 };
-use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
+use types::approvals::{change_bytes, signed_bytes};
 use types::limits::{
-    APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_PER_OPERATOR_MAX,
-    OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, ROTATION_PERIOD_MIN,
+    APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX, OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN,
+    REQUEST_BYTES_MAX, ROTATION_PERIOD_MIN,
 };
 use types::{
     Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
@@ -34,12 +35,8 @@ pub(crate) struct ApprovalFixture {
 }
 
 impl ApprovalFixture {
-    /// Requires `count` approvals for every kind of guarded operation.
-    pub(crate) fn with_threshold(count: u32) -> Self {
-        Self::with_rules(uniform_rules(count))
-    }
-
-    fn with_rules(required: BTreeMap<ApprovalKind, u32>) -> Self {
+    /// Requires `required` approvals in addition to the requester's.
+    pub(crate) fn with_threshold(required: u32) -> Self {
         let mut fixture = Self { cluster: Cluster::initialized(), signers: BTreeMap::new() };
         for name in ["alice", "bob"] {
             let signer = P256Signer::generate();
@@ -51,14 +48,32 @@ impl ApprovalFixture {
                 .expect("granted");
             fixture.signers.insert(name, signer);
         }
-        fixture.cluster.execute(ApprovalCommand::SetRules { required: Some(required) }).expect("set");
+        fixture.cluster.execute(ApprovalCommand::SetRules { required }).expect("set");
         fixture
     }
 
     fn enroll(&mut self, name: &str, signer: &P256Signer) -> Result<Reply, Refusal> {
+        let command = self.enrollment(name, signer);
+        self.execute_approved(command)
+    }
+
+    fn enrollment(&self, name: &str, signer: &P256Signer) -> OperatorCommand {
         let expires = self.cluster.state.time().after(Millis::from_days(30));
-        let spki = ca::spki_hash(&signer.spki_der());
-        self.cluster.execute(OperatorCommand::Enroll { name: operator_name(name), spki, expires })
+        OperatorCommand::Enroll { name: operator_name(name), spki: ca::spki_hash(&signer.spki_der()), expires }
+    }
+
+    /// Executes `command` as the first operator, with as many signatures as the rules require.
+    fn execute_approved(&mut self, command: impl Into<Command>) -> Result<Reply, Refusal> {
+        let (command, required): (Command, _) = (command.into(), self.cluster.state.required_approvals());
+        if required == 0 {
+            return self.cluster.execute(command);
+        }
+        let (action, request) = (command.action_and_resource().0, self.cluster.index.to_be_bytes());
+        let approval_id = self.request_approval(action, &request);
+        for (name, _) in ["bob", "alice"].into_iter().zip(0..required) {
+            self.approve(name, approval_id)?;
+        }
+        self.send(action, &request, command)
     }
 
     /// Proposes `command` as the first operator, with `request` as the request bytes.
@@ -80,7 +95,11 @@ impl ApprovalFixture {
     }
 
     pub(crate) fn request_approval(&mut self, action: Action, request: &[u8]) -> Revision {
-        match self.cluster.execute(ApprovalCommand::Request { action, request: request.to_vec() }) {
+        self.request_as(root(), self::request(action, request))
+    }
+
+    fn request_as(&mut self, requester: Principal, command: Command) -> Revision {
+        match self.cluster.execute_as(requester, command).reply {
             Ok(Reply::Approval(approval_id)) => approval_id,
             other => unreachable!("{other:?}"),
         }
@@ -99,8 +118,14 @@ impl ApprovalFixture {
     }
 }
 
-fn uniform_rules(count: u32) -> BTreeMap<ApprovalKind, u32> {
-    ApprovalKind::ALL.map(|kind| (kind, count)).into()
+/// Returns the command with which a break-glass admin requests approval for one call.
+pub(crate) fn request(action: Action, request: &[u8]) -> Command {
+    request_of(RequesterKind::Approver, action, request)
+}
+
+fn request_of(kind: RequesterKind, action: Action, request: &[u8]) -> Command {
+    let steps = vec![ApprovalStep { action, request: request.to_vec(), target: None }];
+    ApprovalCommand::Request { steps, is_plan: false, kind, replaces: Vec::new() }.into()
 }
 
 fn destroy_namespace(name: &str) -> Command {
@@ -159,7 +184,7 @@ fn two_approvals_authorize_one_change_once() {
         "no change and no new approval request"
     );
     let name = NamespaceName::default_namespace();
-    fixture.cluster.execute(NamespaceCommand::Restore { name }).expect("restore needs no approval");
+    fixture.execute_approved(NamespaceCommand::Restore { name }).expect("restores");
     assert_eq!(
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
         Some(Reason::ApprovalRequired),
@@ -183,16 +208,14 @@ fn retry_succeeds_after_approval() {
 
 /// A guarded change, and a function that prepares the cluster for it before each execution.
 struct GuardedChange {
-    kind: ApprovalKind,
     action: Action,
     command: Command,
-    prepare: fn(&mut Cluster),
+    prepare: fn(&mut ApprovalFixture),
 }
 
-/// Returns changes of the kinds that no other test in this file covers.
+/// Returns changes that no other test in this file covers.
 fn guarded_changes() -> [GuardedChange; 5] {
     let lower = |settings| GuardedChange {
-        kind: ApprovalKind::Loosen,
         action: Action::UpdateNamespace,
         command: Command::Namespace(NamespaceCommand::Update { name: NamespaceName::default_namespace(), settings }),
         prepare: raise_minimums,
@@ -203,34 +226,23 @@ fn guarded_changes() -> [GuardedChange; 5] {
     [
         lower(NamespaceSettings { min_rotation_period: ROTATION_PERIOD_MIN, ..defaults() }),
         lower(NamespaceSettings { min_waiting_period: Millis::ZERO, ..defaults() }),
+        GuardedChange { action: Action::ReleaseNamespace, command: release, prepare: restore_without_log },
         GuardedChange {
-            kind: ApprovalKind::Release,
-            action: Action::ReleaseNamespace,
-            command: release,
-            prepare: restore_without_log,
-        },
-        GuardedChange {
-            kind: ApprovalKind::ResetTime,
             action: Action::ResetTime,
             command: Command::Cluster(ClusterCommand::ResetTime),
             prepare: run_clocks_ahead,
         },
-        GuardedChange {
-            kind: ApprovalKind::Rekey,
-            action: Action::RotateRootKey,
-            command: rotate_root,
-            prepare: cancel_root_rotation,
-        },
+        GuardedChange { action: Action::RotateRootKey, command: rotate_root, prepare: cancel_root_rotation },
     ]
 }
 
-fn raise_minimums(cluster: &mut Cluster) {
+fn raise_minimums(fixture: &mut ApprovalFixture) {
     let (name, settings) = (NamespaceName::default_namespace(), NamespaceSettings::default());
-    cluster.execute(NamespaceCommand::Update { name, settings }).expect("raising a minimum needs no approval");
+    fixture.execute_approved(NamespaceCommand::Update { name, settings }).expect("raises");
 }
 
 /// Restores from a backup without a backup log, which quarantines every namespace.
-fn restore_without_log(cluster: &mut Cluster) {
+fn restore_without_log(ApprovalFixture { cluster, .. }: &mut ApprovalFixture) {
     let generation = cluster.state.generation().next().expect("next generation");
     let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
     let new = new_generation(generation, spki, Some(QuarantineReason::NoLog));
@@ -238,32 +250,30 @@ fn restore_without_log(cluster: &mut Cluster) {
 }
 
 /// Simulates node clocks that ran half an hour ahead and were then corrected.
-fn run_clocks_ahead(cluster: &mut Cluster) {
+fn run_clocks_ahead(ApprovalFixture { cluster, .. }: &mut ApprovalFixture) {
     let correct_time = cluster.state.time();
     cluster.advance_to(correct_time.after(Millis::from_secs(1_800)));
     let nodes: Vec<_> = cluster.state.nodes().map(|(node, _)| node).collect();
     nodes.into_iter().for_each(|node| cluster.report(node, correct_time));
 }
 
-fn cancel_root_rotation(cluster: &mut Cluster) {
-    if cluster.state.staged_root().is_some() {
-        cluster.execute(RootKeyCommand::CancelRotation).expect("canceling needs no approval");
+fn cancel_root_rotation(fixture: &mut ApprovalFixture) {
+    if fixture.cluster.state.staged_root().is_some() {
+        fixture.execute_approved(RootKeyCommand::CancelRotation).expect("cancels");
     }
 }
 
 #[test]
-fn each_guarded_kind_uses_own_threshold() {
-    for GuardedChange { kind, action, command, prepare } in guarded_changes() {
-        let mut fixture = ApprovalFixture::with_rules(
-            ApprovalKind::ALL.map(|other| (other, if other == kind { 2 } else { 1 })).into(),
-        );
+fn guarded_changes_need_every_signature() {
+    for GuardedChange { action, command, prepare } in guarded_changes() {
+        let mut fixture = ApprovalFixture::with_threshold(2);
         let assert_needs_approval = |fixture: &mut ApprovalFixture, request: &[u8], case: &str| {
             let before = fixture.cluster.state.content_hash();
             let refused = fixture.send(action, request, command.clone());
             assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "{command:?}: {case}");
             assert_eq!(fixture.cluster.state.content_hash(), before, "{command:?}: {case}");
         };
-        prepare(&mut fixture.cluster);
+        prepare(&mut fixture);
         assert_needs_approval(&mut fixture, b"this", "no approval was requested");
         let approval_id = fixture.request_approval(action, b"this");
         fixture.approve("alice", approval_id).expect("approves");
@@ -272,7 +282,7 @@ fn each_guarded_kind_uses_own_threshold() {
         assert_needs_approval(&mut fixture, b"that", "approvals are for a different request");
         fixture.send(action, b"this", command.clone()).expect("approved change is executed");
         assert_eq!(fixture.cluster.state.approval(approval_id), None, "{command:?}: approval should be consumed");
-        prepare(&mut fixture.cluster);
+        prepare(&mut fixture);
         assert_needs_approval(&mut fixture, b"this", "approval was already used");
         fixture.cluster.state.check().expect("valid");
     }
@@ -321,8 +331,9 @@ fn approval_requires_signature_of_current_admin() {
         let next = fixture.cluster.state.time().after(Millis::from_secs(1_800));
         fixture.cluster.advance_to(next);
     }
+    let replace_key = fixture.enrollment("bob", &P256Signer::generate());
     assert_eq!(
-        refusal_reason(fixture.enroll("bob", &P256Signer::generate())),
+        refusal_reason(fixture.cluster.execute(replace_key)),
         Some(Reason::ApprovalRequired),
         "replacing an admin's key needs approval"
     );
@@ -347,10 +358,17 @@ fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
         let spki = cluster.state.operator(&name).expect("an expired admin").spki;
         refusal_reason(cluster.execute_as(actor, OperatorCommand::Enroll { name, spki, expires }).reply)
     };
+    let enroll_new = |cluster: &mut Cluster, byte: u8| {
+        let (name, spki) = (operator_name(&format!("new-{byte}")), SpkiHash([byte; 32]));
+        let actor = Principal::Operator(rescue.clone());
+        refusal_reason(cluster.execute_as(actor, OperatorCommand::Enroll { name, spki, expires }).reply)
+    };
+    assert_eq!(enroll_new(&mut cluster, 78), None);
     assert_eq!(revive(&mut cluster, &rescue, "alice"), None);
     assert_eq!(revive(&mut cluster, &operator_name("alice"), "bob"), Some(Reason::ApprovalRequired));
     assert_eq!(revive(&mut cluster, &rescue, "bob"), None);
     assert_eq!(revive(&mut cluster, &rescue, "root"), Some(Reason::ApprovalRequired));
+    assert_eq!(enroll_new(&mut cluster, 79), Some(Reason::ApprovalRequired));
     assert!(cluster.state.approval_rules().is_some());
 }
 
@@ -363,7 +381,7 @@ fn single_admin_cannot_create_another_admin() {
     // that host.
     assert_eq!(refusal_reason(fixture.cluster.execute(token(JoinKind::Node))), Some(Reason::ApprovalRequired));
     let agent = JoinKind::Agent(types::AgentName::parse("web-1").expect("valid name"));
-    fixture.cluster.execute(token(agent)).expect("agent tokens need no approval");
+    assert_eq!(refusal_reason(fixture.cluster.execute(token(agent))), Some(Reason::ApprovalRequired));
 
     // A role grant is approved, and then the grantee's name is enrolled with a different key.
     let (carol, mallory) = (P256Signer::generate(), P256Signer::generate());
@@ -372,10 +390,7 @@ fn single_admin_cannot_create_another_admin() {
         Binding { principal: Principal::Operator(operator_name("carol")), role: Role::Admin, scope: Scope::Cluster };
     let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
     fixture.approve("alice", approval_id).expect("approves");
-    fixture
-        .cluster
-        .execute(OperatorCommand::Revoke { name: operator_name("carol") })
-        .expect("revocation needs no approval");
+    fixture.execute_approved(OperatorCommand::Revoke { name: operator_name("carol") }).expect("revoked");
     fixture.enroll("carol", &mallory).expect("a revoked name can be enrolled with a new key");
     let refused = fixture
         .send(Action::GrantRole, b"carol", Command::Role(RoleCommand::Grant(binding.clone())))
@@ -391,9 +406,9 @@ fn single_admin_cannot_create_another_admin() {
 #[test]
 fn cluster_policies_and_groups_need_approval() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    fixture.cluster.execute(apply_policies(Some("default"), &[("a", "text")], &[])).expect("a namespace's need none");
     let (grant, expires) = (binding("groups/sre admin cluster"), fixture.cluster.state.time().after(Millis(60_000)));
-    let changes: [(Action, Command); 4] = [
+    let changes: [(Action, Command); 5] = [
+        (Action::ApplyPolicies, apply_policies(Some("default"), &[("a", "text")], &[])),
         (Action::ApplyPolicies, apply_policies(None, &[("a", "text")], &[])),
         (Action::CreateGroup, create_group("sre", &[]).into()),
         (Action::GrantRole, RoleCommand::GrantUntil(grant, expires).into()),
@@ -421,10 +436,9 @@ fn admin_through_a_group_is_no_way_around_approvals() {
     approved(&mut fixture, Action::GrantRole, RoleCommand::Grant(binding("groups/sre admin cluster")).into());
     fixture.signers.insert("carol", signer);
 
-    // She can neither request, approve nor delete, and extending her credential needs approval.
+    // She can neither count as a requester, approve nor delete, and extending her credential needs approval.
     let approval_id = fixture.request_approval(DESTROY, b"default");
-    let request = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: Vec::new() });
-    assert_eq!(refusal_reason(fixture.approve_as("carol", request)), Some(Reason::PermissionDenied));
+    assert_eq!(refusal_reason(fixture.approve_as("carol", request(DESTROY, b""))), Some(Reason::PermissionDenied));
     assert_eq!(refusal_reason(fixture.approve("carol", approval_id)), Some(Reason::PermissionDenied));
     assert_eq!(
         refusal_reason(fixture.approve_as("carol", delete_approval(approval_id))),
@@ -438,7 +452,7 @@ fn admin_through_a_group_is_no_way_around_approvals() {
     fixture.enroll("dave", &P256Signer::generate()).expect("enrolled");
     let approval_id = fixture.request_approval(Action::UpdateGroup, b"dave");
     fixture.approve("alice", approval_id).expect("approves");
-    fixture.cluster.execute(OperatorCommand::Revoke { name: operator_name("dave") }).expect("revoked");
+    fixture.execute_approved(OperatorCommand::Revoke { name: operator_name("dave") }).expect("revoked");
     fixture.enroll("dave", &P256Signer::generate()).expect("enrolled again");
     let add = update_group("sre", &["operators/dave"], &[]).into();
     let refused = fixture.send(Action::UpdateGroup, b"dave", add).expect_err("approval was for the previous key");
@@ -451,8 +465,9 @@ fn one_admin_cannot_lock_out_an_approver_by_its_risk_level() {
     fixture.enroll("carol", &P256Signer::generate()).expect("enrolled");
     for (name, risk, expected) in [
         ("alice", types::RiskLevel::Medium, Some(Reason::PreconditionFailed)),
-        ("alice", types::RiskLevel::Low, None),
+        ("alice", types::RiskLevel::High, Some(Reason::PreconditionFailed)),
         ("carol", types::RiskLevel::High, None),
+        ("carol", types::RiskLevel::Medium, Some(Reason::ApprovalRequired)),
     ] {
         let set = state::SignalCommand::SetRisk { principal: Principal::Operator(operator_name(name)), risk };
         assert_eq!(refusal_reason(fixture.cluster.execute(set)), expected, "{name}");
@@ -460,29 +475,12 @@ fn one_admin_cannot_lock_out_an_approver_by_its_risk_level() {
 }
 
 #[test]
-fn one_admin_cannot_take_over_the_name_of_a_group_member() {
-    let mut fixture = ApprovalFixture::with_threshold(1);
-    let expires = fixture.cluster.state.time().after(Millis::from_secs(60));
-    for (name, byte) in [("carol", 0xc1), ("dave", 0xd1)] {
-        let enroll = OperatorCommand::Enroll { name: operator_name(name), spki: SpkiHash([byte; 32]), expires };
-        fixture.cluster.execute(enroll).expect("enrolled");
-    }
-    let approval_id = fixture.request_approval(Action::CreateGroup, b"x");
-    fixture.approve("alice", approval_id).expect("approves");
-    fixture.send(Action::CreateGroup, b"x", create_group("keys", &["operators/carol"]).into()).expect("approved");
-
-    crate::signals::jump_to(&mut fixture.cluster, expires);
-    assert_eq!(refusal_reason(fixture.enroll("carol", &P256Signer::generate())), Some(Reason::ApprovalRequired));
-    fixture.enroll("dave", &P256Signer::generate()).expect("is in no group");
-}
-
-#[test]
 fn size_of_pending_approvals_is_limited() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    for (byte, _) in (0_u8..).zip(0..APPROVAL_BYTES_PER_OPERATOR_MAX / APPROVAL_REQUEST_BYTES_MAX) {
-        fixture.request_approval(Action::ApplyPolicies, &vec![byte; APPROVAL_REQUEST_BYTES_MAX]);
+    for byte in 0..7 {
+        fixture.request_approval(Action::ApplyPolicies, &vec![byte; REQUEST_BYTES_MAX]);
     }
-    let extra = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: b"more".to_vec() });
+    let extra = request(DESTROY, &vec![7; REQUEST_BYTES_MAX]);
     assert_eq!(refusal_reason(fixture.cluster.execute(extra.clone())), Some(Reason::LimitExceeded));
     fixture.approve_as("alice", extra).expect("each admin has its own limit");
 }
@@ -537,11 +535,11 @@ fn setting_rules_invalidates_node_join_tokens() {
     let approval_id = fixture.request_approval(Action::SetApprovalRules, b"off");
     fixture.approve("bob", approval_id).expect("approves");
     let rules = |required| Command::Approval(ApprovalCommand::SetRules { required });
-    fixture.send(Action::SetApprovalRules, b"off", rules(None)).expect("should succeed");
+    fixture.send(Action::SetApprovalRules, b"off", rules(0)).expect("should succeed");
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
     let (id, secret_hash) = (TokenId([1; 16]), [1; 32]);
     fixture.cluster.execute(join_token(1, JoinKind::Node, expires)).expect("created");
-    fixture.cluster.execute(rules(Some(uniform_rules(1)))).expect("set");
+    fixture.cluster.execute(rules(1)).expect("set");
     let info = node_info(SpkiHash([9; 32]));
     let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: true });
     let redeemed = fixture.cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
@@ -559,7 +557,7 @@ fn invalid_or_redundant_changes_skip_approval() {
         force: false,
     });
     assert_eq!(refusal_reason(fixture.send(DESTROY, b"gone", destroy)), Some(Reason::NotFound));
-    let same_rules = Command::Approval(ApprovalCommand::SetRules { required: Some(uniform_rules(1)) });
+    let same_rules = Command::Approval(ApprovalCommand::SetRules { required: 1 });
     fixture.send(Action::SetApprovalRules, b"again", same_rules).expect("unchanged rules need no approval");
     let binding =
         Binding { principal: Principal::Operator(operator_name("bob")), role: Role::Admin, scope: Scope::Cluster };
@@ -628,7 +626,7 @@ fn approval_expires_after_ttl() {
 }
 
 #[test]
-fn missing_threshold_denies_and_rules_stay_changeable() {
+fn rules_change_only_with_approval_and_enough_admins() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let set = |required| Command::Approval(ApprovalCommand::SetRules { required });
     let change = |fixture: &mut ApprovalFixture, request: &'static [u8], required| {
@@ -636,44 +634,186 @@ fn missing_threshold_denies_and_rules_stay_changeable() {
         fixture.approve("bob", approval_id).expect("approves");
         fixture.send(Action::SetApprovalRules, request, set(required))
     };
-    assert_eq!(refusal_reason(fixture.cluster.execute(set(None))), Some(Reason::ApprovalRequired));
-    assert_eq!(refusal_reason(change(&mut fixture, b"a", Some(BTreeMap::new()))), Some(Reason::InvalidArgument));
-    assert_eq!(
-        refusal_reason(change(&mut fixture, b"b", Some(uniform_rules(3)))),
-        Some(Reason::PreconditionFailed),
-        "only two other admins exist"
-    );
-    change(&mut fixture, b"c", Some([(ApprovalKind::Govern, 1), (ApprovalKind::Destroy, 0)].into())).expect("set");
-    assert_eq!(
-        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
-        Some(Reason::PermissionDenied)
-    );
-    change(&mut fixture, b"d", None).expect("change should succeed");
+    assert_eq!(refusal_reason(fixture.cluster.execute(set(0))), Some(Reason::ApprovalRequired));
+    assert_eq!(refusal_reason(change(&mut fixture, b"a", 3)), Some(Reason::PreconditionFailed), "only three admins");
+    change(&mut fixture, b"b", 0).expect("change should succeed");
+    assert!(fixture.cluster.state.approvals(None, 9, Time(0)).items.is_empty(), "old signatures must not count again");
     fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("no approval is needed without rules");
-    let request_command = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: Vec::new() });
-    assert_eq!(refusal_reason(fixture.cluster.execute(request_command)), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(fixture.cluster.execute(request(DESTROY, b""))), Some(Reason::PreconditionFailed));
+}
+
+#[test]
+fn error_names_the_way_out_when_too_few_admins_remain() {
+    let mut fixture = ApprovalFixture::with_threshold(2);
+    let approval_id = fixture.request_approval(Action::RevokeOperator, b"bob");
+    fixture.approve("alice", approval_id).expect("approves");
+    let delete = fixture.approve_as("bob", delete_approval(approval_id));
+    assert_eq!(refusal_reason(delete), Some(Reason::PermissionDenied), "an admin cannot block its own removal");
+    fixture.approve("bob", approval_id).expect("approves");
+    let revoke = OperatorCommand::Revoke { name: operator_name("bob") };
+    fixture.send(Action::RevokeOperator, b"bob", revoke.into()).expect("revokes");
+    let refused = fixture.cluster.execute(request(DESTROY, b"default")).expect_err("three admins are needed");
+    assert!(refused.message.contains("chancery auth operator recover"), "{refused}");
 }
 
 #[test]
 fn pending_approvals_are_limited() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let oversized = Command::Approval(ApprovalCommand::Request {
-        action: DESTROY,
-        request: vec![0; APPROVAL_REQUEST_BYTES_MAX + 1],
-    });
+    let oversized = request(DESTROY, &vec![0; REQUEST_BYTES_MAX + 1]);
     assert_eq!(refusal_reason(fixture.cluster.execute(oversized)), Some(Reason::LimitExceeded));
-    let unguarded = Command::Approval(ApprovalCommand::Request { action: Action::CreateKey, request: Vec::new() });
     assert_eq!(
-        refusal_reason(fixture.cluster.execute(unguarded)),
+        refusal_reason(fixture.cluster.execute(request(Action::DisableKey, b""))),
         Some(Reason::InvalidArgument),
         "this action never needs approval"
     );
+    // Tenants fill their capacity, and leave that of the admins.
+    let tenant = |number: usize| workload(&format!("tenant-{}", number / APPROVALS_PER_REQUESTER_MAX));
+    let tenant_request = |number: usize| request_of(RequesterKind::Other, DESTROY, &number.to_be_bytes());
+    for number in 0..APPROVALS_MAX {
+        fixture.request_as(tenant(number), tenant_request(number));
+    }
+    let refused = fixture.cluster.execute_as(tenant(APPROVALS_MAX), tenant_request(APPROVALS_MAX)).reply;
+    assert_eq!(refusal_reason(refused), Some(Reason::LimitExceeded));
     let mut last = Revision::NONE;
-    for number in 0..APPROVALS_PER_OPERATOR_MAX {
+    for number in 0..APPROVALS_PER_REQUESTER_MAX {
         last = fixture.request_approval(DESTROY, &number.to_be_bytes());
     }
-    let extra = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: b"more".to_vec() });
+    let extra = request(DESTROY, b"more");
     assert_eq!(refusal_reason(fixture.cluster.execute(extra.clone())), Some(Reason::LimitExceeded));
     fixture.cluster.execute(delete_approval(last)).expect("ended");
     fixture.cluster.execute(extra).expect("below the limit again");
+}
+
+fn workload(name: &str) -> Principal {
+    Principal::parse(&format!("spiffe://example.org/ns/default/{name}")).expect("valid principal")
+}
+
+/// A step of a plan. Its request bytes are the command's encoding.
+type PlanStep = (Action, Command);
+
+/// Creates a group, changes it, grants it a role, and changes the policies.
+fn plan() -> [PlanStep; 4] {
+    [
+        (Action::CreateGroup, create_group("sre", &[]).into()),
+        (Action::UpdateGroup, update_group("sre", &["operators/bob"], &[]).into()),
+        (Action::GrantRole, RoleCommand::Grant(binding("groups/sre auditor cluster")).into()),
+        (Action::ApplyPolicies, apply_policies(None, &[("a", "text")], &[])),
+    ]
+}
+
+impl ApprovalFixture {
+    /// Builds the proposal of a step. Only the workload `ci` is a deployer.
+    fn step_proposal(&self, actor: &Principal, (action, command): &PlanStep) -> Proposal {
+        let number = u16::try_from(self.cluster.index).expect("index fits in u16");
+        let mut proposal =
+            self.build_proposal(number, *action, &state::codec::encode_command(command), command.clone());
+        (proposal.actor, proposal.origin.is_deployer) = (actor.clone(), *actor == workload("ci"));
+        proposal
+    }
+
+    fn execute_step(&mut self, actor: &Principal, step: &PlanStep) -> state::Outcome {
+        let proposal = self.step_proposal(actor, step);
+        self.cluster.propose(proposal)
+    }
+
+    fn validate(&self, actor: &Principal, steps: &[PlanStep]) -> PlanCheck {
+        let mut check = PlanCheck::new(&self.cluster.state, steps.len(), self.cluster.state.time());
+        for step in steps {
+            let proposal = self.step_proposal(actor, step);
+            check.run(step.0, state::codec::encode_command(&step.1), &proposal).expect("the step is valid");
+        }
+        check
+    }
+
+    /// Requests a plan as the first operator, and has Alice approve it.
+    fn approved_plan(&mut self, steps: &[PlanStep]) -> Revision {
+        let (steps, kind) = (self.validate(&root(), steps).steps, RequesterKind::Approver);
+        let request = ApprovalCommand::Request { steps, is_plan: true, kind, replaces: Vec::new() };
+        let approval_id = self.request_as(root(), request.into());
+        self.approve("alice", approval_id).expect("approves");
+        approval_id
+    }
+}
+
+#[test]
+fn plan_executes_in_order_and_resumes_as_a_deployer() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let (steps, ci, bob) = (plan(), workload("ci"), Principal::Operator(operator_name("bob")));
+    let [first, rest @ .., last] = &steps;
+    assert!(fixture.validate(&root(), &steps).requires_approval);
+    let approval_id = fixture.approved_plan(&steps);
+    let refused = Some(Reason::ApprovalRequired);
+    assert_eq!(refusal_reason(fixture.execute_step(&root(), last).reply), refused, "out of order");
+    assert_eq!(refusal_reason(fixture.execute_step(&bob, first).reply), refused, "neither requester nor deployer");
+    fixture.execute_step(&root(), first).reply.expect("the first step");
+
+    let (_, remaining) = steps.split_at(1);
+    assert_eq!(fixture.validate(&ci, remaining).matches, [(approval_id, false)]);
+    assert_eq!(fixture.validate(&bob, remaining).matches, []);
+    assert_eq!(fixture.validate(&ci, rest).matches, [], "a part of the plan is another plan");
+    for step in remaining {
+        let outcome = fixture.execute_step(&ci, step);
+        outcome.reply.expect("the plan's own changes do not make it void");
+        let record = String::from_utf8(outcome.record.expect("is audited").bytes).expect("is JSON");
+        assert!(record.contains(&format!("approvals/{}", approval_id.0)) && record.contains("root alice"), "{record}");
+    }
+    assert_eq!(fixture.cluster.state.approval(approval_id), None);
+    assert_eq!(fixture.cluster.state.approval_steps(approval_id).count(), 0);
+    fixture.cluster.state.check().expect("valid");
+}
+
+#[test]
+fn plan_is_void_once_something_else_changes_a_target() {
+    let add_alice = (Action::UpdateGroup, update_group("sre", &["operators/alice"], &[]).into());
+    let set_policy = (Action::ApplyPolicies, apply_policies(None, &[("b", "text")], &[]));
+    // The group is written by the plan itself, and the policies are not.
+    for (other, void_step) in [(add_alice, 1), (set_policy, 3)] {
+        let (mut fixture, steps) = (ApprovalFixture::with_threshold(1), plan());
+        let approval_id = fixture.approved_plan(&steps);
+        let (done, remaining) = steps.split_at(void_step);
+        for step in done {
+            fixture.execute_step(&root(), step).reply.expect("is approved");
+        }
+        fixture.approved_plan(std::slice::from_ref(&other));
+        fixture.execute_step(&root(), &other).reply.expect("is approved");
+        assert_eq!(fixture.validate(&root(), remaining).matches, [(approval_id, true)]);
+        let refused = fixture.execute_step(&root(), remaining.first().expect("a step")).reply.expect_err("is void");
+        assert!(refused.message.contains("was changed after"), "{refused}");
+    }
+}
+
+#[test]
+fn steps_that_need_no_approval_and_shared_steps_advance_a_plan() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let [create, update, grant, _] = plan();
+    let suspend: PlanStep = (Action::SuspendOperator, OperatorCommand::Suspend { name: operator_name("bob") }.into());
+    let older = fixture.approved_plan(&[suspend.clone(), create.clone(), update]);
+    let steps = [suspend.clone(), create, suspend, grant];
+    let newer = fixture.approved_plan(&steps);
+    for step in &steps {
+        fixture.execute_step(&root(), step).reply.expect("is the next step");
+    }
+    let completed = |approval_id| fixture.cluster.state.approval(approval_id).map(|row| row.completed);
+    assert_eq!((completed(older), completed(newer)), (Some(2), None));
+}
+
+#[test]
+fn requester_that_does_not_count_needs_one_more_signature() {
+    let alice = Principal::Operator(operator_name("alice"));
+    // Alice requests with a bearer token, so she may sign her own request.
+    for requester in [workload("ci"), alice] {
+        let mut fixture = ApprovalFixture::with_threshold(1);
+        let step = (DESTROY, destroy_namespace("default"));
+        let request = request_of(RequesterKind::Privileged, DESTROY, &state::codec::encode_command(&step.1));
+        let approval_id = fixture.request_as(requester.clone(), request);
+        fixture.approve("alice", approval_id).expect("approves");
+        let refused = fixture.execute_step(&requester, &step).reply.expect_err("one admin is not enough");
+        assert!(refused.message.contains("1 of 2"), "{refused}");
+        fixture.approve("bob", approval_id).expect("approves");
+        if requester != workload("ci") {
+            let by_deployer = fixture.execute_step(&workload("ci"), &step).reply;
+            assert_eq!(refusal_reason(by_deployer), Some(Reason::ApprovalRequired), "this is not a plan");
+        }
+        fixture.execute_step(&requester, &step).reply.expect("is approved");
+    }
 }

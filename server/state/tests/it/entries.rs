@@ -385,11 +385,15 @@ fn inactive_agent_is_pruned_after_months() {
 
 /// Admits the agent `host-a` through the `fleet` attestor, with a key derived from `key`.
 fn admit_agent(cluster: &mut Cluster, key: u8) -> Result<Reply, Refusal> {
+    admit_with_evidence(cluster, key, None)
+}
+
+fn admit_with_evidence(cluster: &mut Cluster, key: u8, issued: Option<Time>) -> Result<Reply, Refusal> {
     let name = AttestorName::parse("fleet").expect("valid name");
     let revision = cluster.state.attestor(&name).expect("row exists").revision;
     let (values, spki) = ([("host".to_owned(), "a".to_owned())].into(), SpkiHash([key; 32]));
     let expires = cluster.state.time().after(Millis::from_days(365));
-    let admit = AttestorCommand::Admit { name, revision, agent: agent("host-a"), values, spki, expires };
+    let admit = AttestorCommand::Admit { name, revision, agent: agent("host-a"), values, issued, spki, expires };
     cluster.propose(proposal(Principal::JoinToken, Command::Attestor(admit))).reply
 }
 
@@ -463,10 +467,11 @@ fn reattestation_does_not_restore_revoked_roles() {
 
 #[test]
 fn aws_instance_enrolls_only_once() {
+    const MAX_AGE: Millis = Millis::from_days(7);
     let certificates = include_bytes!("../../../../ca/core/src/attest/testdata/aws.pem");
     let certificates = crypto::pki_file::certificates(certificates).expect("has a certificate");
     let attestor = Box::new(ca::Attestor {
-        trust_source: ca::TrustSource::Aws(ca::attest::AwsSigners { certificates }),
+        trust_source: ca::TrustSource::Aws(ca::attest::AwsSigners { certificates, max_instance_age: Some(MAX_AGE) }),
         conditions: vec!["accountId=1".to_owned(), "instanceId={host}".to_owned()],
         agent: ca::Template::parse("host-{host}").expect("valid template"),
         allowed_namespaces: [ns("default")].into(),
@@ -474,12 +479,32 @@ fn aws_instance_enrolls_only_once() {
     let set = AttestorCommand::Set { name: AttestorName::parse("fleet").expect("valid name"), attestor };
     let mut cluster = Cluster::initialized();
     cluster.execute(set).expect("set");
-    admit_agent(&mut cluster, 1).expect("enrolls");
+    let started = Some(INIT_TIME);
+    admit_with_evidence(&mut cluster, 1, started).expect("enrolls");
     cluster.advance_to(INIT_TIME.after(limits::REATTESTATION_INTERVAL_MIN));
-    assert_eq!(refusal_reason(admit_agent(&mut cluster, 2)), Some(Reason::AlreadyExists));
-    admit_agent(&mut cluster, 1).expect("enrolls again with the same key");
+    assert_eq!(refusal_reason(admit_with_evidence(&mut cluster, 2, started)), Some(Reason::AlreadyExists));
+    admit_with_evidence(&mut cluster, 1, started).expect("enrolls again with the same key");
     cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: false }).expect("evicted");
-    admit_agent(&mut cluster, 2).expect("enrolls with a new key");
+    for key in [1, 2] {
+        assert_eq!(refusal_reason(admit_with_evidence(&mut cluster, key, started)), Some(Reason::PermissionDenied));
+    }
+    let now = cluster.state.time();
+    let due = |days| cluster.state.agents_due(now.after(Millis::from_days(days))).count();
+    assert_eq!([due(6), due(8)], [0, 1], "the agent must be remembered for as long as its document is accepted");
+    admit_with_evidence(&mut cluster, 2, Some(now.after(Millis(1)))).expect("enrolls after a new start");
+}
+
+#[test]
+fn token_enrolls_only_one_key() {
+    let mut cluster = cluster_with_two_namespaces();
+    create_fleet_attestor(&mut cluster);
+    // The issuer's clock is ahead of the cluster's.
+    let issued = cluster.state.time().after(Millis::from_secs(5));
+    admit_with_evidence(&mut cluster, 1, Some(issued)).expect("enrolls");
+    admit_with_evidence(&mut cluster, 1, Some(INIT_TIME)).expect("the same key may use older evidence");
+    cluster.advance_to(issued.after(limits::REATTESTATION_INTERVAL_MIN));
+    assert_eq!(refusal_reason(admit_with_evidence(&mut cluster, 2, Some(issued))), Some(Reason::PermissionDenied));
+    admit_with_evidence(&mut cluster, 2, Some(issued.after(Millis(1)))).expect("a newer token replaces the key");
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn bob() -> Principal {
 }
 
 #[test]
-fn only_added_trust_needs_approval() {
+fn only_closing_the_api_and_syncing_need_no_approval() {
     const SET: Action = Action::SetExternalAuthorities;
     let (old, new) = (authorities("old"), authorities("new"));
     let mut fixture = ApprovalFixture::with_threshold(1);
@@ -65,12 +65,14 @@ fn only_added_trust_needs_approval() {
         (set(&Bundle { roots: new.roots.clone(), ..old.clone() }), true),
         (set(&Bundle { jwt_keys: authorities("old").jwt_keys, ..new.clone() }), true),
         (set(&old.clone().with_external(&new)), true),
+        (set(&new), true),
         (set(&new), false),
         (set_api(true), true),
         (set_api(false), false),
         (start_sync(), true),
         (sync(&old, 0), false),
-        (Change::Delete, false),
+        (start_sync(), false),
+        (set(&old), true),
         (start_sync(), true),
     ]) {
         let result = fixture.send(SET, &[number], change.clone().into());
@@ -82,6 +84,7 @@ fn only_added_trust_needs_approval() {
         }
     }
     assert_eq!(refusal_reason(fixture.cluster.execute_as(bob(), start_sync()).reply), Some(Reason::ApprovalRequired));
+    assert_eq!(refusal_reason(fixture.cluster.execute(Change::Delete)), Some(Reason::ApprovalRequired));
 }
 
 #[test]

@@ -4,13 +4,15 @@
 use access::provider::JwtConditions;
 use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings, QuarantineReason};
 use state::{
-    AccessTokenCommand, Expiry, ExpiryKind, IdentityProviderCommand, LoginRoleCommand, OperatorCommand,
-    RevocationAction, State, TokenGrant, TokenOrigin,
+    AccessTokenCommand, EntryBody, EntryCommand, Expiry, ExpiryKind, IdentityProviderCommand, LoginRoleCommand,
+    OperatorCommand, RevocationAction, State, TokenGrant, TokenOrigin,
 };
 use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
-use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId, UserId};
+use types::{
+    Authentication, EntryName, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId, UserId,
+};
 
-use crate::common::{Cluster, default_ns, proposal, refusal_reason, root};
+use crate::common::{Cluster, default_ns, entry_body, proposal, refusal_reason, root};
 use crate::restore::restore;
 use crate::signals::{at, cluster_with_provider, corp, jump_to};
 use crate::trust::revocation_command;
@@ -207,6 +209,35 @@ fn quarantine_suspends_every_credential_of_a_login_role() {
     cluster.execute(secret(&cluster, 9, TokenOrigin::FixedToken)).expect("a secret can be replaced meanwhile");
     cluster.execute(revocation_command(&spiffe_id, RevocationAction::ReleaseQuarantine)).expect("releases");
     assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN, LOGIN, CHILD]);
+
+    for action in [RevocationAction::Quarantine, RevocationAction::Revoke] {
+        cluster.execute(revocation_command(&spiffe_id, action)).expect("applies");
+    }
+    cluster.execute(revocation_command(&spiffe_id, RevocationAction::ReleaseQuarantine)).expect("is still quarantined");
+    assert!(working(&cluster).is_empty(), "a release should not undo the revocation");
+}
+
+#[test]
+fn no_entry_or_svid_has_the_id_of_a_login_role() {
+    let (mut cluster, name) = (cluster_with_provider(), EntryName::parse("e").expect("valid name"));
+    let create = |cluster: &mut Cluster, path: &str, selectors: &[&str]| {
+        let selectors = selectors.iter().map(ToString::to_string).collect();
+        let body = EntryBody { selectors, ..entry_body(path, ca::Parent::AnyAgent) };
+        refusal_reason(cluster.execute(EntryCommand::Create { namespace: default_ns(), name: name.clone(), body }))
+    };
+    // The role does not exist yet.
+    assert_eq!(create(&mut cluster, "/ns/default/login/app", &["unix:uid:1"]), Some(Reason::InvalidArgument));
+    assert_eq!(create(&mut cluster, "/ns/default/login/{a}", &["unix:user:{a}"]), Some(Reason::InvalidArgument));
+    assert_eq!(create(&mut cluster, "/ns/default/{a}/app", &["unix:user:{a}"]), None);
+    let entry = cluster.state.entry(&default_ns(), &name).expect("exists");
+    let is_issued = |value: &str| {
+        entry.identity(&ca::TemplateValues::new([("a".to_owned(), value.to_owned())].into()).expect("valid")).is_ok()
+    };
+    assert!(is_issued("logout") && !is_issued("login"));
+
+    set(&mut cluster, settings(None));
+    let Principal::Workload(id) = workload(&cluster) else { unreachable!("a login role is a workload") };
+    assert_eq!(cluster.state.svid_rejection(&id, None), Some("revoked"));
 }
 
 #[test]
@@ -216,8 +247,8 @@ fn narrowing_a_role_or_its_provider_ends_its_logins() {
         let conditions = JwtConditions { service_accounts, ..JwtConditions::default() };
         settings(Some(LoginJwts { provider: corp(), conditions, is_default: false }))
     };
-    let log_in = |cluster: &mut Cluster, number| {
-        let (holder, user) = (workload(cluster), UserId::new(corp(), "job").expect("valid name"));
+    let log_in = |cluster: &mut Cluster, number: u16| {
+        let (holder, user) = (workload(cluster), UserId::new(corp(), &format!("job-{number}")).expect("valid name"));
         let origin = TokenOrigin::JwtLogin { user, authentication: Box::default() };
         assert_eq!(renewable(cluster, holder, number, origin), None);
     };
@@ -230,7 +261,7 @@ fn narrowing_a_role_or_its_provider_ends_its_logins() {
     assert!(!works(&cluster.state, 1));
 
     log_in(&mut cluster, 3);
-    let principal = Principal::User(UserId::new(corp(), "job").expect("valid name"));
+    let principal = Principal::User(UserId::new(corp(), "job-3").expect("valid name"));
     cluster.execute(AccessTokenCommand::RevokeAll { principal }).expect("revokes the user's tokens");
     assert!(!works(&cluster.state, 3));
 

@@ -305,7 +305,7 @@ fn audit_record_has_the_request_origin() {
         source: "[2001:db8::1]:50412".parse().ok(),
         front_end: Some(types::FrontEnd::Http),
         credential: Some(audit::Text::sanitize("key:00ff")),
-        decision: audit::Detail::new(),
+        ..state::RequestOrigin::default()
     };
     let sent = Proposal { origin: origin.clone(), ..proposal(Principal::LocalAdmin, crate::common::init()) };
     let proposal = state::codec::decode(&state::codec::encode(&sent)).expect("decodes");

@@ -254,6 +254,20 @@ fn reset_withdraws_authorities_that_used_the_wrong_time() {
     assert_eq!(cluster.state.nodes_needing_authority(now), [NodeId(1)]);
 }
 
+#[test]
+fn reset_is_plausible_only_as_far_as_a_recent_jump() {
+    let mut cluster = enforcing();
+    let is_plausible = |cluster: &mut Cluster, behind: Millis| {
+        cluster.report(NodeId(1), cluster.state.time().before(behind));
+        cluster.state.check_reset_is_plausible().is_ok()
+    };
+    assert!(is_plausible(&mut cluster, Millis::from_secs(600)) && !is_plausible(&mut cluster, DAY));
+    jump(&mut cluster, DAY);
+    assert!(is_plausible(&mut cluster, DAY) && !is_plausible(&mut cluster, Millis::from_days(2)));
+    cluster.advance_to(cluster.state.time().after(Millis::from_days(31)));
+    assert!(!is_plausible(&mut cluster, DAY));
+}
+
 /// An admin resets time to clocks that are behind, and later confirms the right ones.
 #[test]
 fn mistaken_reset_does_not_shorten_a_waiting_period() {

@@ -128,6 +128,29 @@ fn trust_exempts_only_the_trusted_namespace() {
 }
 
 #[test]
+fn trusted_namespace_cannot_have_its_own_admin_on_a_shared_agent() {
+    for role in [Role::EntryAdmin, Role::PolicyAdmin] {
+        let mut cluster = cluster("", "");
+        for name in ["pay", "evil"] {
+            let trusted = NamespaceSettings { trusted_on_shared_agents: true, ..settings("") };
+            cluster.execute(update(name, trusted)).expect("trusted");
+        }
+        let (share, principal) = (grant("agents/edge", "namespaces/evil"), crate::common::root());
+        let binding = Binding { principal, role, scope: Scope::Namespace(ns("evil")) };
+        cluster.execute(RoleCommand::Grant(binding.clone())).expect("it has no shared agent yet");
+        assert_eq!(refusal_reason(cluster.execute(share.clone())), REFUSED);
+        cluster.execute(RoleCommand::Revoke(binding.clone())).expect("revoked");
+        cluster.execute(share).expect("shared");
+        let until = cluster.state.time().after(Millis::from_hours(1));
+        for command in [RoleCommand::Grant(binding.clone()), RoleCommand::GrantUntil(binding.clone(), until)] {
+            assert_eq!(refusal_reason(cluster.execute(command)), REFUSED);
+        }
+        cluster.execute(update("evil", settings("unix:uid:2"))).expect("confined");
+        cluster.execute(RoleCommand::Grant(binding)).expect("its entries match only its own processes");
+    }
+}
+
+#[test]
 fn destroyed_namespace_leaves_no_entries_on_a_reused_agent() {
     let mut cluster = cluster("", "");
     cluster.execute(entry("pay", "old", body("pay"))).expect("created");

@@ -2,8 +2,8 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use state::{
-    ApprovalCommand, ClusterCommand, ClusterLimits, Command, Entry, NodeReport, Proposal, Reply, SupportedVersions,
-    UnsupportedVersion, VERSION_NEWEST, VERSION_OLDEST,
+    ClusterCommand, ClusterLimits, Command, Entry, NodeReport, Proposal, Reply, SupportedVersions, UnsupportedVersion,
+    VERSION_NEWEST, VERSION_OLDEST,
 };
 use types::{Action, Millis, NodeId, Reason, Refusal, Time};
 
@@ -62,7 +62,7 @@ fn raising_version_needs_support_from_all_nodes() {
 fn commands_of_the_next_version_wait_for_the_upgrade() {
     let mut cluster = Cluster::initialized();
     let set_lease = Command::from(ClusterCommand::SetLease { duration: Millis::from_secs(8) });
-    let request = Command::from(ApprovalCommand::Request { action: Action::SetLease, request: Vec::new() });
+    let request = crate::approvals::request(Action::SetLease, b"");
     let settings = cluster.state.settings();
     for command in [set_lease.clone(), limit_agents(100), request.clone()] {
         let refusal = execute_on_next_build(&mut cluster, command).expect_err("needs the next version");

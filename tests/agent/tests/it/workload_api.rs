@@ -283,7 +283,8 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
 /// Returns a JWT-SVID for the audience `db`, signed by `key` with the key ID `other`.
 fn external_token(key: &P256Signer, path: &str) -> String {
     let (subject, expires) = (format!("spiffe://test.chancery{path}"), now().as_unix_seconds() + 300);
-    let claims = json!({"sub": subject, "aud": "db", "exp": expires, ca::jwt::AGENT_CLAIM: "edge"});
+    let claims =
+        json!({"sub": subject, "aud": "db", "iat": expires - 300, "exp": expires, ca::jwt::AGENT_CLAIM: "edge"});
     let parts = [json!({"alg": "ES256", "kid": "other"}), claims];
     let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(key, signed.as_bytes())))
@@ -309,7 +310,7 @@ async fn external_jwt_is_only_a_workloads_and_is_valid_until_withdrawn() {
     };
     let check = async |agent: RunningAgent| {
         drop(svids(&agent).await.expect("opens"));
-        assert_eq!(validate(&agent, "/ns/default/b").await.as_deref(), Ok("aud exp sub"));
+        assert_eq!(validate(&agent, "/ns/default/b").await.as_deref(), Ok("aud exp iat sub"));
         assert_eq!(validate(&agent, "/chancery/server").await, Err(Code::InvalidArgument));
         let stream = client(&agent).await.server_streaming(with_header(wire::JwtBundlesRequest {})).await;
         let first = stream.expect("opens").into_inner().message().await.expect("streams").expect("first message");

@@ -37,10 +37,11 @@ fn mutations_support_request_id_and_dry_run() {
 }
 
 /// The exceptions: audit records are listed by index and have a separate search, and there are only a few authorities
-/// per voter and at most 1,000 mounts.
+/// per voter and at most 1,000 mounts. Access is computed, and selected by its own fields.
 #[test]
 fn unbounded_lists_support_paging_and_filters() {
     expect![[r#"
+        EvaluationService.ListAccess filter
         PolicyService.ListPolicies page_size page_token filter next_page_token
         AuthorityService.ListAuthorities page_size page_token filter next_page_token
         AuditService.ListRecords page_token filter next_page_token

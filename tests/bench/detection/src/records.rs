@@ -103,10 +103,10 @@ impl Caller {
     pub(crate) fn call(&self, at: u64, action: Action, resource: &str) -> Record {
         // The state records what these changes removed.
         let removed = match action {
-            Action::SetApprovalRules => Some(("old_rules", "destroy=1")),
-            Action::DeleteRule => Some(("weakened", "rule")),
-            Action::DeleteIndicatorList => Some(("weakened", "indicators")),
-            Action::DeleteCanary => Some(("weakened", "canary")),
+            Action::SetApprovalRules => Some(("old_required_approvals", 1.into())),
+            Action::DeleteRule => Some(("weakened", "rule".into())),
+            Action::DeleteIndicatorList => Some(("weakened", "indicators".into())),
+            Action::DeleteCanary => Some(("weakened", "canary".into())),
             _ => None,
         };
         Record(AuditFields {
@@ -119,7 +119,7 @@ impl Caller {
             reason: String::new(),
             address: self.address,
             credential: self.credential.clone(),
-            details: removed.into_iter().map(|(name, text)| (name.to_owned(), text.into())).collect(),
+            details: removed.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         })
     }
 

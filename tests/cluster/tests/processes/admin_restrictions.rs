@@ -173,7 +173,7 @@ async fn seal_changes_and_node_removal_need_approval() {
         .await;
     let mallory = enroll_admin(&cluster, "mallory").await;
     let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
-    root.ok("auth approval set-rules --all 1");
+    root.ok("auth approval set-rules --required 1");
     write_private_file(cluster.scratch_dir().join("passphrase"), PASSPHRASE);
 
     // A refused removal must not stop the node from serving.
@@ -210,7 +210,7 @@ async fn single_admin_can_suspend_but_not_remove_approver() {
     let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
     cluster.enroll("app", None).await;
     let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
-    root.ok("auth approval set-rules --all 1");
+    root.ok("auth approval set-rules --required 1");
     write_public_key(&cluster, &cluster.root, "root.pub");
     for line in [
         "auth operator revoke root",
@@ -242,10 +242,13 @@ async fn single_admin_can_suspend_but_not_remove_approver() {
     root.with_approval(&alice, "auth operator revoke mallory");
     mallory.fails("auth whoami", "CREDENTIAL_REJECTED");
     root.with_approval(&alice, "auth operator resume root");
-    root.ok("auth operator resume alice");
-    alice.ok("key create z");
+    root.with_approval(&alice, "auth operator resume alice");
+    alice.with_approval(&root, "key create z");
     alice.fails("auth operator suspend root", "APPROVAL_REQUIRED");
-    alice.ok("auth operator revoke app");
+    alice.ok("auth operator suspend app");
+    alice.fails("auth operator revoke app", "APPROVAL_REQUIRED");
+    // The last two approvers are both needed.
+    alice.fails("auth operator revoke alice", "APPROVAL_REQUIRED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -254,7 +257,7 @@ async fn used_approval_cannot_restore_dropped_seal() {
     let mallory = enroll_admin(&cluster, "mallory").await;
     let client = cluster.client_as(&mallory, &[0]).await;
     let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
-    root.ok("auth approval set-rules --all 1");
+    root.ok("auth approval set-rules --required 1");
     let seal = Seal::Passphrase(PassphraseSeal { passphrase: PASSPHRASE.into() });
     let request =
         AddSealRequest { seal: Some(seal), request_id: chancery_client::api::request_id(), validate_only: false };
@@ -275,8 +278,8 @@ async fn admin_cannot_self_renew_or_block_own_removal() {
     let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
     write_public_key(&cluster, &mallory, "mallory.pub");
     let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
-    root.ok("auth approval set-rules --all 1");
     mallory.ok("auth operator enroll mallory --public-key-file @mallory.pub --ttl 1h");
+    root.ok("auth approval set-rules --required 1");
 
     root.fails("auth operator revoke mallory", "APPROVAL_REQUIRED");
     let pending: Value =
@@ -310,7 +313,7 @@ async fn imports_need_approval_and_importable_key() {
     root.fails(import_command, "accepts no imported versions");
     root.fails(&format!("{import_command} --pre-active"), "accepts no imported versions");
 
-    root.ok("auth approval set-rules --all 1");
+    root.ok("auth approval set-rules --required 1");
     root.fails(import_command, "accepts no imported versions");
     let request = root.with_approval(&alice, "key import own --wrapping-key wrapping --in @first");
     let stored = request["material"]["wrappedKey"].as_str().expect("field should be a string");

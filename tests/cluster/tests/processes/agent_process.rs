@@ -16,6 +16,7 @@ use crate::support::{
     Cluster, ClusterSpec, WAIT_TIMEOUT, command, create_join_token, now, run_ok, wait_until, write_private_file,
 };
 
+const ISSUER: &str = "https://issuer.example.org";
 /// Makes `getsockopt(SO_PEERPIDFD)` fail as it does before Linux 6.5.
 const OLD_KERNEL_SHIM: &str = "
 #include <errno.h>
@@ -112,7 +113,7 @@ async fn agent_logs_why_no_entry_matches() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copied_evidence_does_not_displace_connected_agent() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
-    let evidence = set_attestor(&cluster);
+    let evidence = write_evidence(&cluster, &set_attestor(&cluster));
     let leader = cluster.leader(&cluster.client().await).await;
     // Connect to a follower, so that the leader has to ask another node whether the agent is connected.
     let original = start_agent(
@@ -135,14 +136,15 @@ async fn copied_evidence_does_not_displace_connected_agent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn displaced_agent_reattests_with_new_key() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let evidence = set_attestor(&cluster);
+    let issuer_key = set_attestor(&cluster);
     let key = || fs::read(cluster.scratch_dir().join("original/operator.key")).expect("reads");
     // Evict the agent to skip the one-minute minimum interval between key changes.
     for name in ["original", "copy"] {
+        let evidence = write_evidence(&cluster, &issuer_key);
         drop(start_agent(&cluster, name, &mut attesting_agent_command(&cluster, name, &evidence, 0)).await);
         run_ok(&cluster, &["agent", "evict", "host-1"]);
     }
-    let displaced_key = key();
+    let (displaced_key, evidence) = (key(), write_evidence(&cluster, &issuer_key));
     create_entry(&cluster, "app", &own_uid_selector());
     let agent =
         start_agent(&cluster, "original", &mut attesting_agent_command(&cluster, "original", &evidence, 0)).await;
@@ -230,24 +232,28 @@ async fn start_agent(cluster: &Cluster, name: &str, launch_command: &mut Command
     agent
 }
 
-/// Configures an OIDC attestor and returns a file with a token for the agent `host-1`.
-fn set_attestor(cluster: &Cluster) -> PathBuf {
-    let (key, issuer) = (P256Signer::generate(), "https://issuer.example.org");
+/// Configures an OIDC attestor and returns its issuer's key.
+fn set_attestor(cluster: &Cluster) -> P256Signer {
+    let key = P256Signer::generate();
     let point = key.public_point();
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
     let jwks = write_private_file(cluster.scratch_dir().join("jwks.json"), &jwks.to_string());
-    let set = ["agent", "attestor", "set", "hosts", "--issuer", issuer, "--audience", "chancery"];
+    let set = ["agent", "attestor", "set", "hosts", "--issuer", ISSUER, "--audience", "chancery"];
     run_ok(
         cluster,
         &[&set[..], &["--jwks", path_str(&jwks), "--condition", "sub={host}", "--agent", "{host}"]].concat(),
     );
+    key
+}
 
-    let expires = now().as_unix_seconds() + 600;
-    let claims = json!({"iss": issuer, "aud": ["chancery"], "exp": expires, "sub": "host-1"});
+/// Returns a file with a token for the agent `host-1`, which is newer than all earlier tokens and evictions.
+fn write_evidence(cluster: &Cluster, key: &P256Signer) -> PathBuf {
+    let issued = std::time::Duration::from_millis(now().0).as_secs_f64() + 1.0;
+    let claims = json!({"iss": ISSUER, "aud": ["chancery"], "iat": issued, "exp": issued + 600.0, "sub": "host-1"});
     let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
     let signing_input = format!("{}.{}", encode(&json!({"alg": "ES256", "kid": "k1"})), encode(&claims));
-    let signature = URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(&key, signing_input.as_bytes()));
+    let signature = URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(key, signing_input.as_bytes()));
     write_private_file(cluster.scratch_dir().join("evidence"), &format!("{signing_input}.{signature}"))
 }
 

@@ -1,4 +1,4 @@
-//! Tests the CLI commands for workload identities: CA rotation, `entry apply`, quarantine, attestors, federation and
+//! Tests the CLI commands for workload identities: CA rotation, quarantine, attestors, federation and
 //! orphaned entries. All checks share one cluster. It has no agents, so a new CA does not wait for acknowledgments.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,24 +8,13 @@ use serde_json::Value;
 use crate::backup_restore::{parse_json, path_str};
 use crate::support::{Cluster, ClusterSpec, run_ok, wait_until, write_private_file};
 
-const ENTRIES: &str = "
-owner: team-pay
-parent_agent: agents/-
-entries:
-  billing:
-    selectors: [unix:uid:1000]
-    labels: {env: prod}
-  nightly:
-    path: /ns/default/jobs/nightly
-    selectors: [unix:uid:1001]
-    svid_ttl: 15m
-";
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn identity_commands_report_accurate_results() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     check_ca_rotate_and_taint(&cluster).await;
-    check_entry_apply(&cluster);
+    for (name, selector) in [("billing", "unix:uid:1000"), ("other", "unix:uid:7")] {
+        run_ok(&cluster, &["entry", "create", name, "--parent", "agents/-", "--selector", selector]);
+    }
     check_unmatched_quarantine_warning(&cluster);
     check_scope_and_resource_hints(&cluster);
     check_attestor_commands(&cluster);
@@ -74,45 +63,6 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
         "a retired CA cannot be tainted again"
     );
     wait_for_active_authority(cluster).await;
-}
-
-fn check_entry_apply(cluster: &Cluster) {
-    let apply = |name: &str, content: &str, flags: &[&str]| {
-        let file = write_private_file(cluster.scratch_dir().join(name), content);
-        cluster.cli(&cluster.root, &[&["entry", "apply", "-f", path_str(&file)][..], flags].concat())
-    };
-    let apply_ok = |name: &str, content: &str, flags: &[&str]| {
-        let output = apply(name, content, flags);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("text")
-    };
-    // The JSON output includes etags, so any change is visible.
-    let list_entries = || run_ok(cluster, &["entry", "list", "-o", "json"]);
-    run_ok(cluster, &["entry", "create", "other", "--parent", "agents/-", "--selector", "unix:uid:7"]);
-    let before = list_entries();
-    let expected_diff = "+ billing\n+ nightly\n2 changed, 0 unchanged\n";
-    assert_eq!(apply_ok("entries.yaml", ENTRIES, &["--dry-run"]), expected_diff);
-    assert_eq!(list_entries(), before, "dry run should not change entries");
-    assert_eq!(apply_ok("entries.yaml", ENTRIES, &[]), expected_diff);
-    let after_apply = list_entries();
-    assert_eq!(apply_ok("entries.yaml", ENTRIES, &["--prune"]), "2 unchanged\n");
-    let invalid_manifest = ENTRIES.replace("15m", "20m").replace("unix:uid:1000", "uid:1000");
-    let failed_output = apply("wrong.yaml", &invalid_manifest, &[]);
-    let error = String::from_utf8_lossy(&failed_output.stderr);
-    assert!(
-        !failed_output.status.success() && error.contains("billing: ") && error.contains("nothing was changed"),
-        "{error}"
-    );
-    assert_eq!(list_entries(), after_apply, "neither an unchanged nor an invalid file should change entries");
-
-    let (without_nightly, _) = ENTRIES.split_once("  nightly:").expect("manifest should contain `nightly`");
-    assert_eq!(apply_ok("fewer.yaml", without_nightly, &[]), "1 unchanged\n");
-    assert_eq!(apply_ok("fewer.yaml", without_nightly, &["--prune"]), "- nightly\n1 changed, 1 unchanged\n");
-    let remaining = list_entries();
-    assert!(
-        !remaining.contains("nightly") && remaining.contains("billing") && remaining.contains("other"),
-        "{remaining}"
-    );
 }
 
 /// Checks that quarantining an identity that matches no registration entry prints a warning. Without it, a typo would

@@ -60,8 +60,8 @@ async fn diff_predicts_a_denial_that_explain_and_advise_account_for() {
     let encrypt = |key: &str| run(&app, &format!("encrypt {key} --in @ -o json")).0;
 
     std::fs::write(&file, POLICY.replace("use-keys", "use-key")).expect("writes");
-    let (code, _, stderr) = run(&owner, "policy apply @");
-    assert!(code == 6 && stderr.contains("cards.cedar:3:"), "{stderr}");
+    let (code, _, stderr) = run(&owner, "apply @");
+    assert!(code == 6 && stderr.contains("cards.cedar:") && stderr.contains("cards:3:"), "{stderr}");
     std::fs::write(&file, POLICY).expect("writes");
     assert_eq!([encrypt("cards"), encrypt("cards"), encrypt("orders")], [0; 3]);
 
@@ -72,11 +72,11 @@ async fn diff_predicts_a_denial_that_explain_and_advise_account_for() {
     assert_eq!(denied[0]["reason"], format!("forbidden by {STATEMENT}"));
     assert_eq!(view(&cluster.root, "policy diff @ --limit 1 --fail-on incomplete", 1)["truncated"], true);
 
-    assert_eq!(run(&owner, "policy apply @ --dry-run").1, "created cards\n");
+    assert_eq!(view(&owner, "apply @ --dry-run", 0)["result"], "planned");
     assert_eq!(encrypt("cards"), 0, "neither diff nor a dry run should change anything");
-    assert_eq!(run(&owner, "policy apply @").1, "created cards\n");
-    assert_eq!(run(&owner, "policy apply @").1, "unchanged cards\n");
-    assert_eq!(run(&cluster.root, "policy apply @ --mark-reviewed").1, "reviewed cards\n");
+    assert_eq!(view(&owner, "apply @", 0)["result"], "applied");
+    assert_eq!(run(&owner, "apply @").1, "1 unchanged\n");
+    assert_eq!(run(&cluster.root, "policy mark-reviewed cards").1, "reviewed cards\n");
     assert_eq!(view(&owner, "policy list", 0)[0]["updated_by"], cluster.root.name());
     assert_eq!(run(&owner, "policy describe cards").1, POLICY);
     assert_eq!([encrypt("cards"), encrypt("orders")], [4, 0]);

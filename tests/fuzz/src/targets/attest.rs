@@ -82,9 +82,10 @@ pub(super) const KEYS: Target = Target::new("ca-issuer-keys", keys, || {
 const APPLICANT: AgentCandidate = AgentCandidate { cluster: ClusterId([7; 16]), spki: SpkiHash([9; 32]) };
 const ISSUER: &str = "https://k8s";
 const AUDIENCE: &str = "chancery";
-const VALID_CLAIMS: &str = r#"{"iss":"https://k8s","aud":["chancery"],"exp":1795358300,"sub":"agent","kubernetes.io":{"node":{"uid":"3f-9a"}}}"#;
+const VALID_CLAIMS: &str = r#"{"iss":"https://k8s","aud":["chancery"],"iat":1795358000,"exp":1795358300,"sub":"agent","kubernetes.io":{"node":{"uid":"3f-9a"}}}"#;
 const AWS_DOCUMENT: &str = "{\n  \"accountId\" : \"123456789012\",\n  \"billingProducts\" : null,\n  \"instanceId\" : \
-                            \"i-0123456789abcdef0\",\n  \"region\" : \"eu-west-1\"\n}";
+                            \"i-0123456789abcdef0\",\n  \"pendingTime\" : \"2026-11-22T14:00:00Z\",\n  \
+                            \"region\" : \"eu-west-1\"\n}";
 
 /// An issuer's JWK set and one JWT that it signed.
 struct IssuerFixture {
@@ -220,7 +221,10 @@ fn aws_block(label: &str) -> Vec<u8> {
 }
 
 fn aws_attestor() -> Attestor {
-    attestor(TrustSource::Aws(AwsSigners { certificates: vec![aws_block("CERTIFICATE")] }), &["instanceId={node}"])
+    attestor(
+        TrustSource::Aws(AwsSigners { certificates: vec![aws_block("CERTIFICATE")], max_instance_age: None }),
+        &["instanceId={node}"],
+    )
 }
 
 fn aws(input: &[u8]) {

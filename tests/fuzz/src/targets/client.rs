@@ -8,6 +8,7 @@ use chancery_client::{Address, IndexToken};
 use prost::Message as _;
 use transport::credentials::{Protection, decode_key, encode_key};
 use transport::join_token::{JoinToken, TokenKind};
+use transport::ssh_agent;
 use transport::trust::{self, TrustDocument, TrustStatement, TrustedNode};
 
 use super::{test_signer, text, text_seeds};
@@ -57,6 +58,16 @@ pub(super) const KEY_FILE: Target = Target::new("client-key-file", key_file, || 
     b"\r\n",
     b"Proc-Type: 4,ENCRYPTED\n\n",
 ]);
+
+/// An OpenSSH public key line, or ssh-agent's reply to a signing request.
+pub(super) const SSH_KEY: Target = Target::new("client-ssh-key", ssh_key, || {
+    let line = "ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAyNTYAAABBBNeXUXktqeyiCKkTl8\
+                O4hCteIrxD551OvTFjMo2laIMe9+RgybWH2VL6Tlot17A/oyf3Q3tUl+PfzHg2CA6er5s=";
+    ssh_agent::parse_public_key(line).expect("seed should parse");
+    let reply = b"\0\0\0\x25\0\0\0\x13ecdsa-sha2-nistp256\0\0\0\x0a\0\0\0\x01\x01\0\0\0\x01\x02";
+    ssh_agent::parse_signature(reply).expect("seed should parse");
+    vec![line.into(), reply.to_vec()]
+});
 
 /// Addresses, index tokens (read consistency positions) and socket paths.
 pub(super) const TEXT: Target = Target::new("client-text", parse_text, || {
@@ -122,6 +133,13 @@ fn key_file(input: &[u8]) {
         let encoded = encode_key(&key, &Protection::DangerousUnencrypted).unwrap();
         assert_eq!(decode_key(encoded.as_bytes(), &prompt).unwrap().spki_der(), key.spki_der());
     }
+}
+
+fn ssh_key(input: &[u8]) {
+    if let Some(point) = text(input).and_then(|line| ssh_agent::parse_public_key(line).ok()) {
+        assert!(::crypto::sign::point_from_spki(&::crypto::sign::spki_from_point(&point)).is_some());
+    }
+    assert!(ssh_agent::parse_signature(input).is_none_or(|der| der.len() <= 72));
 }
 
 fn parse_text(input: &[u8]) {

@@ -55,7 +55,7 @@ messages! {
     envoy: DiscoveryRequest DeltaDiscoveryRequest Secret;
     cluster: SuspendOperatorRequest ResumeOperatorRequest RenewOperatorRequest;
     cluster: StartRecoveryRequest GetRecoveryRequest FinishRecoveryRequest GetPinsRequest;
-    cluster: CreateApprovalRequest ApproveRequest SetApprovalRulesRequest Approval;
+    cluster: ValidatePlanRequest CreateApprovalRequest ApproveRequest SetApprovalRulesRequest Approval;
     kms: ActivateKeyVersionRequest RestoreKeyRequest CreateAliasRequest UpdateAliasRequest DeleteAliasRequest GetAliasRequest
         ListAliasesRequest;
     ca: WatchEntriesRequest ListRevocationsRequest DeleteAttestorRequest ListAttestorsRequest ListAuthoritiesRequest
@@ -77,7 +77,7 @@ messages! {
         SetLoginRoleRequest DeleteLoginRoleRequest ListLoginRolesRequest CreateLoginSecretRequest LoginWithRoleRequest
         PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest
         ListScimGroupsRequest ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest ReportPostureRequest
-        WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest;
+        WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest ListAccessRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

@@ -127,7 +127,7 @@ fn attestor_command(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) 
         (_, Some(row)) => {
             let revision = if rng.chance(10) { Revision(1) } else { row.revision };
             let values = [("host".to_owned(), "a".to_owned())].into();
-            AttestorCommand::Admit { name, revision, agent: agent(rng), values, spki, expires }
+            AttestorCommand::Admit { name, revision, agent: agent(rng), values, issued: None, spki, expires }
         }
     };
     Command::Attestor(change)

@@ -207,6 +207,34 @@ fn secret_proto_fields_are_redacted() {
     assert_no_violations(proto_redact::unmarked_secrets(&compiler.descriptor_pool()));
 }
 
+/// An approval stores its request in the log and shows it to approvers.
+#[test]
+fn secrets_in_approvals_are_reviewed() {
+    let actions = files::read(&root(), "common/types/src/action/generated.rs").unwrap();
+    let pool = proto_gen::compiler(&root().join("proto")).unwrap().descriptor_pool();
+    let mut found = BTreeSet::new();
+    for service in pool.services() {
+        for method in service.methods() {
+            let name = format!("{:?}.{:?},", service.name(), method.name());
+            let line = actions.lines().find(|line| line.contains(&name)).unwrap_or_default();
+            if line.ends_with("Approval;") || line.ends_with("Delegable;") {
+                let secrets = proto_redact::reachable_secrets(method.input());
+                found.extend(secrets.iter().map(|field| format!("{}.{field}", method.name())));
+            }
+        }
+    }
+    let reviewed = [
+        "AddSeal.passphrase",
+        "CreateCertificateIssuer.wrapped_key",
+        "CreateLoginSecret.secret_id",
+        "ImportKey.wrapped_key",
+        "ImportKeyVersion.wrapped_key",
+        // It is not replaced, because `GetLoginOptions` gives it to every client.
+        "SetIdentityProvider.public_client_secret",
+    ];
+    assert_eq!(Vec::from_iter(found), reviewed, "replace each new secret in `Mutation::redacted`, and list it here");
+}
+
 fn read_dir_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap());
     entries.map(|e| (e.file_name().into_string().unwrap(), std::fs::read(e.path()).unwrap())).collect()

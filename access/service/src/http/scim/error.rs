@@ -16,11 +16,14 @@ pub(super) struct ScimError {
     pub(super) scim_type: Option<&'static str>,
     detail: String,
     header: Option<Box<(HeaderName, HeaderValue)>>,
+    /// The reason to audit, if the endpoint itself refused the request.
+    pub(super) unaudited: Option<Reason>,
 }
 
 impl ScimError {
     pub(super) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
-        Self { status, scim_type: None, detail: detail.into(), header: None }
+        let reason = if status == StatusCode::BAD_REQUEST { Reason::InvalidArgument } else { Reason::Unimplemented };
+        Self { status, scim_type: None, detail: detail.into(), header: None, unaudited: Some(reason) }
     }
 
     pub(super) fn bad_request(scim_type: &'static str, detail: impl Into<String>) -> Self {
@@ -52,7 +55,7 @@ impl ScimError {
     /// Converts the refusal of a list, whose only argument that can be invalid is the filter.
     pub(super) fn from_list(refusal: Refusal) -> Self {
         match refusal.reason {
-            Reason::InvalidArgument => Self::bad_request("invalidFilter", refusal.message),
+            Reason::InvalidArgument => Self { unaudited: None, ..Self::bad_request("invalidFilter", refusal.message) },
             _ => refusal.into(),
         }
     }
@@ -66,7 +69,7 @@ impl From<Refusal> for ScimError {
 
 impl From<HttpError> for ScimError {
     fn from(HttpError { status, refusal, header }: HttpError) -> Self {
-        let error = Self { header: header.map(Box::new), ..Self::new(status, refusal.message) };
+        let error = Self { header: header.map(Box::new), unaudited: None, ..Self::new(status, refusal.message) };
         match refusal.reason {
             Reason::AlreadyExists => Self { scim_type: Some("uniqueness"), ..error },
             Reason::InvalidArgument if status == StatusCode::BAD_REQUEST => {
@@ -78,7 +81,7 @@ impl From<HttpError> for ScimError {
                 let detail =
                     "send the identity provider's current SCIM token in the header `Authorization: Bearer TOKEN`";
                 let header = Some(Box::new((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))));
-                Self { header, ..Self::new(status, detail) }
+                Self { header, detail: detail.to_owned(), ..error }
             }
             _ => error,
         }

@@ -10,6 +10,7 @@ mod resource;
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::header::{CONTENT_TYPE, HOST, LOCATION};
@@ -19,6 +20,8 @@ use kernel::common::resource_name;
 use kernel::http::{ApiConnection, HttpApi};
 use kernel::pipeline;
 use kernel::pipeline::context::RequestContext;
+use kernel::pipeline::refused_request;
+use kernel::pipeline::route::Route;
 use percent_encoding::percent_decode_str;
 use proto::access::v1 as wire;
 use serde_json::Value;
@@ -34,7 +37,15 @@ const SCIM_JSON: &str = "application/scim+json";
 
 /// Serves a request under `/scim/v2/`.
 pub(super) async fn serve(State(api): State<Arc<HttpApi>>, request: Request) -> Response {
-    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), Box::pin(call(&api, request))).await;
+    let (head, body) = request.into_parts();
+    let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http);
+    let context = RequestContext::new(credentials.with_route(Route::of_http(&head.method, &head.uri)), &head.headers);
+    let result =
+        tokio::time::timeout(REQUEST_TIMEOUT.to_std(), Box::pin(call(&api, context.clone(), &head, body))).await;
+    let unaudited = result.as_ref().ok().and_then(|result| result.as_ref().err()?.unaudited);
+    if let Some(reason) = unaudited {
+        refused_request::record_public(&api.node, &context.credentials, reason).await;
+    }
     let timed_out = || Refusal::new(Reason::NodeNotReady, "the request timed out and may have taken effect: retry it");
     result.unwrap_or_else(|_| Err(timed_out().into())).unwrap_or_else(|error| error.into_response())
 }
@@ -57,15 +68,13 @@ struct Call<'a> {
     base_url: String,
 }
 
-async fn call(api: &HttpApi, request: Request) -> Result<Response, ScimError> {
-    let (head, body) = request.into_parts();
+async fn call(api: &HttpApi, context: RequestContext, head: &Parts, body: Body) -> Result<Response, ScimError> {
     let segments = head.uri.path().trim_start_matches("/scim/v2/").trim_end_matches('/').split('/');
     let segments: Vec<String> =
         segments.map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned()).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let (provider, path) = segments.split_first().ok_or_else(ScimError::no_such_path)?;
     let provider = IdentityProviderName::parse(provider).map_err(|_| ScimError::no_such_path())?;
-    let context = RequestContext::new(ApiConnection::credentials(&head.extensions, FrontEnd::Http), &head.headers);
     // Only this provider may make the node parse a large body.
     let recognize = || {
         context
@@ -78,7 +87,7 @@ async fn call(api: &HttpApi, request: Request) -> Result<Response, ScimError> {
     let host = head.uri.authority().map(|authority| authority.as_str());
     let host = host.or_else(|| head.headers.get(HOST)?.to_str().ok()).unwrap_or("localhost");
     let base_url = format!("https://{host}/scim/v2/{provider}");
-    Call { api, context, parent: format!("identityProviders/{provider}"), base_url }.route(&head, path, &body).await
+    Call { api, context, parent: format!("identityProviders/{provider}"), base_url }.route(head, path, &body).await
 }
 
 impl Call<'_> {
@@ -116,8 +125,7 @@ impl Call<'_> {
             ("GET", [id]) => {
                 let filter = format!("id eq {}", Value::from(*id));
                 let (mut found, _) = self.list(kind, &filter, 0, 1, parameters.returns("members")).await?;
-                let found =
-                    found.pop().ok_or_else(|| ScimError::new(StatusCode::NOT_FOUND, "no resource has this ID"))?;
+                let found = found.pop().ok_or_else(|| Refusal::new(Reason::NotFound, "no resource has this ID"))?;
                 Ok(respond(StatusCode::OK, &parameters.project(found)))
             }
             ("PUT", [id]) => {

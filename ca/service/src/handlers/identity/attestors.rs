@@ -17,7 +17,7 @@ use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
-use kernel::wire::time::timestamp;
+use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
 use state::{AttestorCommand, Command, Reply, State, rows};
@@ -44,8 +44,9 @@ fn to_wire(state: &State, name: &AttestorName, row: &rows::Attestor) -> wire::At
         TrustSource::Kubernetes(KubernetesTokens { audience }) => {
             attestor::TrustSource::Kubernetes(wire::KubernetesTokens { audience: audience.clone() })
         }
-        TrustSource::Aws(AwsSigners { certificates }) => {
-            attestor::TrustSource::Aws(wire::AwsSigners { certificates: certificates.clone() })
+        TrustSource::Aws(AwsSigners { certificates, max_instance_age }) => {
+            let max_instance_age = max_instance_age.map(duration);
+            attestor::TrustSource::Aws(wire::AwsSigners { certificates: certificates.clone(), max_instance_age })
         }
     };
     wire::Attestor {
@@ -87,8 +88,9 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
         Some(attestor::TrustSource::Kubernetes(wire::KubernetesTokens { audience })) => {
             TrustSource::Kubernetes(KubernetesTokens { audience })
         }
-        Some(attestor::TrustSource::Aws(wire::AwsSigners { certificates })) => {
-            TrustSource::Aws(AwsSigners { certificates })
+        Some(attestor::TrustSource::Aws(wire::AwsSigners { certificates, max_instance_age })) => {
+            let max_instance_age = max_instance_age.map(|age| parse_duration("max_instance_age", &age)).transpose()?;
+            TrustSource::Aws(AwsSigners { certificates, max_instance_age })
         }
         None => {
             return Err(Refusal::invalid(
@@ -304,6 +306,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
             revision: row.revision,
             agent: attested.agent,
             values: attested.values.as_map().clone(),
+            issued: attested.issued,
             spki: applicant.spki,
             expires: now.after(limits::ENROLLMENT_TTL_MAX),
         }))

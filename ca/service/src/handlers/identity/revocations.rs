@@ -59,11 +59,12 @@ macro_rules! impl_revocation_mutation {
             fn response(
                 &self,
                 context: &mutation::MutationContext<'_>,
-                _reply: &Reply,
+                reply: &Reply,
             ) -> Result<wire::Revocation, Refusal> {
                 let (ns, target) = (resource_name::namespace(&self.parent)?, $target(self)?);
                 let row = context.state.revocations(&ns).find(|(stored, _)| **stored == target);
-                row.map(|(target, row)| ca::revocation(&ns, target, row))
+                let revoked_token_count = if let Reply::Count(count) = reply { *count } else { 0 };
+                row.map(|(target, row)| wire::Revocation { revoked_token_count, ..ca::revocation(&ns, target, row) })
                     .ok_or_else(|| Refusal::not_found(ResourceKind::Revocation, &target))
             }
         }

@@ -58,6 +58,15 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
         prepare_command(unsealed, None, create(self, unsealed).await?).await
     }
 
+    /// Generates a key of the default type, which is fast. An import is left unprepared, and so is refused.
+    async fn prepare_step(&self, unsealed: &UnsealedNode, state: &State) -> Result<Prepared, Refusal> {
+        let mut request = self.clone();
+        let (Some(issuer), None) = (&mut request.issuer, &self.imported) else { return Ok(Prepared::default()) };
+        parse_issuer_key_type(std::mem::take(&mut issuer.key_type))?;
+        let build = create(&request, unsealed).await?;
+        build(&unsealed.keyring, state).map(Prepared::new)
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         prepared_command(context)
     }

@@ -13,7 +13,6 @@ mod profiles;
 
 use std::sync::Arc;
 
-use kernel::common::errors::internal;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::{ProposalError, UnsealedNode};
 use kernel::pipeline::mutation::{MutationContext, Prepared};
@@ -37,5 +36,6 @@ pub(super) async fn prepare_command(
 }
 
 pub(super) fn prepared_command(context: &MutationContext<'_>) -> Result<Command, Refusal> {
-    context.prepared.get::<Command>().cloned().ok_or_else(|| internal("the command was not prepared"))
+    let unprepared = || Refusal::invalid("this request cannot be a step of a plan: send it directly");
+    context.prepared.get::<Command>().cloned().ok_or_else(unprepared)
 }

@@ -22,6 +22,7 @@ use kernel::http::error::HttpError;
 use kernel::http::{ApiConnection, HttpApi, has_media_type};
 use kernel::pipeline::context::RequestContext;
 use kernel::pipeline::mutation::generate_request_id;
+use kernel::pipeline::route::Route;
 use proto::ca::v1::AcmeResponse;
 use types::limits::REQUEST_TIMEOUT;
 use types::{FrontEnd, Reason, Refusal};
@@ -89,7 +90,9 @@ async fn call(api: &HttpApi, head: &Parts, urls: &Urls, body: Body) -> Result<Re
 /// Runs a signed request, and retries it during a short outage. That is safe because its nonce is its request ID.
 async fn execute(api: &HttpApi, head: &Parts, url: &str, jws: &[u8]) -> Result<AcmeResponse, Refusal> {
     // The JWS authenticates the client, so an `Authorization` header is not read.
-    let context = RequestContext::new(ApiConnection::credentials(&head.extensions, FrontEnd::Http), &HeaderMap::new());
+    let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http);
+    let context =
+        RequestContext::new(credentials.with_route(Route::of_http(&head.method, &head.uri)), &HeaderMap::new());
     let is_outage =
         |refusal: &Refusal| refusal.reason != Reason::RateLimited && grpc_status::retry_after(refusal).is_some();
     let deadline = Instant::now() + OUTAGE_WAIT;

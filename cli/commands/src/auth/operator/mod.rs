@@ -26,7 +26,9 @@ use crypto::password::Params;
 use crypto::sign::P256Signer;
 use serde_json::json;
 use transport::credentials::{CredentialsDir, Profile, Protection};
+use transport::ssh_agent::{SshAgentError, SshAgentKey};
 use transport::tls::Identity;
+use types::limits::ACCESS_TOKEN_TTL_MAX;
 use types::{ClusterId, Millis, OperatorName, Reason, Role, SpkiHash};
 
 use super::operator::recover::RecoverArgs;
@@ -35,7 +37,7 @@ use crate::shared::roles::{binding, parse_role, role_scope};
 /// Subcommands of `operator`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum OperatorCommand {
-    /// Generate an operator key, associate it with a cluster, or change its passphrase
+    /// Generate an operator key, associate it with a cluster, unlock it, or change its passphrase
     #[command(subcommand)]
     Key(KeyCommand),
     /// Enroll an operator's public key
@@ -86,7 +88,7 @@ pub(crate) enum OperatorCommand {
 /// Subcommands of `auth operator key`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
-    /// Generate a key in the credentials directory and print its public key for enrollment
+    /// Generate a key in the credentials directory, or choose one in ssh-agent, and print its public key for enrollment
     Create(KeyProtectionArgs),
     /// Associate the key in the credentials directory with the cluster that enrolled it
     Join(JoinArgs),
@@ -98,6 +100,16 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "FILE")]
         new_passphrase_file: Option<PathBuf>,
     },
+    /// Give the key to ssh-agent for a while, so that commands do not ask for its passphrase
+    ///
+    /// Every process that can reach the agent can then act as the operator, also on a host to which it is forwarded.
+    Unlock {
+        /// How long the agent keeps the key, at most 12h
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
+        ttl: Millis,
+    },
+    /// Remove an unlocked key from ssh-agent
+    Lock,
 }
 
 /// Arguments of `auth operator key join`; `auth operator enroll` prints them.
@@ -115,7 +127,7 @@ pub(crate) struct JoinArgs {
 pub(crate) struct EnrollArgs {
     /// Name of the operator: lowercase letters, digits and hyphens
     name: OperatorName,
-    /// File with the public key printed by `auth operator key create` [default: stdin]
+    /// File with the public key printed by `auth operator key create`, or with an OpenSSH public key [default: stdin]
     #[arg(long, value_name = "FILE")]
     public_key_file: Option<PathBuf>,
     /// Lifetime of the enrollment, at most 365d
@@ -137,6 +149,8 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
         OperatorCommand::Key(KeyCommand::ChangePassphrase { new_passphrase_file }) => {
             change_passphrase(new_passphrase_file.as_deref(), context)
         }
+        OperatorCommand::Key(KeyCommand::Unlock { ttl }) => unlock(ttl, context),
+        OperatorCommand::Key(KeyCommand::Lock) => lock(context),
         OperatorCommand::Enroll(args) => enroll(args, context).await,
         OperatorCommand::Recover(args) => return recover::run(args, context).await,
         OperatorCommand::List(args) => list(args, context).await,
@@ -154,7 +168,8 @@ fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), F
     let spki = signer.spki_der();
     let (public_key, dir) = (STANDARD.encode(&spki), credentials_dir.path().display().to_string());
     if context.format() == Format::Table {
-        note(&format!("key stored in {dir}; public key for `chancery auth operator enroll`:"));
+        let place = if credentials_dir.has_key_file() { "key stored in" } else { "key in ssh-agent chosen for" };
+        note(&format!("{place} {dir}; public key for `chancery auth operator enroll`:"));
     }
     let spki_sha256 = SpkiHash(crypto::hash::sha256(&spki)).to_hex();
     let view = json!({ "public_key": public_key, "spki_sha256": spki_sha256, "credentials_dir": dir });
@@ -171,8 +186,39 @@ fn open_with_key(context: &Context) -> Result<CredentialsDir, Failure> {
     Ok(credentials_dir)
 }
 
-fn change_passphrase(file: Option<&Path>, context: &Context) -> Result<(), Failure> {
+/// Opens the credentials directory, whose key must be in a file.
+fn open_with_key_file(context: &Context) -> Result<CredentialsDir, Failure> {
     let credentials_dir = open_with_key(context)?;
+    if !credentials_dir.has_key_file() {
+        let message = format!("the key of `{}` is not in a file", credentials_dir.path().display());
+        return Err(Failure::new(Exit::Usage, message).hint("manage it with `ssh-add`"));
+    }
+    Ok(credentials_dir)
+}
+
+fn unlock(ttl: Millis, context: &Context) -> Result<(), Failure> {
+    if !(Millis::from_secs(1)..=ACCESS_TOKEN_TTL_MAX).contains(&ttl) {
+        return Err(Failure::new(Exit::Invalid, format!("`--ttl` must be between 1s and {ACCESS_TOKEN_TTL_MAX}")));
+    }
+    let credentials_dir = open_with_key_file(context)?;
+    let dir = credentials_dir.path().display().to_string();
+    let key = SshAgentKey::add(&credentials_dir.read_key(&|| context.key_passphrase())?, &dir, ttl)?;
+    credentials_dir.write_ssh_public_key(&key)?;
+    context.print_as(&json!({ "credentials_dir": dir }), &format!("unlocked the key in {dir} for {ttl}"))
+}
+
+fn lock(context: &Context) -> Result<(), Failure> {
+    let credentials_dir = open_with_key_file(context)?;
+    match credentials_dir.ssh_public_key()?.map(SshAgentKey::find) {
+        None | Some(Err(SshAgentError::MissingKey)) => {}
+        Some(key) => key?.remove()?,
+    }
+    let dir = credentials_dir.path().display().to_string();
+    context.print_as(&json!({ "credentials_dir": dir }), &format!("ssh-agent no longer has the key in {dir}"))
+}
+
+fn change_passphrase(file: Option<&Path>, context: &Context) -> Result<(), Failure> {
+    let credentials_dir = open_with_key_file(context)?;
     let signer = credentials_dir.read_key(&|| context.key_passphrase())?;
     let passphrase = passphrase::read_new(file, "new passphrase: ", "--new-passphrase-file")
         .map_err(|reason| Failure::new(Exit::Invalid, reason))?;
@@ -203,8 +249,7 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
     context.print_as(&view, &format!("configured {dir} as {name} of cluster {cluster_id}"))?;
     // Cache the trust document now: a sealed cluster cannot serve it, and unsealing needs it. Any client key may fetch
     // it.
-    let identity = Identity::self_signed(&P256Signer::generate(), &name, now())
-        .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let identity = Identity::self_signed(&P256Signer::generate(), &name, now())?;
     let (trust_cache, timeout) = (Some(credentials_dir.trust_cache()), context.timeout());
     let config = Config { trust_cache, timeout, ..Config::new(endpoints, identity, cluster_key_hash) };
     match Client::connect(config).await {
@@ -243,6 +288,10 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
         match client.operators().grant_role(request).await {
             // A re-enrolled operator keeps its roles.
             Err(error) if error.reason() == Some(Reason::AlreadyExists) => {}
+            // Enrolling again would void the approval of the grant.
+            granted if args.ttl.is_some() => {
+                granted.hint_for(Reason::ApprovalRequired, "the operator is enrolled: repeat this without --ttl")?;
+            }
             granted => drop(granted?),
         }
         if context.format() == Format::Table {

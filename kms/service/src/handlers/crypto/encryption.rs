@@ -21,7 +21,7 @@ use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal, limits};
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
 };
-use super::key_material::{MaterialCache, is_key_missing, may_be_lagging, require_version};
+use super::key_material::{MaterialCache, is_key_missing, may_be_lagging, may_expose, require_version};
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use super::recipient::Recipient;
 use super::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
@@ -398,6 +398,12 @@ async fn re_encrypt(
     let (current, mut encrypted) = encrypt_items(context, key_use, items).await?;
     if current.state.index() != context.state.index() {
         reauthorize(&current, context.target, (ns, source))?;
+        let (before, key) =
+            (find_key(&context.state, &to_ns, &to_key)?.primary, find_key(&current.state, &to_ns, &to_key)?);
+        // The request was authorized and charged for the primary version that the key had then.
+        if version.is_none() && may_expose(&current.state, key, before, key.primary) {
+            return Err(Refusal::new(Reason::Conflict, "the key was rotated during the request: try again"));
+        }
         let recheck_source = |item: EncryptedItem| {
             if let Some(version) = item.record.source_version {
                 require_version(&current, ns, source, version)?;
@@ -408,6 +414,9 @@ async fn re_encrypt(
     }
     let (key, source_key) = (kms::key_name(&to_ns, &to_key), kms::key_name(ns, source));
     let mut shared_detail = Detail::new().text("to", &key);
+    if context.caller.authorization.includes(Action::Decrypt) {
+        shared_detail = shared_detail.count("discloses", 1);
+    }
     if let Some(alias) = destination.alias() {
         // If the source key was also named by an alias, that alias already uses the `alias` audit field.
         let name = if context.target.alias().is_some() { "to_alias" } else { "alias" };
@@ -645,37 +654,71 @@ fn is_destination_missing(state: &StateView, ns: &str, destination: &str) -> boo
     in_namespace && is_key_missing(state, destination)
 }
 
-/// Returns the permissions for re-encrypting items with the given source and destination encryption contexts.
+/// What one item of a re-encryption changes.
+struct Conversion<'a> {
+    ciphertext: &'a [u8],
+    source_context: &'a ContextPairs,
+    destination_context: &'a ContextPairs,
+    keeps_aad: bool,
+}
+
+/// Returns the [`Conversion`] of a `ReEncryptRequest` or a `ReEncryptItem`.
+macro_rules! conversion {
+    ($item:expr) => {
+        Conversion {
+            ciphertext: &$item.ciphertext,
+            source_context: &$item.source_context,
+            destination_context: &$item.destination_context,
+            keeps_aad: $item.source_additional_authenticated_data == $item.destination_additional_authenticated_data,
+        }
+    };
+}
+
+/// Returns the permissions for a re-encryption. `destination` is the name and version in the request.
 ///
-/// Moving data to another key or context also needs Decrypt on the source. The caller could otherwise move it to where
-/// it may decrypt. That access has no recipient, so a policy that pins the recipient denies it.
+/// A rewrap needs only ReEncrypt. Any other item also needs Encrypt on the destination and Decrypt on the source. That
+/// access has no recipient, so a policy that pins the recipient denies it.
 fn re_encrypt_accesses(
     state: &StateView,
     source: &Target,
-    destination: &str,
-    contexts: &[(&ContextPairs, &ContextPairs)],
+    destination: (&str, u32),
+    items: &[Conversion<'_>],
 ) -> Vec<Access> {
-    let destination = destination_target(state, source, destination);
-    let mut accesses = Access::for_contexts(Action::ReEncrypt, source, contexts.iter().map(|(from, _)| *from));
-    accesses.extend(Access::for_contexts(Action::Encrypt, &destination, contexts.iter().map(|(_, to)| *to)));
-    let moved = moved_contexts((source, &destination), contexts.iter().copied());
-    accesses.extend(moved.map(|from| Access::new(Action::Decrypt, source).with_context(from)));
+    let mut accesses = Access::for_contexts(Action::ReEncrypt, source, items.iter().map(|item| item.source_context));
+    let (target, disclosed) = disclosed_items(state, source, destination, items);
+    // An empty batch must not show whether the destination exists.
+    if !disclosed.is_empty() || target.key().ok() != source.key().ok() {
+        let contexts = disclosed.iter().map(|item| item.destination_context);
+        accesses.extend(Access::for_contexts(Action::Encrypt, &target, contexts));
+    }
+    accesses
+        .extend(disclosed.iter().map(|item| Access::new(Action::Decrypt, source).with_context(item.source_context)));
     accesses
 }
 
-/// Returns the target that a re-encryption encrypts with. The handler rejects a malformed destination.
-fn destination_target(state: &StateView, source: &Target, destination: &str) -> Target {
-    Target::resolve_key(state, destination).unwrap_or_else(|_| source.clone())
-}
-
-/// Returns the source context of each item that a re-encryption moves to another key or context. Those count as
-/// decryptions, for authorization and for budgets. The others are rewraps, which disclose nothing.
-fn moved_contexts<'a, I: Iterator<Item = (&'a ContextPairs, &'a ContextPairs)>>(
-    (source, destination): (&Target, &Target),
-    contexts: I,
-) -> impl Iterator<Item = &'a ContextPairs> + use<'a, I> {
+/// Returns the target that a re-encryption encrypts with, and the items that count as decryptions, for authorization and
+/// for budgets. The others are rewraps: they keep their key, context and AAD, and get a version that is as safe.
+fn disclosed_items<'a, 'b>(
+    state: &StateView,
+    source: &Target,
+    (name, version): (&str, u32),
+    items: &'a [Conversion<'b>],
+) -> (Target, Vec<&'a Conversion<'b>>) {
+    // The handler rejects a malformed destination.
+    let destination = Target::resolve_key(state, name).unwrap_or_else(|_| source.clone());
     let is_same_key = destination.key().ok() == source.key().ok();
-    contexts.filter(move |(from, to)| !is_same_key || from != to).map(|(from, _)| from)
+    let key = source.key().ok().and_then(|(ns, key)| state.key(&ns, &key));
+    let is_disclosed = |item: &&Conversion<'_>| {
+        let native = || Ciphertext::parse(item.ciphertext).ok().map(|parsed| parsed.header.version);
+        // Read the version as `decrypt_items` does. Without one, the item fails there.
+        let exposes = key.is_some_and(|key| {
+            let from = if key.algorithm.is_vault() { vault::ciphertext_version(item.ciphertext) } else { native() };
+            from.is_some_and(|from| may_expose(state, key, from, if version == 0 { key.primary } else { version }))
+        });
+        !is_same_key || !item.keeps_aad || item.source_context != item.destination_context || exposes
+    };
+    let disclosed = items.iter().filter(is_disclosed).collect();
+    (destination, disclosed)
 }
 
 impl Query<KmsFeature> for wire::ReEncryptRequest {
@@ -689,13 +732,12 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
     }
 
     fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
-        re_encrypt_accesses(state, target, &self.destination_name, &[(&self.source_context, &self.destination_context)])
+        re_encrypt_accesses(state, target, (&self.destination_name, self.destination_version), &[conversion!(self)])
     }
 
     fn plaintext_items(&self, state: &StateView, target: &Target) -> u64 {
-        let destination = destination_target(state, target, &self.destination_name);
-        let contexts = std::iter::once((&self.source_context, &self.destination_context));
-        moved_contexts((target, &destination), contexts).count() as u64
+        let (destination, items) = ((self.destination_name.as_str(), self.destination_version), [conversion!(self)]);
+        disclosed_items(state, target, destination, &items).1.len() as u64
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReEncryptResponse, Detail), Refusal> {
@@ -718,12 +760,12 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
 batch! {
     BatchReEncryptRequest -> BatchReEncryptResponse,
     needs |batch, state, target| {
-        let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
-        re_encrypt_accesses(state, target, &batch.destination_name, &contexts.collect::<Vec<_>>())
+        let items: Vec<_> = batch.items.iter().map(|item| conversion!(item)).collect();
+        re_encrypt_accesses(state, target, (&batch.destination_name, batch.destination_version), &items)
     },
     discloses |batch, state, target| {
-        let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
-        moved_contexts((target, &destination_target(state, target, &batch.destination_name)), contexts).count() as u64
+        let items: Vec<_> = batch.items.iter().map(|item| conversion!(item)).collect();
+        disclosed_items(state, target, (&batch.destination_name, batch.destination_version), &items).1.len() as u64
     },
     lacks |batch, state| {
         let ns = batch.name.split('/').take(2).collect::<Vec<_>>().join("/");

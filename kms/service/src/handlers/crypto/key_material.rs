@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ::kms::wrapping::MaterialWrapContext;
-use ::kms::{Key, KeyMaterial, KeyVersion, VersionState, invalid_ciphertext};
+use ::kms::{Key, KeyMaterial, KeyVersion, Origin, VersionState, invalid_ciphertext};
 use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::query::QueryContext;
 use kernel::pipeline::target::Target;
@@ -178,6 +178,13 @@ fn unknown_version(number: u32) -> Refusal {
 pub(crate) fn may_be_lagging(state: &State, key: KeyId, number: u32) -> bool {
     state.key_version(&key, number).is_none_or(|row| row.state == VersionState::PreActive)
         || is_unprotected(state, key, number)
+}
+
+/// Returns whether converting data from one version of a key to another could disclose it. Someone outside the cluster
+/// may have an imported or exportable version, and an older one may have been replaced because it leaked.
+pub(crate) fn may_expose(state: &State, key: &Key, from: u32, to: u32) -> bool {
+    let is_imported = || state.key_version(&key.id, to).is_some_and(|row| row.origin != Origin::Generated);
+    to != from && (to < from || key.exportable || is_imported())
 }
 
 /// Returns true if the version is above this node's protected index.

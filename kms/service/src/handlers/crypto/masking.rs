@@ -6,6 +6,7 @@ use ::kms::{Key, Purpose};
 use audit::{BatchItem, BatchSummary, Detail};
 use kernel::node::rate_limits::Cost;
 use kernel::node::unsealed::StateView;
+use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::query::{Query, QueryContext, trim};
 use kernel::pipeline::target::Target;
@@ -15,7 +16,7 @@ use types::{Action, Reason, Refusal, ResourceKind};
 use zeroize::Zeroizing;
 
 use super::batch_items::{ItemResults, item_error, map_items};
-use super::key_material::{is_key_missing, material, may_be_lagging, require_version, usable_version};
+use super::key_material::{is_key_missing, material, may_be_lagging, may_expose, require_version, usable_version};
 use super::key_usage::{KeyUse, consume_per_item};
 use crate::handlers::keys::find_key;
 use crate::{KmsFeature, wire as kms};
@@ -116,6 +117,15 @@ impl Query<KmsFeature> for wire::RemaskRequest {
         Target::resolve_key(state, &self.name)
     }
 
+    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
+        let unmask = remask_discloses(self, state, target).then(|| Access::new(Action::Unmask, target));
+        [Access::new(Self::ACTION, target)].into_iter().chain(unmask).collect()
+    }
+
+    fn plaintext_items(&self, state: &StateView, target: &Target) -> u64 {
+        if remask_discloses(self, state, target) { self.values.len() as u64 } else { 0 }
+    }
+
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::RemaskResponse, Detail), Refusal> {
         check_size(self.values.len(), prost::Message::encoded_len(&self))?;
         let settings = settings(context, Self::ACTION)?;
@@ -135,8 +145,16 @@ impl Query<KmsFeature> for wire::RemaskRequest {
         // The source version may have been disabled during a wait for quota.
         require_version(&current, &ns, &key, self.source_version)?;
         let (results, detail) = into_results(masked, self.version, Some(self.source_version), &[]);
+        let detail =
+            if context.caller.authorization.includes(Action::Unmask) { detail.count("discloses", 1) } else { detail };
         Ok((wire::RemaskResponse { results }, detail.text("to", &kms::key_name(&ns, &key))))
     }
+}
+
+/// Returns whether a remasking counts as unmasking, for authorization and for budgets.
+fn remask_discloses(request: &wire::RemaskRequest, state: &StateView, target: &Target) -> bool {
+    let key = target.key().ok().and_then(|(ns, key)| state.key(&ns, &key));
+    key.is_some_and(|key| may_expose(state, key, request.source_version, request.version))
 }
 
 fn cost(values: &[String]) -> Cost {

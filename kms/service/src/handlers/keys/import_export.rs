@@ -24,7 +24,7 @@ use kernel::pipeline::{approval, query};
 use kernel::request_fields;
 use proto::kms::v1 as wire;
 use state::{ApprovalCommand, Command, KeyCommand, Reply, State};
-use types::approvals::{ApprovalKind, change_bytes};
+use types::approvals::change_bytes;
 use types::limits::VAULT_IMPORT_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, ResourceKind, Revision};
 
@@ -327,8 +327,7 @@ impl Mutation<KmsFeature> for wire::ExportKeyVersionRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (principal, now) = (&context.caller.principal, effective_time(context.state));
-        let approval =
-            context.state.check_change_approved(ApprovalKind::Export, principal, &change_digest(self), now)?;
+        let approval = context.state.check_change_approved(principal, &change_digest(self), now)?;
         let approval = approval.ok_or_else(|| {
             Refusal::new(Reason::Conflict, "approval rules were turned off during the export: try again")
         })?;
@@ -399,11 +398,11 @@ fn find_consumed_approval(
     let record = RequestId::parse(&request.request_id).and_then(|id| state.idempotency_record(principal, id));
     match record.filter(|record| record.body_hash == digest).map(|record| &record.outcome) {
         Some(Ok(Reply::Approval(consumed))) => Ok(Some(*consumed)),
-        _ => state.check_change_approved(ApprovalKind::Export, principal, &digest, effective_time(state)).map(|_| None),
+        _ => state.check_change_approved(principal, &digest, effective_time(state)).map(|_| None),
     }
 }
 
-/// Returns the digest that approvers sign, which covers the key version and the recipient.
+/// Returns the digest by which an approval is matched, which covers the key version and the recipient.
 fn change_digest(request: &wire::ExportKeyVersionRequest) -> [u8; 32] {
     crypto::hash::sha256(&change_bytes(Action::ExportKeyVersion, &encode_for_approval(request.clone())))
 }

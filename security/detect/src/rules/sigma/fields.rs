@@ -1,7 +1,6 @@
 //! Resolves the field names in rules: the OCSF paths that the sinks emit, and a few normalized names.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use rsigma_eval::{EventValue, JsonEvent};
 use serde_json::Value;
@@ -184,6 +183,11 @@ const fn outcome_name(outcome: Outcome) -> &'static str {
 /// others often hold IDs.
 fn attempt(event: &Event) -> String {
     let target = canary::without_version(&event.resource);
+    if let Some(route) = event.refused_route() {
+        // The method, the version and two segments. A client that asks for many names there is only misconfigured.
+        let start: Vec<_> = route.split('?').take(1).flat_map(|path| path.split('/')).take(4).collect();
+        return format!("{} {target}", start.join("/")).trim_end().to_owned();
+    }
     if event.kind != EventKind::Traffic {
         return format!("{} {target}", event.method());
     }
@@ -196,14 +200,8 @@ fn weakened(event: &Event) -> Option<&str> {
     if !event.is_one_of(&[Action::SetApprovalRules]) {
         return event.text("weakened");
     }
-    let thresholds = |name| -> Option<BTreeMap<&str, u64>> {
-        let pairs = event.text(name)?.split_whitespace().filter_map(|rule| rule.split_once('='));
-        Some(pairs.filter_map(|(kind, count)| Some((kind, count.parse().ok().filter(|count| *count > 0)?))).collect())
-    };
-    let old = thresholds("old_rules")?;
-    // While there are rules, an operation without a threshold is denied. Giving it one is therefore weaker.
-    let is_lower = |(kind, count): (&str, u64)| old.get(kind).is_none_or(|before| count < *before);
-    thresholds("new_rules").is_none_or(|new| new.into_iter().any(is_lower)).then_some("approval_rules")
+    let required = |name| event.number(name).unwrap_or_default();
+    (required("new_required_approvals") < required("old_required_approvals")).then_some("approval_rules")
 }
 
 #[cfg(test)]

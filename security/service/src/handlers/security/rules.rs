@@ -39,10 +39,13 @@ impl Mutation<SecurityFeature> for wire::SetRuleRequest {
         rule_name(&self.name).map(|_| Target::Named(self.name.clone()))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, _unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        Ok(Mutation::<SecurityFeature>::prepare_step(self, unsealed, &unsealed.state()).await?)
+    }
+
+    async fn prepare_step(&self, _unsealed: &UnsealedNode, _state: &State) -> Result<Prepared, Refusal> {
         let (name, text) = (self.name.clone(), self.text.clone());
-        let checked = run_blocking(move || check_rule(&rule_name(&name)?, &text)).await;
-        checked.map(|()| Prepared::default()).map_err(ProposalError::Refused)
+        run_blocking(move || check_rule(&rule_name(&name)?, &text)).await.map(|()| Prepared::default())
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {

@@ -205,6 +205,7 @@ impl TestServer {
             (format!("/test.Service/{name}"), Method { kind, handler, inline })
         });
         let router = Router {
+            node: None,
             methods: methods.collect(),
             fallback: None,
             budget: MemoryBudget::default(),

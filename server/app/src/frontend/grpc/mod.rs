@@ -30,6 +30,8 @@ use kernel::http::ApiConnection;
 use kernel::http::memory_budget::{KnownClient, MemoryBudget, Reservation};
 use kernel::node::Node;
 use kernel::pipeline::context::parse_grpc_timeout;
+use kernel::pipeline::refused_request;
+use kernel::pipeline::route::Route;
 use proto::descriptors;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -37,7 +39,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt as _};
 use types::limits::{PUBLIC_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
-use types::{FrontEnd, Principal};
+use types::{FrontEnd, Principal, Reason};
 
 use self::health::Health;
 use self::inline::InlineHandler;
@@ -61,6 +63,8 @@ pub(super) struct Router {
     fallback: Option<axum::Router>,
     budget: MemoryBudget,
     recognize: Recognizer,
+    /// The node that audits calls of unknown methods.
+    node: Option<Arc<Node>>,
 }
 
 struct Method {
@@ -74,6 +78,8 @@ struct Method {
 enum MethodKind {
     /// The request is a single message.
     Unary,
+    /// The request is a plan. It may be larger than other requests if the node recognizes the client.
+    Plan,
     /// A request stream whose caller is authenticated after the first message.
     Stream,
     /// A request stream that needs no authentication. It reserves memory for as long as it is open.
@@ -83,7 +89,8 @@ enum MethodKind {
 impl Router {
     /// Creates a router without gRPC methods.
     pub(super) fn empty() -> Self {
-        Self { methods: HashMap::new(), fallback: None, budget: MemoryBudget::default(), recognize: Box::new(|_| None) }
+        let recognize: Recognizer = Box::new(|_| None);
+        Self { methods: HashMap::new(), fallback: None, budget: MemoryBudget::default(), recognize, node: None }
     }
 
     /// Creates a router for every operation of the registry.
@@ -97,18 +104,22 @@ impl Router {
             let rpc = rpc.ok_or_else(|| io::Error::other(format!("{} is not an RPC", operation.name)))?;
             let grpc = GrpcOperation { operation, node: Arc::clone(node), front_end, budget: budget.clone() };
             let method = Method {
-                kind: if rpc.is_client_streaming() { MethodKind::Stream } else { MethodKind::Unary },
+                kind: match rpc.is_client_streaming() {
+                    true => MethodKind::Stream,
+                    false if operation.takes_plan() => MethodKind::Plan,
+                    false => MethodKind::Unary,
+                },
                 inline: operation.is_inline.then(|| Box::new(grpc.clone()) as _),
                 handler: Box::new(move |request| grpc.clone().serve(request).map(Ok).boxed()),
             };
             methods.insert(format!("/{}/{}", rpc.parent_service().full_name(), rpc.name()), method);
         }
-        let node = Arc::clone(node);
+        let (auditor, node) = (Some(Arc::clone(node)), Arc::clone(node));
         let recognize = Box::new(move |head: &Parts| match front_end {
             FrontEnd::AdminSocket => Some((Principal::LocalAdmin, Tenant::Principal(Principal::LocalAdmin))),
             _ => ApiConnection::credentials(&head.extensions, front_end).with_bearer(&head.headers).recognize(&node),
         });
-        Ok(Self { methods, fallback: None, budget, recognize })
+        Ok(Self { methods, fallback: None, budget, recognize, node: auditor })
     }
 
     /// Adds the health service and both versions of reflection. Reflection lists exactly the services of this router,
@@ -185,13 +196,16 @@ impl Router {
         request: Box<Request<Incoming>>,
         may_run_inline: impl FnOnce() -> bool,
     ) -> Result<Response<Body>, Status> {
-        let method = self.methods.get(request.uri().path()).ok_or_else(|| Status::unimplemented("unknown method"))?;
         let (head, body) = request.into_parts();
+        let Some(method) = self.methods.get(head.uri.path()) else {
+            return Err(Box::pin(self.refuse_unknown_method(&head)).await);
+        };
         let (source, recognize) = (ApiConnection::source(&head.extensions), || (self.recognize)(&head));
         ApiConnection::protect_if(&head.extensions, || recognize().is_some());
         let read = |body, until| BufferedBody::read(body, until, &self.budget, source, recognize);
         let (body, open_bytes) = match method.kind {
-            MethodKind::Unary => (read(body, BufferUntil::End).await?, 0),
+            MethodKind::Plan if recognize().is_some() => (read(body, BufferUntil::EndOfPlan).await?, 0),
+            MethodKind::Unary | MethodKind::Plan => (read(body, BufferUntil::End).await?, 0),
             MethodKind::Stream => (read(body, BufferUntil::FirstMessage).await?, 0),
             MethodKind::UnauthenticatedStream => (BufferedBody::unbuffered(body), OPEN_STREAM_BYTES),
         };
@@ -207,6 +221,15 @@ impl Router {
         }
         let response = spawn((method.handler)(Request::from_parts(head, body))).await?;
         Ok(keep_until_sent(response, reservation))
+    }
+
+    async fn refuse_unknown_method(&self, head: &Parts) -> Status {
+        if let Some(node) = &self.node {
+            let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Grpc).with_bearer(&head.headers);
+            let credentials = credentials.with_route(Route::of_http(&head.method, &head.uri));
+            refused_request::record_public(node, &credentials, Reason::Unimplemented).await;
+        }
+        Status::unimplemented("unknown method")
     }
 }
 

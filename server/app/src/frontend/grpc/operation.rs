@@ -42,8 +42,11 @@ impl GrpcOperation {
         if self.operation.is_streaming() && inline::is_uncompressed(request.headers()) {
             self.streaming(request).await.unwrap_or_else(|refusal| status(&refusal).into_http())
         } else {
+            // A plan has been buffered only if the client may send one of that size.
+            let buffered = if self.operation.takes_plan() { request.body().buffered().len() } else { 0 };
+            let bytes_max = buffered.clamp(REQUEST_BYTES_MAX, MESSAGE_BYTES_MAX);
             let mut grpc =
-                Grpc::new(BytesCodec).apply_max_message_size_config(Some(REQUEST_BYTES_MAX), Some(MESSAGE_BYTES_MAX));
+                Grpc::new(BytesCodec).apply_max_message_size_config(Some(bytes_max), Some(MESSAGE_BYTES_MAX));
             let mut response = grpc.unary(service_fn(move |request| self.clone().unary(request)), request).await;
             let reservation = response.extensions_mut().remove::<Arc<Reservation>>();
             keep_until_sent(response, reservation)

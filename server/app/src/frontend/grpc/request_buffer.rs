@@ -14,7 +14,7 @@ use hyper::body::{Body, Frame, Incoming};
 use kernel::common::grpc_status::status;
 use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, KnownClient, MemoryBudget, Reservation};
 use tonic::Status;
-use types::limits::REQUEST_BYTES_MAX;
+use types::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// Length of the prefix of each message: a compression flag and a length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -23,6 +23,8 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BufferUntil {
     End,
+    /// Like `End`, for a plan, which may be as large as any message.
+    EndOfPlan,
     FirstMessage,
 }
 
@@ -93,7 +95,8 @@ impl Body for BufferedBody {
 pub(crate) fn is_ready_to_dispatch(buffered: &[u8], until: BufferUntil) -> bool {
     let Some(([_, length @ ..], message)) = buffered.split_first_chunk::<PREFIX_BYTES>() else { return false };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    length.max(message.len()) > REQUEST_BYTES_MAX || (until == BufferUntil::FirstMessage && message.len() >= length)
+    let bytes_max = if until == BufferUntil::EndOfPlan { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    length.max(message.len()) > bytes_max || (until == BufferUntil::FirstMessage && message.len() >= length)
 }
 
 #[cfg(test)]

@@ -12,18 +12,22 @@ mod tests;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 use kernel::http::error::HttpError;
-use kernel::http::memory_budget::MemoryBudget;
+use kernel::http::memory_budget::{MemoryBudget, Reservation};
 use kernel::http::{ApiConnection, HttpApi, JSON, has_media_type, is_from_web_page, too_large};
 use kernel::node::Node;
+use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::context::RequestContext;
+use kernel::pipeline::{self, refused_request};
 use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 use types::{FrontEnd, Reason, Refusal};
 
@@ -92,22 +96,19 @@ async fn serve_operation(State(api): State<Arc<JsonApi>>, request: Request) -> R
 impl JsonApi {
     async fn call(&self, request: Request) -> Result<Response, HttpError> {
         let (head, body) = request.into_parts();
-        let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
         let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http).with_bearer(&head.headers);
         let (source, recognize) = (credentials.source, || credentials.recognize(&self.http.node));
         ApiConnection::protect_if(&head.extensions, || recognize().is_some());
-
-        let body = self.http.read_body(body, source, recognize).await?;
-        let _reservation = self.http.budget.reserve_message(body.len(), source, recognize)?;
-        if !body.is_empty() && !has_media_type(&head.headers, JSON) {
-            let message = "the body must be JSON: send the header `Content-Type: application/json`";
-            return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
-        }
-        let message = json::decode_request(route, &path_fields, head.uri.query().unwrap_or_default(), &body)?;
-        drop(body);
-        if message.len() > REQUEST_BYTES_MAX {
-            return Err(too_large());
-        }
+        let (route, message, _reservation) = match self.decode(&head, body, &credentials).await {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                let is_unknown = matches!(error.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
+                let reason = if is_unknown { Reason::Unimplemented } else { error.refusal.reason };
+                let asked = credentials.clone().with_route(pipeline::route::Route::of_http(&head.method, &head.uri));
+                refused_request::record_public(&self.http.node, &asked, reason).await;
+                return Err(error);
+            }
+        };
         let call =
             route.operation.call(&self.http.node, RequestContext::new(credentials.clone(), &head.headers), &message);
         drop(message);
@@ -117,6 +118,25 @@ impl JsonApi {
             json = reservation.attach(json);
         }
         Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
+    }
+
+    /// Returns a request's route, its encoded message, and the memory that is reserved for it.
+    async fn decode(
+        &self,
+        head: &Parts,
+        body: Body,
+        credentials: &Credentials,
+    ) -> Result<(&Route, Vec<u8>, Option<Arc<Reservation>>), HttpError> {
+        let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
+        let (source, recognize) = (credentials.source, || credentials.recognize(&self.http.node));
+        let body = self.http.read_body(body, source, recognize).await?;
+        let reservation = self.http.budget.reserve_message(body.len(), source, recognize)?;
+        if !body.is_empty() && !has_media_type(&head.headers, JSON) {
+            let message = "the body must be JSON: send the header `Content-Type: application/json`";
+            return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+        }
+        let message = json::decode_request(route, &path_fields, head.uri.query().unwrap_or_default(), &body)?;
+        if message.len() > REQUEST_BYTES_MAX { Err(too_large()) } else { Ok((route, message, reservation)) }
     }
 }
 

@@ -230,7 +230,8 @@ pub(crate) fn decode_bytes(value: &Value) -> Vec<u8> {
     STANDARD.decode(text(value)).expect("valid base64")
 }
 
-fn find_rpc(name: &str) -> &'static MethodDescriptor {
+/// Returns the RPC with the name `Service.Method`.
+pub(crate) fn find_rpc(name: &str) -> &'static MethodDescriptor {
     &PUBLIC_RPCS.iter().find(|(candidate, _)| candidate == name).ok_or(name).expect("the RPC should exist").1
 }
 

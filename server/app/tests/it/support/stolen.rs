@@ -2,7 +2,7 @@
 //! `docs/spec/seal.md` describes, without the server's code.
 
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crypto::sign::P256Signer;
@@ -12,7 +12,7 @@ use raft::{FileKind, RecordAuthError};
 use serde_json::Value;
 use state::State;
 use state::rows::ApiRoot;
-use types::{ClusterId, NamespaceName, NodeId};
+use types::{ClusterId, NamespaceName, NodeId, Principal};
 
 use super::Cluster;
 
@@ -27,22 +27,10 @@ impl StolenNode {
     pub(crate) fn take(cluster: &Cluster, index: usize) -> Self {
         let copy = tempfile::tempdir().expect("create temp dir");
         copy_dir(&cluster.dir(index), copy.path());
-        let read = |name| std::fs::read(copy.path().join(name)).expect("reads");
-        let seal: Value = serde_json::from_slice(&read("seal.json")).expect("JSON");
-        let seal_key = Secret::<32>::from_slice(&read("seal.key")).expect("32 bytes");
-        let bytes = |value: &Value| hex::decode(value.as_str().expect("a string")).expect("hex");
-        let id = ClusterId(bytes(&seal["cluster"]).try_into().expect("16 bytes"));
-        let roots = seal["slots"][0]["roots"].as_array().expect("has root keys").iter().map(|root| {
-            let epoch = u32::try_from(root["epoch"].as_u64().expect("a number")).expect("fits");
-            let aad = [b"chancery seal v1".as_slice(), &id.0, &epoch.to_be_bytes(), &bytes(&root["id"])].concat();
-            let key = sealed_box::open(&seal_key, &aad, &bytes(&root["sealed"])).expect("the seal opens");
-            (epoch, <[u8; 32]>::try_from(key.expose()).expect("32 bytes"))
-        });
-        let node = NodeId(index as u64 + 1);
-        let (cipher, mut replica) = (Arc::new(Cipher { node, roots: roots.collect() }), Replica(State::new()));
-        let config = raft::Config::new(id, node, copy.path());
+        let (cipher, mut replica) = (Arc::new(Cipher::of_node(cluster, index)), Replica::new(State::new()));
+        let config = raft::Config::new(cipher.cluster, cipher.node, copy.path());
         raft::replay(&config, &mut replica, cipher.clone()).expect("the files open");
-        Self { state: replica.0, cipher }
+        Self { state: replica.state, cipher }
     }
 
     /// Returns the cluster keys (PKCS#8) that the stolen root keys unwrap from the stolen state or from `later`.
@@ -83,13 +71,63 @@ impl StolenNode {
     }
 }
 
+/// Follows the log of a running node.
+pub(crate) struct LogReader {
+    /// The state after the last entry that was read.
+    pub(crate) state: State,
+    dir: PathBuf,
+    cipher: Arc<Cipher>,
+}
+
+impl LogReader {
+    /// Starts before the first entry of a cluster with one node.
+    pub(crate) fn new(cluster: &Cluster) -> Self {
+        Self { state: State::new(), dir: cluster.dir(0), cipher: Arc::new(Cipher::of_node(cluster, 0)) }
+    }
+
+    /// Reads the new entries, and returns the actor of each with the state after it.
+    pub(crate) fn read(&mut self) -> Vec<(Principal, State)> {
+        let attempt = || {
+            let copy = tempfile::tempdir().expect("create temp dir");
+            // The log must reach the watermark, so the watermark is copied first.
+            std::fs::copy(self.dir.join("raft.witness"), copy.path().join("raft.witness")).expect("copies");
+            copy_dir(&self.dir.join("raft"), &copy.path().join("raft"));
+            let config = raft::Config::new(self.cipher.cluster, self.cipher.node, copy.path());
+            let mut replica = Replica::new(self.state.clone());
+            raft::replay(&config, &mut replica, self.cipher.clone()).map(|()| replica)
+        };
+        // The node may have been writing to a file while it was copied.
+        let replica = attempt().or_else(|_| attempt()).or_else(|_| attempt()).expect("the files open");
+        assert!(!replica.has_skipped_entries, "a snapshot has replaced entries that were not read");
+        self.state = replica.state;
+        replica.applied
+    }
+}
+
 /// The encryption of one node's Raft files.
 struct Cipher {
+    cluster: ClusterId,
     node: NodeId,
     roots: Vec<(u32, [u8; 32])>,
 }
 
 impl Cipher {
+    /// Opens a node's file seal.
+    fn of_node(cluster: &Cluster, index: usize) -> Self {
+        let read = |name| std::fs::read(cluster.dir(index).join(name)).expect("reads");
+        let seal: Value = serde_json::from_slice(&read("seal.json")).expect("JSON");
+        let seal_key = Secret::<32>::from_slice(&read("seal.key")).expect("32 bytes");
+        let bytes = |value: &Value| hex::decode(value.as_str().expect("a string")).expect("hex");
+        let id = ClusterId(bytes(&seal["cluster"]).try_into().expect("16 bytes"));
+        let roots = seal["slots"][0]["roots"].as_array().expect("has root keys").iter().map(|root| {
+            let epoch = u32::try_from(root["epoch"].as_u64().expect("a number")).expect("fits");
+            let aad = [b"chancery seal v1".as_slice(), &id.0, &epoch.to_be_bytes(), &bytes(&root["id"])].concat();
+            let key = sealed_box::open(&seal_key, &aad, &bytes(&root["sealed"])).expect("the seal opens");
+            (epoch, <[u8; 32]>::try_from(key.expose()).expect("32 bytes"))
+        });
+        Self { cluster: id, node: NodeId(index as u64 + 1), roots: roots.collect() }
+    }
+
     /// Returns the key and the nonce for the record header `1 | epoch (4) | salt (32) | counter (8)`.
     fn key(&self, kind: FileKind, header: &[u8; 45]) -> Option<(aead::Key, [u8; 12])> {
         let (_, root) = self.roots.iter().find(|(epoch, _)| epoch.to_be_bytes() == header[1..5])?;
@@ -125,21 +163,36 @@ impl raft::RecordCipher for Cipher {
     }
 }
 
-/// Rebuilds the state from the snapshot and the log.
-struct Replica(State);
+/// Brings a state up to date from the snapshot and the log.
+struct Replica {
+    state: State,
+    /// The actor of each entry that was applied, and the state after it.
+    applied: Vec<(Principal, State)>,
+    has_skipped_entries: bool,
+}
+
+impl Replica {
+    const fn new(state: State) -> Self {
+        Self { state, applied: Vec::new(), has_skipped_entries: false }
+    }
+}
 
 impl raft::Machine for Replica {
     type Snapshot = State;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        self.0.apply(&state::Entry { index, proposal: state::codec::decode_proposal(payload).expect("a proposal") });
+        if index > self.state.index() {
+            let entry = state::Entry { index, proposal: state::codec::decode_proposal(payload).expect("a proposal") };
+            self.state.apply(&entry);
+            self.applied.push((entry.proposal.actor, self.state.clone()));
+        }
         Vec::new()
     }
 
     fn on_membership_applied(&mut self, _index: u64, _members: &raft::Members) {}
 
     fn snapshot(&self) -> State {
-        self.0.clone()
+        self.state.clone()
     }
 
     fn write_snapshot(snapshot: &State, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
@@ -147,7 +200,10 @@ impl raft::Machine for Replica {
     }
 
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        self.0 = state::read_snapshot(input).map_err(io::Error::other)?;
+        let snapshot = state::read_snapshot(input).map_err(io::Error::other)?;
+        if snapshot.index() > self.state.index() {
+            (self.state, self.has_skipped_entries) = (snapshot, true);
+        }
         Ok(())
     }
 }

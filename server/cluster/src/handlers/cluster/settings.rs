@@ -71,7 +71,10 @@ impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
         Ok(Target::Cluster)
     }
 
-    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        if !self.force {
+            context.state.check_reset_is_plausible()?;
+        }
         Ok(Command::Cluster(ClusterCommand::ResetTime))
     }
 
@@ -82,6 +85,11 @@ impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
 
 impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
     request_fields!(dry);
+
+    /// The clocks' time differs in each request, so an approval cannot name it. That is also true of `ResetTime`.
+    fn redacted(self) -> Self {
+        Self { to_time: None, ..self }
+    }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

@@ -12,7 +12,7 @@ use kernel::request_fields;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
 use state::{ApprovalCommand, Command, Reply, State};
-use types::approvals::{ApprovalKind, change_bytes};
+use types::approvals::change_bytes;
 use types::{Reason, Refusal, Revision};
 
 use crate::ClusterFeature;
@@ -131,5 +131,5 @@ fn find_approval<M: Mutation<ClusterFeature>>(
     request: M,
 ) -> Result<Option<Revision>, Refusal> {
     let change = crypto::hash::sha256(&change_bytes(M::ACTION, &encode_for_approval(request)));
-    state.check_change_approved(ApprovalKind::Seal, &caller.principal, &change, effective_time(state))
+    state.check_change_approved(&caller.principal, &change, effective_time(state))
 }

@@ -21,6 +21,7 @@ use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
 use crate::pages::navigation::{IDENTITIES, parent};
 use crate::pages::paging::{Listing, quote};
+use crate::pages::review;
 use crate::pages::roles::GRANT_PATH;
 use crate::pages::view::{Cell, Field, Form, Link, Part, Section, Tone, short_name, time};
 
@@ -118,8 +119,11 @@ impl<'a> Workload<'a> {
         let (revocations, responses, checks, denials) =
             futures::join!(self.revocations(), self.responses(), checks, self.denials());
         let mut parts: Vec<Part> = [revocations, responses].into_iter().chain(checks).flat_map(or_failure).collect();
+        let is_login_role = SpiffeId::parse(id).is_ok_and(|id| id.login_role().is_some());
         if !entries.next.is_empty() {
             parts.push(Part::notice(Tone::Neutral, "Not all entries were searched", "The namespace has too many."));
+        } else if is_login_role {
+            parts.push(Part::Text("This ID is reserved for a login role, which needs no entry.".to_owned()));
         } else if entries.items.is_empty() {
             let text = format!("No entry in {namespace} has this ID, so no agent delivers it. Check the spelling.");
             parts.push(Part::notice(Tone::Bad, "Not registered", text));
@@ -136,9 +140,12 @@ impl<'a> Workload<'a> {
             link(Action::CreateEntry, "Register workload", register::PATH, ("name", &format!("/{own_path}")));
         let grant = link(Action::GrantRole, "Grant role", GRANT_PATH, ("principal", id));
         let status = Section::new("Identity", parts).description(id);
-        let mut sections = vec![status.links(register.filter(|_| entries.items.is_empty()))];
+        let mut sections = vec![status.links(register.filter(|_| entries.items.is_empty() && !is_login_role))];
         if !entries.items.is_empty() {
             sections.push(Section::new("Registration entries", vec![entry_table(&entries.items, |_| String::new())]));
+        }
+        if !id.contains('{') {
+            sections.extend(review::section(self.context, namespace, "", id).await);
         }
         sections.extend(denials.map(|parts| Section::new("Recent denials", or_failure(parts)).links(grant)));
         Ok(sections)

@@ -11,6 +11,7 @@ use crate::pages::context::{Context, url};
 use crate::pages::layout::Page;
 use crate::pages::navigation::{AUDIT, KEYS};
 use crate::pages::paging::{Listing, PAGE_SIZE};
+use crate::pages::review;
 use crate::pages::view::{Cell, Chart, Link, Part, Section, Tone, budget, capitalize, duration, enum_name, grouped};
 
 /// The number of versions in the usage chart.
@@ -35,6 +36,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled))
         .actions(change(Action::RotateKey, "Rotate", "rotate").filter(|_| !key.rotation_paused).map(Link::primary))
         .section(Section::new("Details", details(&key)).half().live());
+    let access = review::section(&context, namespace, &name, "").await;
     let (usage, versions) = if allows(Action::ListKeyVersions) {
         usage_and_versions(&context, name).await
     } else {
@@ -43,6 +45,7 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     page.section(Section::new("Usage", usage).description("Operations by version, on all nodes.").half().live())
         .sections(versions.map(|parts| Section::new("Versions", parts).live()))
+        .sections(access)
         .render(&context)
 }
 

@@ -189,8 +189,8 @@ impl RateLimits {
         })
     }
 
-    /// Returns whether to ask the leader about a credential that the local state rejects. Such reads are rate limited.
-    pub(crate) fn allow_unknown_caller_read(&self, source: Option<SocketAddr>) -> bool {
+    /// Returns whether to ask the leader about a credential or name that the local state lacks. Such reads are limited.
+    pub fn allow_unknown_caller_read(&self, source: Option<SocketAddr>) -> bool {
         self.unknown_caller_reads.allow(source)
     }
 

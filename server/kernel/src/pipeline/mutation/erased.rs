@@ -22,6 +22,7 @@ pub(in crate::pipeline) type AnyMutation = Box<dyn DynMutation>;
 
 type Check<'a> = BoxFuture<'a, Result<(), Refusal>>;
 type Preparation<'a> = BoxFuture<'a, Result<Prepared, ProposalError>>;
+type StepPreparation<'a> = BoxFuture<'a, Result<Prepared, Refusal>>;
 
 /// Trims the message and erases its type.
 pub(in crate::pipeline) fn erase<F: 'static, M: Mutation<F>>(mut message: M) -> AnyMutation {
@@ -33,6 +34,7 @@ pub(in crate::pipeline) fn erase<F: 'static, M: Mutation<F>>(mut message: M) -> 
 pub(in crate::pipeline) trait DynMutation: Send + Sync {
     fn action(&self) -> Action;
     fn clone_box(&self) -> AnyMutation;
+    fn with_dry_run(&self) -> AnyMutation;
     fn encode(&self) -> Vec<u8>;
     fn encoded_len(&self) -> usize;
     fn encode_for_approval(&self) -> Vec<u8>;
@@ -49,7 +51,8 @@ pub(in crate::pipeline) trait DynMutation: Send + Sync {
     fn cost(&self, state: &State) -> Cost;
     fn redundant_response(&self, state: &State, caller: &Caller) -> Option<Vec<u8>>;
     fn revokes_without_role(&self, state: &State, caller: &Caller) -> bool;
-    fn prepare<'a>(&'a self, node: &'a Arc<Node>, unsealed: &'a UnsealedNode) -> Preparation<'a>;
+    fn prepare<'a>(&'a self, node: &'a Arc<Node>, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Preparation<'a>;
+    fn prepare_step<'a>(&'a self, unsealed: &'a UnsealedNode, state: &'a State) -> StepPreparation<'a>;
     fn check_with_peers<'a>(&'a self, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Check<'a>;
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal>;
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<Vec<u8>, Refusal>;
@@ -70,6 +73,10 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
 
     fn clone_box(&self) -> AnyMutation {
         Box::new(Self(self.0.clone(), PhantomData))
+    }
+
+    fn with_dry_run(&self) -> AnyMutation {
+        Box::new(Self(self.0.clone().with_dry_run(), PhantomData))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -136,8 +143,12 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
         self.0.revokes_without_role(state, caller)
     }
 
-    fn prepare<'a>(&'a self, node: &'a Arc<Node>, unsealed: &'a UnsealedNode) -> Preparation<'a> {
-        Box::pin(self.0.prepare(node, unsealed))
+    fn prepare<'a>(&'a self, node: &'a Arc<Node>, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Preparation<'a> {
+        Box::pin(self.0.prepare_for(node, unsealed, caller))
+    }
+
+    fn prepare_step<'a>(&'a self, unsealed: &'a UnsealedNode, state: &'a State) -> StepPreparation<'a> {
+        Box::pin(self.0.prepare_step(unsealed, state))
     }
 
     fn check_with_peers<'a>(&'a self, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Check<'a> {

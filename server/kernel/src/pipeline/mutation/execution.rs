@@ -10,7 +10,7 @@ use audit::Detail;
 use state::IdempotencyKey;
 use tonic::Request;
 use types::approvals::change_bytes;
-use types::{Reason, Refusal, RequestId, limits};
+use types::{Action, Reason, Refusal, RequestId, limits};
 
 use super::ensure_request_id;
 use super::erased::AnyMutation;
@@ -145,7 +145,10 @@ async fn forward(
 ) -> Result<(Vec<u8>, u64), ForwardError> {
     let mut leader = unsealed.leader_client().map_err(ForwardError::OutcomeUnknown)?;
     let mut request = Request::new(credentials.forward(message.action(), message.encode()));
-    request.set_timeout(limits::CALL_TIMEOUT.to_std());
+    // The leader validates every step of a plan.
+    let timeout =
+        if message.action() == Action::CreateApproval { limits::REQUEST_TIMEOUT } else { limits::CALL_TIMEOUT };
+    request.set_timeout(timeout.to_std());
     let _span = trace::forward(request.metadata_mut());
     let response = tokio::select! {
         response = leader.forward(request) => response,
@@ -288,11 +291,11 @@ mod tests {
     #[test]
     fn request_key_is_deterministic() {
         let request_id = uuid::Uuid::now_v7().to_string();
-        let sent = CreateApprovalRequest { request_id, request: b"change".to_vec(), ..Default::default() };
+        let sent = CreateApprovalRequest { request_id, plan: true, ..Default::default() };
         let key = |request: &CreateApprovalRequest| take_idempotency_key(&mut erase(request.clone()));
         assert!(key(&sent).is_ok());
         assert_eq!(key(&sent), key(&sent));
-        assert_ne!(key(&sent), key(&CreateApprovalRequest { request: Vec::new(), ..sent.clone() }));
+        assert_ne!(key(&sent), key(&CreateApprovalRequest { plan: false, ..sent.clone() }));
         let mut dry_run = erase(CreateApprovalRequest { validate_only: true, ..sent.clone() });
         assert_eq!(take_idempotency_key(&mut dry_run), key(&sent), "a dry run has the same request key");
         assert!(dry_run.validate_only(), "the dry run flag is preserved");

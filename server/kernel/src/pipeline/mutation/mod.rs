@@ -2,6 +2,7 @@
 
 pub(super) mod erased;
 pub(super) mod execution;
+pub mod plan;
 mod stages;
 mod turns;
 
@@ -120,6 +121,12 @@ pub trait Mutation<F>:
         false
     }
 
+    /// Returns the same request with the dry run flag set, if it has one.
+    #[must_use]
+    fn with_dry_run(self) -> Self {
+        self
+    }
+
     /// Returns the same request with the dry run flag cleared.
     #[must_use]
     fn without_dry_run(self) -> Self {
@@ -180,6 +187,26 @@ pub trait Mutation<F>:
         _unsealed: &UnsealedNode,
     ) -> impl Future<Output = Result<Prepared, ProposalError>> + Send {
         ready(Ok(Prepared::default()))
+    }
+
+    /// Like [`Mutation::prepare`], for inputs that depend on the caller. The default uses that.
+    fn prepare_for(
+        &self,
+        node: &Arc<Node>,
+        unsealed: &UnsealedNode,
+        _caller: &Caller,
+    ) -> impl Future<Output = Result<Prepared, ProposalError>> + Send {
+        self.prepare(node, unsealed)
+    }
+
+    /// Replaces [`Mutation::prepare`] when a plan is validated. `state` includes the plan's earlier steps, so nothing
+    /// derived from it may be cached. It must not generate slow keys, use the network or have side effects.
+    fn prepare_step(
+        &self,
+        _unsealed: &UnsealedNode,
+        _state: &State,
+    ) -> impl Future<Output = Result<Prepared, Refusal>> + Send {
+        ready(Ok(self.placeholder_prepared().unwrap_or_default()))
     }
 
     /// Performs a final check that depends on the caller and on other nodes. Runs once, before [`Mutation::prepare`].

@@ -25,7 +25,7 @@ use crate::node::fence::FenceTerm;
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
 use crate::pipeline::admission::RECORD_OVERHEAD_BYTES;
 use crate::pipeline::authn::Caller;
-use crate::pipeline::authz::authorize_request;
+use crate::pipeline::authz::{Authorization, authorize_request};
 use crate::pipeline::target::Target;
 
 /// A request that is authenticated and within the rate limits. It may not be authorized.
@@ -170,7 +170,7 @@ impl<'a> Admitted<'a> {
         }
         let mut caller = self.caller.clone();
         authorize_mutation(self.unsealed, &state, &mut caller, self.message, self.target)?;
-        Ok(Authorized { request: self, state, decision: caller.authorization.detail })
+        Ok(Authorized { request: self, state, authorization: caller.authorization })
     }
 
     /// Returns the stored outcome if the request is a retry, and its caller is still authorized. If the original change
@@ -214,8 +214,7 @@ impl<'a> Admitted<'a> {
 struct Authorized<'a> {
     request: Admitted<'a>,
     state: StateView,
-    /// The audit details of the decision.
-    decision: audit::Detail,
+    authorization: Authorization,
 }
 
 impl<'a> Authorized<'a> {
@@ -237,11 +236,12 @@ impl<'a> Authorized<'a> {
 
     /// Builds the proposal: generates IDs, wraps key material, and adds the preconditions and a timestamp.
     fn build(self, inputs: &Inputs) -> Result<Built<'a>, Refusal> {
-        let Self { request, state, decision } = self;
+        let Self { request, state, authorization } = self;
         let command = request.message.command(&request.context(&state, inputs.0.clone()))?;
         // The preconditions must come from the state used for authorization, not from a newer one.
         let preconditions = state.preconditions(&command, state.time().after(limits::DECISION_TTL));
         let caller = request.caller;
+        let is_deployer = super::plan::is_deployer(&state, caller, &authorization);
         let proposal = Proposal {
             actor: caller.principal.clone(),
             at: request.unsealed.now(),
@@ -252,7 +252,9 @@ impl<'a> Authorized<'a> {
                 source: caller.source,
                 front_end: Some(caller.front_end),
                 credential: caller.credential.clone(),
-                decision,
+                decision: caller.add_route(authorization.detail),
+                is_delegated: authorization.is_delegated,
+                is_deployer,
             },
         };
         // Check before proposing, so that the same request ID can be used again once the request is approved.
@@ -271,7 +273,7 @@ impl Preparable<'_> {
     async fn prepare(self) -> Result<Inputs, ProposalError> {
         let Admitted { node, unsealed, message, caller, .. } = self.0;
         message.check_with_peers(unsealed, caller).await?;
-        message.prepare(node, unsealed).await.map(Inputs)
+        message.prepare(node, unsealed, caller).await.map(Inputs)
     }
 }
 

@@ -4,19 +4,20 @@
 //! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
 
 use ca::{AuthorityState, Serial};
-use types::approvals::ApprovalKind;
 use types::limits::{
     ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
     ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX,
     LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_PROVIDER_MAX,
 };
-use types::{Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, Time, TokenId};
+use types::{
+    Action, Authentication, Millis, Principal, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TokenId,
+};
 
-use super::aws_sessions;
 use super::credentials::CredentialError;
+use super::{aws_sessions, signals};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{
     AccessToken, AccessTokenCommand, AccessTokenKind, LoginLink, Renewal, Reply, TokenGrant, TokenOrigin,
 };
@@ -24,38 +25,36 @@ use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
 pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
-    let token_name = |id: &TokenId| format!("accessTokens/{id}");
-    let (action, name, approval, impact) = match command {
-        AccessTokenCommand::Create { id, token } | AccessTokenCommand::CreateRenewable { id, token, .. } => {
-            let (action, approval) = match token.kind() {
-                AccessTokenKind::Login => (Action::Login, Approval::Never),
-                AccessTokenKind::Created => (Action::CreateAccessToken, Approval::Never),
-                AccessTokenKind::Scim => (Action::CreateScimToken, Approval::Always(ApprovalKind::Policy)),
-                AccessTokenKind::RoleLogin => (Action::LoginWithRole, Approval::Never),
-                AccessTokenKind::SecretId | AccessTokenKind::FixedToken => {
-                    (Action::CreateLoginSecret, Approval::Always(ApprovalKind::Policy))
-                }
-            };
-            (action, token_name(id), approval, Impact::GROWS)
-        }
-        AccessTokenCommand::CreateLink { id, .. } => {
-            (Action::CreateLoginLink, token_name(id), Approval::Never, Impact::GROWS)
-        }
-        AccessTokenCommand::RedeemLink { id, .. } => {
-            (Action::RedeemLoginLink, token_name(id), Approval::Never, Impact::NONE)
-        }
-        AccessTokenCommand::Renew { id, .. } => {
-            (Action::RenewAccessToken, token_name(id), Approval::Never, Impact::NONE)
-        }
-        AccessTokenCommand::Logout { id } => (Action::Logout, token_name(id), Approval::Never, Impact::REVOKES),
-        AccessTokenCommand::Revoke { id } => {
-            (Action::RevokeAccessTokens, token_name(id), Approval::Never, Impact::REVOKES)
-        }
-        AccessTokenCommand::RevokeAll { .. } => {
-            (Action::RevokeAccessTokens, "accessTokens".to_owned(), Approval::Never, Impact::REVOKES)
-        }
+    let description = |action, id: &TokenId, impact| {
+        Description::new(action, Target::named(format!("accessTokens/{id}")), Actor::Caller, impact)
     };
-    Description::new(action, Target::named(name), Actor::Caller, approval, impact)
+    match command {
+        AccessTokenCommand::Create { id, token } | AccessTokenCommand::CreateRenewable { id, token, .. } => {
+            let create = |action| description(action, id, Impact::GROWS);
+            match token.kind() {
+                AccessTokenKind::Login => create(Action::Login),
+                // A token has the access of its creator, so only an admin's token needs approval.
+                AccessTokenKind::Created => create(Action::CreateAccessToken).exempt_if(move |ctx| {
+                    !ctx.state.holds_admin(ctx.actor, &token.authentication.external_groups, ctx.state.time())
+                }),
+                AccessTokenKind::Scim => create(Action::CreateScimToken),
+                AccessTokenKind::RoleLogin => create(Action::LoginWithRole),
+                AccessTokenKind::SecretId | AccessTokenKind::FixedToken => create(Action::CreateLoginSecret),
+            }
+        }
+        AccessTokenCommand::CreateLink { id, .. } => description(Action::CreateLoginLink, id, Impact::GROWS),
+        AccessTokenCommand::RedeemLink { id, .. } => description(Action::RedeemLoginLink, id, Impact::NONE),
+        AccessTokenCommand::Renew { id, .. } => description(Action::RenewAccessToken, id, Impact::NONE),
+        AccessTokenCommand::Logout { id } => description(Action::Logout, id, Impact::REVOKES),
+        // Revoking tokens is an emergency stop only if their holder can get others by itself.
+        AccessTokenCommand::Revoke { id } => description(Action::RevokeAccessTokens, id, Impact::REVOKES)
+            .exempt_if(move |ctx| ctx.state.access_token(id).is_some_and(|row| !row.grant.kind().is_long_lived())),
+        AccessTokenCommand::RevokeAll { principal } => {
+            let target = Target::named("accessTokens".to_owned());
+            Description::new(Action::RevokeAccessTokens, target, Actor::Caller, Impact::REVOKES)
+                .exempt_if(move |_| matches!(principal, Principal::User(_) | Principal::Operator(_)))
+        }
+    }
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) -> HandlerResult {
@@ -81,6 +80,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
             let has_logged_in = |origin: &TokenOrigin| matches!((origin, principal), (TokenOrigin::JwtLogin { user, .. }, Principal::User(it)) if user == it);
             let count = revoke_where(ctx, |_, grant| grant.principal == *principal || has_logged_in(&grant.origin));
             aws_sessions::revoke(ctx, principal);
+            signals::revoke_sessions(ctx, principal);
             ctx.bump_global_revision();
             (principal.clone(), count)
         }
@@ -173,13 +173,18 @@ impl State {
     /// Returns why a correctly signed SVID does not authenticate, as the cause in an audit record.
     #[must_use]
     pub fn svid_rejection(&self, id: &SpiffeId, serial: Option<&Serial>) -> Option<&'static str> {
-        if self.check_svid(id, serial).is_err() {
+        if id.login_role().is_some() || self.check_svid(id, serial).is_err() {
             return Some("revoked");
         }
+        let owner = self.path_prefixes().owner(id)?;
         // A workload may have roles outside its own namespace. Reject it once that namespace is destroyed or scheduled
         // for destruction, so that those roles stop working too.
-        let owner = self.path_prefixes().owner(id);
-        owner.is_some_and(|namespace| self.check_not_closed(&namespace).is_err()).then_some("namespace_closed")
+        if self.check_not_closed(&owner).is_err() {
+            return Some("namespace_closed");
+        }
+        // An external SVID has no serial number, and needs no entry. One from a newer state may have a new entry.
+        let is_older = serial.is_some_and(|serial| serial.sequence() < self.sequence_at(Revision(self.index())));
+        (is_older && !self.is_registered(&owner, id)).then_some("revoked")
     }
 
     /// Returns why a principal that was authenticated by `origin` is no longer accepted at `now`, as the cause in an

@@ -1,55 +1,70 @@
-//! Handles multi-admin approvals (`docs/spec/approvals.md`). Other admins sign the exact change, and their signatures
-//! are counted when the entry that makes the change is applied.
+//! Handles multi-admin approvals (`docs/spec/approvals.md`). Admins sign an exact list of steps, and their signatures
+//! are counted when the entry that executes a step is applied.
 
 use std::collections::BTreeMap;
 
-use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
+use types::approvals::{awaiting_signatures, change_bytes, plan_bytes, signed_bytes};
 use types::limits::{
-    APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX,
-    APPROVALS_PER_OPERATOR_MAX,
+    APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_REQUESTER_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX,
+    PLAN_BYTES_MAX, PLAN_STEP_OVERHEAD_BYTES, PLAN_STEPS_MAX, REQUEST_BYTES_MAX,
 };
 use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::areas::values::Values;
-use crate::model::{ApprovalCommand, ApprovalRules, JoinKind, PendingChange, Reply, Signature};
+use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::model::{
+    ApprovalCommand, ApprovalRules, ApprovalStep, JoinKind, PendingChange, Reply, RequesterKind, Signature,
+};
 use crate::queries::page::{Page, page};
 use crate::store::State;
+
+/// The actions that decide who approves. Otherwise an admin could block its own removal by deleting every request for
+/// it, so only the requester can delete an approver's request with one of these.
+const GOVERNING_ACTIONS: [Action; 8] = [
+    Action::SetApprovalRules,
+    Action::GrantRole,
+    Action::RevokeRole,
+    Action::EnrollOperator,
+    Action::RenewOperator,
+    Action::RevokeOperator,
+    Action::SuspendOperator,
+    Action::ResumeOperator,
+];
 
 pub(crate) fn describe(command: &ApprovalCommand) -> Description<'_> {
     let request = |id: &Revision| Target::named(format!("approvals/{}", id.0));
     match command {
-        ApprovalCommand::Request { .. } => {
-            Description::new(Action::CreateApproval, Target::cluster(), Actor::Caller, Approval::Never, Impact::NONE)
+        // Admins must be able to request the changes that free a full disk.
+        ApprovalCommand::Request { is_plan, kind, .. } => {
+            let impact = if *is_plan || *kind != RequesterKind::Approver { Impact::GROWS } else { Impact::NONE };
+            Description::new(Action::CreateApproval, Target::cluster(), Actor::Caller, impact)
         }
         ApprovalCommand::Approve { approval: id, .. } => {
-            Description::new(Action::Approve, request(id), Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::Approve, request(id), Actor::Caller, Impact::NONE)
         }
         // Need not wait for all nodes to apply this (no fence), because approvals are checked when a later log entry is
-        // applied.
+        // applied. For an operation that changes no other state, such as an export, this log entry consumes the
+        // approval, and the operation runs afterward.
         ApprovalCommand::Delete { approval: id, action } => {
             let target = request(id).with_revision(move |state| state.approval(*id).map(|_| *id));
-            // For an operation that changes no other state, such as an export, this log entry consumes the approval.
-            // The operation runs afterward.
-            let approval = ApprovalKind::for_action(*action).map_or(Approval::Never, Approval::Always);
-            Description::new(*action, target, Actor::Caller, approval, Impact::NONE)
+            Description::new(*action, target, Actor::Caller, Impact::NONE)
         }
-        // Exports may now require approval.
+        // Exports may now require approval, and admins may lose the use of keys.
         ApprovalCommand::SetRules { .. } => {
             let target = Target::cluster().with_revision(|state| state.approval_rules().map(|row| row.revision));
-            let approval = Approval::Always(ApprovalKind::Govern);
-            Description::new(Action::SetApprovalRules, target, Actor::Caller, approval, Impact::REVOKES)
+            Description::new(Action::SetApprovalRules, target, Actor::Caller, Impact::REVOKES)
         }
     }
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApprovalCommand) -> HandlerResult {
     match command {
-        ApprovalCommand::Request { action, request } => create_request(ctx, *action, request),
+        ApprovalCommand::Request { steps, is_plan, kind, replaces } => {
+            create_request(ctx, steps, *is_plan, *kind, replaces)
+        }
         ApprovalCommand::Approve { approval, spki, signature } => approve(ctx, *approval, spki, signature),
         ApprovalCommand::Delete { approval, action } => delete(ctx, *approval, *action),
-        ApprovalCommand::SetRules { required } => set_rules(ctx, required.as_ref()),
+        ApprovalCommand::SetRules { required } => set_rules(ctx, *required),
     }
 }
 
@@ -58,6 +73,12 @@ impl State {
     #[must_use]
     pub fn approval_rules(&self) -> Option<&ApprovalRules> {
         self.approval_rules_row().get(&())
+    }
+
+    /// Returns how many admins must agree to a change in addition to the first. Zero means that approvals are disabled.
+    #[must_use]
+    pub fn required_approvals(&self) -> u32 {
+        self.approval_rules().map_or(0, |rules| rules.required)
     }
 
     /// Returns an approval request, which may have expired.
@@ -79,18 +100,9 @@ impl State {
         page(pending.map(|(approval_id, row)| (*approval_id, row)), size, |(approval_id, _)| *approval_id)
     }
 
-    /// Returns the requester's pending approval request for the given change.
-    #[must_use]
-    pub fn find_approval(
-        &self,
-        requester: &Principal,
-        change_hash: &[u8; 32],
-        leader_time: Time,
-    ) -> Option<(Revision, &PendingChange)> {
-        let matching = self.approval_table().iter().find(|(_, row)| {
-            row.requester == *requester && row.change_hash == *change_hash && is_pending(row, self.time(), leader_time)
-        });
-        matching.map(|(approval_id, row)| (*approval_id, row))
+    /// Returns all steps of an approval, in order.
+    pub fn approval_steps(&self, approval_id: Revision) -> impl Iterator<Item = &ApprovalStep> {
+        self.step_table().range((approval_id, 0)..=(approval_id, u32::MAX)).map(|(_, step)| step)
     }
 
     /// Returns the time at which an approval request expires.
@@ -99,13 +111,25 @@ impl State {
         row.requested_at.after(APPROVAL_TTL)
     }
 
-    /// Returns the number of approvals that a request needs. Zero means that the operation is denied, or that approvals
-    /// were disabled.
+    /// Returns whether an approval's requester currently counts as its first approver.
     #[must_use]
-    pub fn approvals_required(&self, row: &PendingChange) -> u32 {
-        let rules = self.approval_rules().map(|rules| &rules.required);
-        let count = ApprovalKind::for_action(row.action).zip(rules).and_then(|(kind, required)| required.get(&kind));
-        count.copied().unwrap_or_default()
+    pub fn requester_counts(&self, row: &PendingChange, leader_time: Time) -> bool {
+        row.kind == RequesterKind::Approver
+            && matches!(&row.requester, Principal::Operator(name) if self.is_admin(name))
+            && self.check_credential(&row.requester, leader_time).is_ok()
+    }
+
+    /// Returns the number of signatures that an approval needs in all.
+    #[must_use]
+    pub fn required_signatures(&self, row: &PendingChange, leader_time: Time) -> u32 {
+        self.required_approvals().saturating_add(u32::from(!self.requester_counts(row, leader_time)))
+    }
+
+    /// Returns the number of signatures that an approval still lacks.
+    #[must_use]
+    pub fn missing_signatures(&self, row: &PendingChange, leader_time: Time) -> usize {
+        let given = self.valid_signatures(row, leader_time).count();
+        (self.required_signatures(row, leader_time) as usize).saturating_sub(given)
     }
 
     /// Returns the signatures that currently count: those of valid admins, made with their current key.
@@ -122,109 +146,162 @@ impl State {
         })
     }
 
-    /// Checks that the requester's change has enough approvals, and returns the approval request that it uses, if it
-    /// needs one.
+    /// Returns the approval that allows the requester's call, for an operation that always needs one under approval
+    /// rules. Returns `None` if there are no rules.
     ///
     /// # Errors
-    /// Returns `ApprovalRequired` if approvals are missing, or `PermissionDenied` if the rules set no threshold for
-    /// `kind`.
+    /// Returns `ApprovalRequired` if signatures are missing.
     pub fn check_change_approved(
         &self,
-        kind: ApprovalKind,
         requester: &Principal,
-        change_hash: &[u8; 32],
+        request_hash: &[u8; 32],
         leader_time: Time,
     ) -> Result<Option<Revision>, Refusal> {
-        let Some(rules) = self.approval_rules() else { return Ok(None) };
-        let required = rules.required.get(&kind).copied().unwrap_or_default();
-        if required == 0 {
-            let message =
-                format!("this operation is denied: the approval rules set no threshold for `{}`", kind.as_str());
-            return Err(Refusal::new(Reason::PermissionDenied, message));
+        if self.approval_rules().is_none() {
+            return Ok(None);
         }
-        let Some((approval_id, row)) = self.find_approval(requester, change_hash, leader_time) else {
-            let mut message = format!("this change requires approval by other admins ({required} needed)");
-            if !matches!(requester, Principal::Operator(name) if self.is_admin(name)) {
-                message.push_str(", which only a break-glass admin can request");
-            }
-            return Err(Refusal::new(Reason::ApprovalRequired, message));
+        match self.approvals_at_step(requester, false, *request_hash, leader_time).next() {
+            Some((approval_id, row)) if self.missing_signatures(row, leader_time) == 0 => Ok(Some(approval_id)),
+            pending => Err(self.approval_required(pending, leader_time)),
+        }
+    }
+
+    /// Returns the pending approvals whose next step is the request with this hash, and that `actor` may execute.
+    pub(crate) fn approvals_at_step<'a>(
+        &'a self,
+        actor: &'a Principal,
+        is_deployer: bool,
+        request_hash: [u8; 32],
+        leader_time: Time,
+    ) -> impl Iterator<Item = (Revision, &'a PendingChange)> {
+        self.approval_table().iter().map(|(approval_id, row)| (*approval_id, row)).filter(move |(_, row)| {
+            row.next_hash == request_hash
+                && (row.requester == *actor || (row.is_plan && is_deployer))
+                && is_pending(row, self.time(), leader_time)
+        })
+    }
+
+    /// Returns the refusal of a request that lacks approval. It names `pending` if that can still get its signatures.
+    pub(crate) fn approval_required(&self, pending: Option<(Revision, &PendingChange)>, leader_time: Time) -> Refusal {
+        let Some((approval_id, row)) = pending.filter(|_| self.check_enough_admins(leader_time).is_ok()) else {
+            let count = self.required_approvals().saturating_add(1);
+            return Refusal::new(Reason::ApprovalRequired, format!("this change requires approval by {count} admins"));
         };
-        let valid_count = self.valid_signatures(row, leader_time).count();
-        if u32::try_from(valid_count).is_ok_and(|valid_count| valid_count < required) {
-            let message =
-                format!("approvals/{} has {valid_count} of {required} approvals by other admins", approval_id.0);
-            return Err(Refusal::new(Reason::ApprovalRequired, message));
+        let given = self.valid_signatures(row, leader_time).count();
+        awaiting_signatures(approval_id, given, self.required_signatures(row, leader_time))
+    }
+
+    fn check_enough_admins(&self, leader_time: Time) -> Result<(), Refusal> {
+        let count = self.active_admins(leader_time).count();
+        if count > self.required_approvals() as usize {
+            return Ok(());
         }
-        Ok(Some(approval_id))
+        let message = format!(
+            "too few break-glass admins remain to approve a change ({count}): add one by running `chancery auth \
+             operator recover` on a node's host"
+        );
+        refuse(Reason::PreconditionFailed, message)
     }
 }
 
-fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) -> HandlerResult {
+impl ApprovalStep {
+    /// Returns the hash by which an approval's steps are signed.
+    #[must_use]
+    pub fn hash_all(steps: &[Self]) -> [u8; 32] {
+        crypto::hash::sha256(&plan_bytes(steps.iter().map(|step| (step.action, step.request.as_slice()))))
+    }
+
+    /// Returns the size of a plan whose requests have the given lengths.
+    ///
+    /// # Errors
+    /// Returns `LimitExceeded` if the plan or one of its steps is too large.
+    pub fn check_size(mut lengths: impl ExactSizeIterator<Item = usize> + Clone) -> Result<usize, Refusal> {
+        let bytes: usize = lengths.clone().map(|length| length + PLAN_STEP_OVERHEAD_BYTES).sum();
+        if lengths.len() > PLAN_STEPS_MAX || bytes > PLAN_BYTES_MAX || lengths.any(|length| length > REQUEST_BYTES_MAX)
+        {
+            let message = format!(
+                "a plan can have at most {PLAN_STEPS_MAX} steps of {REQUEST_BYTES_MAX} bytes each, and \
+                 {PLAN_BYTES_MAX} bytes in all: split the change"
+            );
+            return refuse(Reason::LimitExceeded, message);
+        }
+        Ok(bytes)
+    }
+
+    fn hash(&self) -> [u8; 32] {
+        crypto::hash::sha256(&change_bytes(self.action, &self.request))
+    }
+}
+
+fn create_request(
+    ctx: &mut ApplyContext<'_>,
+    steps: &[ApprovalStep],
+    is_plan: bool,
+    kind: RequesterKind,
+    replaces: &[Revision],
+) -> HandlerResult {
     if ctx.state.approval_rules().is_none() {
-        return refuse(
-            Reason::PreconditionFailed,
-            "approvals are not enabled in this cluster: submit the change directly",
-        );
+        let message = "approvals are not enabled in this cluster: submit the change directly";
+        return refuse(Reason::PreconditionFailed, message);
     }
-    // Otherwise one admin could make the request as a user or operator under their control, and approve it.
-    ctx.state.check_break_glass_admin(ctx.actor, "request approval")?;
-    if ApprovalKind::for_action(action).is_none() {
-        return refuse(
-            Reason::InvalidArgument,
-            format!("`{}` never requires approval: submit it directly", action.as_str()),
-        );
+    ctx.state.check_enough_admins(ctx.leader_time)?;
+    if kind == RequesterKind::Approver {
+        ctx.state.check_break_glass_admin(ctx.actor, "count as an approver")?;
     }
-    if request.len() > APPROVAL_REQUEST_BYTES_MAX {
-        let message =
-            format!("a request for approval can be at most {APPROVAL_REQUEST_BYTES_MAX} bytes: split the change");
-        return refuse(Reason::LimitExceeded, message);
-    }
-    let change_hash = crypto::hash::sha256(&change_bytes(action, request));
-    ctx.audit_text("approval_action", action.as_str());
+    let Some(first) = steps.first().filter(|_| steps.iter().any(|step| step.action.needs_approval())) else {
+        return refuse(Reason::InvalidArgument, "none of these calls requires approval: submit them directly");
+    };
+    let bytes = ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
+    let change_hash = ApprovalStep::hash_all(steps);
     ctx.audit_text("change_sha256", &hex(&change_hash));
-    if let Some((approval_id, _)) = ctx.state.find_approval(ctx.actor, &change_hash, ctx.leader_time) {
-        return Ok(Reply::Approval(approval_id));
+    let (actor, table) = (ctx.actor, ctx.state.approval_table());
+    let is_replaced = |id: &Revision, row: &PendingChange| row.requester == *actor && replaces.contains(id);
+    let pending = table.iter().filter(|(id, row)| is_pending(row, ctx.now, ctx.leader_time) && !is_replaced(id, row));
+    let (own, same_kind): (Vec<_>, Vec<_>) = (
+        pending.clone().filter(|(_, row)| row.requester == *actor).collect(),
+        pending.filter(|(_, row)| row.kind == kind).collect(),
+    );
+    let is_same = |row: &PendingChange| (row.change_hash, row.is_plan, row.completed) == (change_hash, is_plan, 0);
+    if let Some((approval_id, _)) = own.iter().find(|(_, row)| is_same(row)) {
+        return Ok(Reply::Approval(**approval_id));
     }
-    let is_pending = |row: &PendingChange| is_pending(row, ctx.now, ctx.leader_time);
-    let pending = || ctx.state.approval_table().iter().filter(|(_, row)| is_pending(row));
-    let own = || pending().filter(|(_, row)| row.requester == *ctx.actor);
-    let own_bytes = request.len() + own().map(|(_, row)| row.request.len()).sum::<usize>();
-    let all_bytes = request.len() + pending().map(|(_, row)| row.request.len()).sum::<usize>();
-    if pending().count() >= APPROVALS_MAX
-        || own().count() >= APPROVALS_PER_OPERATOR_MAX
-        || all_bytes > APPROVAL_BYTES_MAX
-        || own_bytes > APPROVAL_BYTES_PER_OPERATOR_MAX
+    let is_full = |rows: &[(&Revision, &PendingChange)], count_max: usize, bytes_max: usize| {
+        rows.len() >= count_max || bytes + rows.iter().map(|(_, row)| row.bytes).sum::<usize>() > bytes_max
+    };
+    if is_full(&own, APPROVALS_PER_REQUESTER_MAX, APPROVAL_BYTES_PER_REQUESTER_MAX)
+        || is_full(&same_kind, APPROVALS_MAX, APPROVAL_BYTES_MAX)
     {
         let message = "too many pending approval requests: remove one with `chancery auth approval delete`";
         return refuse(Reason::LimitExceeded, message);
     }
     // Use only cluster time here, so that a leader with a fast clock cannot delete pending requests.
-    let is_expired = |row: &PendingChange| ctx.state.time_since(row.requested_at) >= APPROVAL_TTL;
-    let expired: Vec<_> =
-        ctx.state.approval_table().iter().filter(|(_, row)| is_expired(row)).map(|(at, _)| *at).collect();
-    for approval_id in expired {
-        ctx.state.remove_approval(&approval_id);
+    let before = ctx.state.clone();
+    remove_where(ctx.state, |id, row| before.time_since(row.requested_at) >= APPROVAL_TTL || is_replaced(id, row));
+    let row = PendingChange {
+        change_hash,
+        next_hash: first.hash(),
+        step_count: u32::try_from(steps.len()).unwrap_or(u32::MAX),
+        completed: 0,
+        bytes,
+        is_plan,
+        requester: actor.clone(),
+        kind,
+        requested_at: ctx.now,
+        leader_time: ctx.leader_time,
+        signatures: BTreeMap::new(),
+    };
+    for (index, step) in (0..).zip(steps) {
+        ctx.state.put_step((ctx.revision, index), step.clone());
     }
-    let (requester, signatures) = (ctx.actor.clone(), BTreeMap::new());
-    ctx.state.put_approval(
-        ctx.revision,
-        PendingChange {
-            action,
-            request: request.to_vec(),
-            change_hash,
-            requester,
-            requested_at: ctx.now,
-            leader_time: ctx.leader_time,
-            signatures,
-        },
-    );
+    audit_steps(ctx, ctx.revision, row.step_count);
+    ctx.state.put_approval(ctx.revision, row);
     Ok(Reply::Approval(ctx.revision))
 }
 
 fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signature: &[u8]) -> HandlerResult {
     let mut row = find_pending(ctx, approval_id)?;
     ctx.audit_text("change_sha256", &hex(&row.change_hash));
-    if row.requester == *ctx.actor {
+    if row.requester == *ctx.actor && row.kind == RequesterKind::Approver {
         return refuse(Reason::PermissionDenied, "you cannot approve your own request: ask another admin");
     }
     ctx.state.check_break_glass_admin(ctx.actor, "approve changes")?;
@@ -241,7 +318,7 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
     }
     let signature = Signature { at: ctx.now, spki: spki.to_vec(), signature: signature.to_vec() };
     row.signatures.insert(name.clone(), signature);
-    ctx.audit_text("approval_action", row.action.as_str());
+    audit_steps(ctx, approval_id, row.step_count);
     ctx.audit_text("requested_by", &row.requester.to_string());
     ctx.state.put_approval(approval_id, row);
     Ok(Reply::Done)
@@ -249,14 +326,16 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
 
 fn delete(ctx: &mut ApplyContext<'_>, approval_id: Revision, action: Action) -> HandlerResult {
     // Otherwise a principal that is not an approver could block the policy that would lock it out.
-    ctx.state.check_break_glass_admin(ctx.actor, "delete an approval request")?;
+    if ctx.state.approval(approval_id).is_none_or(|row| row.requester != *ctx.actor) {
+        ctx.state.check_break_glass_admin(ctx.actor, "delete another principal's request")?;
+    }
     let row = find_pending(ctx, approval_id)?;
     ctx.audit_text("change_sha256", &hex(&row.change_hash));
     ctx.audit_text("requested_by", &row.requester.to_string());
-    if action != Action::DeleteApproval {
-        ctx.audit_text("approved_by", &approver_names(&row));
-    } else if row.requester != *ctx.actor && ApprovalKind::for_action(row.action) == Some(ApprovalKind::Govern) {
-        // Otherwise an admin could block their own removal by deleting every request for it.
+    if row.requester != *ctx.actor
+        && row.kind == RequesterKind::Approver
+        && ctx.state.approval_steps(approval_id).any(|step| GOVERNING_ACTIONS.contains(&step.action))
+    {
         let message = format!("only `{}` can delete this request: to reject it, do not approve it", row.requester);
         return refuse(Reason::PermissionDenied, message);
     }
@@ -265,52 +344,47 @@ fn delete(ctx: &mut ApplyContext<'_>, approval_id: Revision, action: Action) -> 
         // the dropped seal back.
         ctx.bump_global_revision();
     }
-    ctx.state.remove_approval(&approval_id);
+    remove_where(ctx.state, |id, _| *id == approval_id);
     Ok(Reply::Approval(approval_id))
+}
+
+/// Records that the current entry has executed an approval's next step, and deletes the approval after its last.
+pub(crate) fn advance(ctx: &mut ApplyContext<'_>, approval_id: Revision) {
+    let Some(row) = ctx.state.approval(approval_id).cloned() else { return };
+    let completed = row.completed.saturating_add(1);
+    let Some(next_hash) = ctx.state.step_table().get(&(approval_id, completed)).map(ApprovalStep::hash) else {
+        remove_where(ctx.state, |id, _| *id == approval_id);
+        return;
+    };
+    ctx.state.put_executed_step((approval_id, ctx.revision), row.completed);
+    ctx.state.put_approval(approval_id, PendingChange { next_hash, completed, ..row });
 }
 
 /// Deletes the open requests of an operator that loses its key or its admin role, so that a successor with the same
 /// name does not inherit their approvals.
 pub(crate) fn delete_requests_of(ctx: &mut ApplyContext<'_>, requester: &Principal) {
-    let requests = ctx.state.approval_table().iter().filter(|(_, row)| row.requester == *requester);
-    for request in requests.map(|(request, _)| *request).collect::<Vec<_>>() {
-        ctx.state.remove_approval(&request);
-    }
+    remove_where(ctx.state, |_, row| row.requester == *requester);
 }
 
-fn set_rules(ctx: &mut ApplyContext<'_>, required: Option<&BTreeMap<ApprovalKind, u32>>) -> HandlerResult {
-    // The thresholds are checked against the number of approvers other than the actor, so the actor must be one.
-    ctx.state.check_break_glass_admin(ctx.actor, "set the approval rules")?;
-    let values = |required: &BTreeMap<ApprovalKind, u32>| {
-        Values::new().list("rules", required.iter().map(|(kind, count)| format!("{}={count}", kind.as_str())))
-    };
-    let old_values = ctx.state.approval_rules().map(|rules| values(&rules.required)).unwrap_or_default();
-    let Some(required) = required else {
-        ctx.state.remove_approval_rules();
-        ctx.audit_changes(&old_values, &Values::new());
+fn set_rules(ctx: &mut ApplyContext<'_>, required: u32) -> HandlerResult {
+    let old = ctx.state.required_approvals();
+    if required == old {
         return Ok(Reply::Done);
-    };
-    let required: BTreeMap<_, _> =
-        required.iter().filter(|(_, count)| **count > 0).map(|(kind, n)| (*kind, *n)).collect();
-    if !required.contains_key(&ApprovalKind::Govern) {
-        let message = "`govern` must be at least 1, or the approval rules could never be changed again";
-        return refuse(Reason::InvalidArgument, message);
     }
-    let other_admins = ctx
-        .state
-        .active_admins(ctx.leader_time)
-        .filter(|name| Principal::Operator((*name).clone()) != *ctx.actor)
-        .count();
-    if let Some((kind, count)) =
-        required.iter().find(|(_, count)| usize::try_from(**count).is_ok_and(|n| n > other_admins))
-    {
+    let admins = ctx.state.active_admins(ctx.leader_time).count();
+    if required > 0 && admins <= required as usize {
         let message = format!(
-            "`{}` requires approval by {count} other admins, but there are only {other_admins}: enroll more admins first",
-            kind.as_str()
+            "these rules need {} break-glass admins, but there are only {admins}: enroll more admins first",
+            u64::from(required) + 1
         );
         return refuse(Reason::PreconditionFailed, message);
     }
-    if ctx.state.approval_rules().is_some_and(|rules| rules.required == required) {
+    ctx.audit_count_change("required_approvals", old.into(), required.into());
+    ctx.bump_global_revision();
+    if required == 0 {
+        // Otherwise their signatures would count again under later rules.
+        delete_all(ctx);
+        ctx.state.remove_approval_rules();
         return Ok(Reply::Done);
     }
     // Node join tokens created under the old rules would bypass the new ones.
@@ -318,18 +392,34 @@ fn set_rules(ctx: &mut ApplyContext<'_>, required: Option<&BTreeMap<ApprovalKind
     let tokens: Vec<_> =
         ctx.state.token_table().iter().filter(|(_, row)| admits_node(&row.kind)).map(|(id, _)| *id).collect();
     tokens.iter().for_each(|id| ctx.state.remove_token(id));
-    ctx.audit_changes(&old_values, &values(&required));
     ctx.state.put_approval_rules(ApprovalRules { required, revision: ctx.revision });
-    ctx.bump_global_revision();
     Ok(Reply::Done)
 }
 
-/// Deletes all approval requests when a new generation starts. The rules are kept.
+/// Deletes all approval requests, as when a new generation starts. The rules are kept.
 pub(crate) fn delete_all(ctx: &mut ApplyContext<'_>) {
-    let all: Vec<_> = ctx.state.approval_table().iter().map(|(approval_id, _)| *approval_id).collect();
-    for approval_id in all {
-        ctx.state.remove_approval(&approval_id);
+    remove_where(ctx.state, |_, _| true);
+}
+
+/// Removes approvals together with their steps.
+fn remove_where(state: &mut State, is_removed: impl Fn(&Revision, &PendingChange) -> bool) {
+    let rows = state.approval_table().iter().filter(|(id, row)| is_removed(id, row));
+    for (id, step_count) in rows.map(|(id, row)| (*id, row.step_count)).collect::<Vec<_>>() {
+        state.remove_approval(&id);
+        for index in 0..step_count {
+            state.remove_step(&(id, index));
+        }
+        let executed = state.executed_step_table().range((id, Revision::NONE)..=(id, Revision(u64::MAX)));
+        for key in executed.map(|(key, _)| *key).collect::<Vec<_>>() {
+            state.remove_executed_step(&key);
+        }
     }
+}
+
+fn audit_steps(ctx: &mut ApplyContext<'_>, approval_id: Revision, step_count: u32) {
+    let action = ctx.state.approval_steps(approval_id).next().map_or("", |step| step.action.as_str());
+    ctx.audit_text("approval_action", action);
+    ctx.audit_count("steps", u64::from(step_count));
 }
 
 fn find_pending(ctx: &ApplyContext<'_>, approval_id: Revision) -> Result<PendingChange, Refusal> {
@@ -343,8 +433,4 @@ pub(crate) fn is_pending(row: &PendingChange, now: Time, leader_time: Time) -> b
     row.requested_at <= now
         && now < row.requested_at.after(APPROVAL_TTL)
         && leader_time.since(row.leader_time) < APPROVAL_TTL
-}
-
-pub(crate) fn approver_names(row: &PendingChange) -> String {
-    row.signatures.keys().map(OperatorName::as_str).collect::<Vec<_>>().join(" ")
 }

@@ -97,9 +97,8 @@ pub(super) fn is_restoring_quorum(ctx: &ApprovalContext<'_>) -> bool {
         let revisions = [state.operator(name).map(|row| row.revision), state.recovery(name).map(|row| row.revision)];
         *name != actor && revisions.into_iter().flatten().any(|revision| revision > mark.revision)
     };
-    let threshold = state.approval_rules().and_then(|rules| rules.required.values().max().copied()).unwrap_or(0);
     ctx.leader_time < mark.at.after(RECOVERY_APPROVAL_WAIVER)
-        && state.active_admins(ctx.leader_time).filter(is_added).count() <= threshold as usize
+        && state.active_admins(ctx.leader_time).filter(is_added).count() <= state.required_approvals() as usize
 }
 
 /// Updates the mark after an operator was enrolled or re-enrolled. `was_valid` is true if the operator was already

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use types::approvals::ApprovalKind;
 use types::limits::{
     GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
 };
@@ -16,7 +15,7 @@ use types::{
 use super::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Group, GroupCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
@@ -38,7 +37,7 @@ pub(crate) fn describe(command: &GroupCommand) -> Description<'_> {
     };
     let target =
         Target::named(format!("groups/{name}")).with_revision(move |state| state.group(name).map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, Approval::Always(ApprovalKind::Policy), impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &GroupCommand) -> HandlerResult {
@@ -73,6 +72,14 @@ impl State {
     #[must_use]
     pub fn groups_after(&self, after: Option<&GroupName>, size: usize) -> Page<(&GroupName, &Group), GroupName> {
         page(self.group_table().range(range_after(after)), size, |(name, _)| (*name).clone())
+    }
+
+    /// Returns the identity provider's groups that a user's current logins and tokens claim.
+    #[must_use]
+    pub fn claimed_groups(&self, principal: &Principal) -> BTreeSet<String> {
+        let rows = self.access_token_table().iter().map(|(_, row)| row);
+        let own = rows.filter(|row| row.grant.principal == *principal && row.is_active(self.time()));
+        own.flat_map(|row| row.grant.authentication.external_groups.iter().cloned()).collect()
     }
 
     /// Returns the groups that a principal is a member of: by name, through the attestor that admitted it, or through a

@@ -2,39 +2,37 @@
 
 use access::provider::{ProviderConfig, keys_missing_from, select_provider, unverified_issuer};
 use ca::attest::TokenIssuer;
-use types::approvals::ApprovalKind;
 use types::limits::IDENTITY_PROVIDERS_MAX;
 use types::{Action, CredentialKind, IdentityProviderName, Member, Principal, Reason, Refusal, ResourceKind, Revision};
 
 use super::{access_tokens, aws_sessions, groups, login_roles, roles, scim, signals};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{IdentityProvider, IdentityProviderCommand, Reply, TokenGrant, TokenOrigin};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
 pub(crate) fn describe(command: &IdentityProviderCommand) -> Description<'_> {
-    let approval = Approval::Always(ApprovalKind::Policy);
-    let (action, name, actor, approval, impact) = match command {
+    let (action, name, actor, impact) = match command {
         // There are few providers, and a full disk must not keep an admin from replacing a stolen key.
         IdentityProviderCommand::Set { name, .. } => {
-            (Action::SetIdentityProvider, name, Actor::Caller, approval, Impact::REVOKES)
+            (Action::SetIdentityProvider, name, Actor::Caller, Impact::REVOKES)
         }
         IdentityProviderCommand::Delete { name } => {
-            (Action::DeleteIdentityProvider, name, Actor::Caller, approval, Impact::REVOKES)
+            (Action::DeleteIdentityProvider, name, Actor::Caller, Impact::REVOKES)
         }
         IdentityProviderCommand::UpdateKeys { name, .. } => {
-            (Action::UpdateIdentityProviderKeys, name, Actor::AnyNode, Approval::Never, Impact::REVOKES)
+            (Action::UpdateIdentityProviderKeys, name, Actor::AnyNode, Impact::REVOKES)
         }
         IdentityProviderCommand::SetFetchError { name, .. } => {
-            (Action::UpdateIdentityProviderKeys, name, Actor::AnyNode, Approval::Never, Impact::NONE)
+            (Action::UpdateIdentityProviderKeys, name, Actor::AnyNode, Impact::NONE)
         }
     };
     let target = Target::named(format!("identityProviders/{name}"))
         .with_revision(move |state| state.identity_provider(name).map(|row| row.set_revision));
-    Description::new(action, target, actor, approval, impact)
+    Description::new(action, target, actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &IdentityProviderCommand) -> HandlerResult {

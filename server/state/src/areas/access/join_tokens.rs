@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use types::approvals::ApprovalKind;
 use types::limits::{JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX};
 use types::{
     Action, AgentName, Binding, NamespaceName, Principal, Reason, Refusal, ResourceKind, Role, Scope, Time, TokenId,
@@ -12,7 +11,7 @@ use types::{
 use super::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{JoinKind, JoinTokenCommand, Reply, Token};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
@@ -22,19 +21,14 @@ const PRUNED_PER_ENTRY: usize = 16;
 
 pub(crate) fn describe(command: &JoinTokenCommand) -> Description<'_> {
     match command {
-        JoinTokenCommand::Create { id, kind, .. } => {
-            let approval = match kind {
-                // A new node receives the root key, and anyone with access to its machine can enroll admins.
-                JoinKind::Node | JoinKind::Replacement(_) => Approval::Always(ApprovalKind::Govern),
-                JoinKind::Agent(_) => Approval::Never,
-            };
-            Description::new(Action::CreateJoinToken, Target::join_token(id), Actor::Caller, approval, Impact::GROWS)
+        JoinTokenCommand::Create { id, .. } => {
+            Description::new(Action::CreateJoinToken, Target::join_token(id), Actor::Caller, Impact::GROWS)
         }
         // Need not wait for all nodes to apply this (no fence), because a token is checked when the later log entry
         // that redeems it is applied.
         JoinTokenCommand::Revoke { id } => {
             let target = Target::join_token(id);
-            Description::new(Action::RevokeJoinToken, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::RevokeJoinToken, target, Actor::Caller, Impact::NONE)
         }
     }
 }

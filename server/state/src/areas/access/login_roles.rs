@@ -3,32 +3,28 @@
 
 use std::net::IpAddr;
 
-use types::approvals::ApprovalKind;
 use types::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
 use types::{
-    Action, CredentialKind, IdentityProviderName, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind,
-    SpiffeId, TokenId,
+    Action, IdentityProviderName, LoginRoleName, Millis, Principal, Reason, Refusal, ResourceKind, SpiffeId, TokenId,
 };
 
 use super::access_tokens;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{LoginRole, LoginRoleCommand, LoginRoleSettings, Reply, TokenGrant};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
 pub(crate) fn describe(command: &LoginRoleCommand) -> Description<'_> {
-    let (action, name, approval, impact) = match command {
-        LoginRoleCommand::Set { name, .. } => {
-            (Action::SetLoginRole, name, Approval::Always(ApprovalKind::Policy), Impact::REVOKES_AND_GROWS)
-        }
-        LoginRoleCommand::Delete { name } => (Action::DeleteLoginRole, name, Approval::Never, Impact::REVOKES),
+    let (action, name, impact) = match command {
+        LoginRoleCommand::Set { name, .. } => (Action::SetLoginRole, name, Impact::REVOKES_AND_GROWS),
+        LoginRoleCommand::Delete { name } => (Action::DeleteLoginRole, name, Impact::REVOKES),
     };
     let target = Target::named(format!("loginRoles/{name}"))
         .with_revision(move |state| state.login_role(name).map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, approval, impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &LoginRoleCommand) -> HandlerResult {
@@ -88,9 +84,10 @@ impl State {
     }
 
     /// Returns the login role whose callers are `principal`.
-    pub(crate) fn login_role_of(&self, principal: &Principal) -> Option<(LoginRoleName, &LoginRole)> {
+    #[must_use]
+    pub fn login_role_of(&self, principal: &Principal) -> Option<(LoginRoleName, &LoginRole)> {
         let Principal::Workload(id) = principal else { return None };
-        let (namespace, name) = id.path().strip_prefix("/ns/")?.split_once("/login/")?;
+        let (namespace, name) = id.login_role()?;
         let name = LoginRoleName::parse(name).ok()?;
         let row = self.login_role(&name).filter(|row| row.settings.namespace.as_str() == namespace)?;
         Some((name, row))
@@ -133,7 +130,7 @@ fn set(ctx: &mut ApplyContext<'_>, name: &LoginRoleName, settings: &LoginRoleSet
     if let Some((old, principal)) = old.zip(ctx.state.login_role_principal(name))
         && !allows_logins_of(settings, &old)
     {
-        let is_login = |grant: &TokenGrant| is_of_role(grant, &principal) && !grant.kind().is_long_lived();
+        let is_login = |grant: &TokenGrant| grant.principal == principal && !grant.kind().is_long_lived();
         let count = access_tokens::revoke_where(ctx, |_, grant| is_login(grant));
         ctx.audit_count("revoked_tokens", count);
     }
@@ -146,17 +143,12 @@ fn set(ctx: &mut ApplyContext<'_>, name: &LoginRoleName, settings: &LoginRoleSet
 /// Removes a role with all its rows in the table of access tokens, and returns how many of those were active.
 fn remove(ctx: &mut ApplyContext<'_>, name: &LoginRoleName) -> u64 {
     let Some(principal) = ctx.state.login_role_principal(name) else { return 0 };
-    let rows = ctx.state.access_token_table().iter().filter(|(_, row)| is_of_role(&row.grant, &principal));
+    let rows = ctx.state.access_token_table().iter().filter(|(_, row)| row.grant.principal == principal);
     let rows: Vec<(TokenId, bool)> = rows.map(|(id, row)| (*id, row.is_active(ctx.now))).collect();
     rows.iter().for_each(|(id, _)| ctx.state.remove_access_token(id));
     ctx.state.remove_login_role(name);
     ctx.bump_global_revision();
     rows.iter().filter(|(_, is_active)| *is_active).count() as u64
-}
-
-/// An entry can have the same SPIFFE ID as a role, and the tokens from its SVIDs do not belong to the role.
-fn is_of_role(grant: &TokenGrant, principal: &Principal) -> bool {
-    grant.authentication.kind == CredentialKind::LoginRole && grant.principal == *principal
 }
 
 /// Returns whether `new` allows every login that `old` does, for as long.
@@ -189,6 +181,11 @@ fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSetti
     }
     state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
     state.check_not_closed(namespace)?;
+    // Only an entry from before these paths were reserved can have one. The role would inherit its role bindings.
+    let path = format!("/ns/{namespace}/login/{name}");
+    if state.login_role(name).is_none() && state.indexes().entry_paths.contains_key(&path) {
+        return refuse(Reason::AlreadyExists, format!("an entry has the path `{path}`: choose another name"));
+    }
     let Some(method) = method else { return Ok(()) };
     let is_text =
         |text: &str| (1..=LOGIN_ROLE_TEXT_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);

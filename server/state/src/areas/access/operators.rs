@@ -1,9 +1,6 @@
 //! Enrolls, renews, suspends and revokes operators. An operator is a person or automation, identified by the hash of
 //! its public key and enrolled for at most a year.
 
-use std::collections::BTreeSet;
-
-use types::approvals::ApprovalKind;
 use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
 use types::{Action, OperatorName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
@@ -11,7 +8,7 @@ use super::join_tokens;
 use super::{approvals, break_glass, roles};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, ApprovalContext, Description, Impact, Target};
+use crate::areas::description::{Actor, ApprovalContext, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::model::{Operator, OperatorCommand, Reply};
@@ -21,42 +18,29 @@ use crate::store::State;
 pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
     match command {
         // Re-enrolling may shorten the expiry.
-        OperatorCommand::Enroll { name, spki, expires } => {
-            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
-                let keeps_key = ctx.state.operator(name).is_some_and(|row| row.spki == *spki);
-                let revives_admin = keeps_key && ctx.state.is_admin(name) && !ctx.has_valid_credential(name);
-                if revives_admin && break_glass::is_restoring_quorum(ctx) {
-                    return false;
-                }
-                changes_admin_credential(ctx, name, *spki, *expires) || replaces_member_key(ctx, name, *spki)
-            });
-            Description::new(Action::EnrollOperator, target(name), Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
+        OperatorCommand::Enroll { name, spki, .. } => {
+            Description::new(Action::EnrollOperator, target(name), Actor::Caller, Impact::REVOKES_AND_GROWS)
+                .exempt_if(move |ctx| can_become_approver(ctx, name, *spki) && break_glass::is_restoring_quorum(ctx))
         }
         OperatorCommand::Renew { name, .. } => {
-            let approval = Approval::when(ApprovalKind::Govern, move |ctx| holds_admin(ctx, name));
-            Description::new(Action::RenewOperator, target(name), Actor::Caller, approval, Impact::NONE)
+            Description::new(Action::RenewOperator, target(name), Actor::Caller, Impact::NONE)
         }
         OperatorCommand::Suspend { name } => {
-            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
-                if ctx.is_approver(name) { is_in_cooldown(ctx, name) } else { ctx.is_actor_suspended() }
-            });
-            Description::new(Action::SuspendOperator, target(name), Actor::Caller, approval, Impact::REVOKES)
+            Description::new(Action::SuspendOperator, target(name), Actor::Caller, Impact::REVOKES)
+                .exempt_if(move |ctx| is_emergency_suspension(ctx, name))
         }
         OperatorCommand::Resume { name } => {
-            let approval = Approval::when(ApprovalKind::Govern, |ctx| ctx.is_actor_suspended());
-            Description::new(Action::ResumeOperator, target(name), Actor::Caller, approval, Impact::NONE)
+            Description::new(Action::ResumeOperator, target(name), Actor::Caller, Impact::NONE)
         }
         OperatorCommand::Revoke { name } | OperatorCommand::EnsureRevoked { name, .. } => {
-            // Admins may always give up their own access, for example after their key was stolen.
-            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
-                !ctx.is_actor(name) && (ctx.is_approver(name) || ctx.is_actor_suspended())
-            });
-            Description::new(Action::RevokeOperator, target(name), Actor::Caller, approval, Impact::REVOKES)
+            let revokes_secrets = matches!(command, OperatorCommand::EnsureRevoked { with_secrets: true, .. });
+            Description::new(Action::RevokeOperator, target(name), Actor::Caller, Impact::REVOKES)
+                .exempt_if(move |ctx| !revokes_secrets && is_resignation(ctx, name))
         }
         // No existing operator changes.
         OperatorCommand::Recover { name, .. } => {
             let target = Target::named(format!("operators/{name}"));
-            Description::new(Action::RecoverOperator, target, Actor::SealHolder, Approval::Never, Impact::NONE)
+            Description::new(Action::RecoverOperator, target, Actor::SealHolder, Impact::NONE)
         }
     }
 }
@@ -248,33 +232,26 @@ fn target(name: &OperatorName) -> Target<'_> {
     Target::named(format!("operators/{name}")).with_revision(move |state| state.operator(name).map(|row| row.revision))
 }
 
-/// Whether an enrollment changes an admin's key or expiry. The holder of a new or revived key could approve changes in
-/// that admin's name.
-fn changes_admin_credential(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> bool {
-    let row = ctx.state.operator(name);
-    let same_key = ctx.has_valid_credential(name) && row.is_some_and(|row| row.spki == spki);
-    // An earlier expiry would remove an approver, and a later one would extend access beyond what the other admins
-    // agreed to. Admins may shorten their own enrollment.
-    let keeps_term = row.is_some_and(|row| expires == row.expires || (expires < row.expires && ctx.is_actor(name)));
-    holds_admin(ctx, name) && !(same_key && keeps_term)
+/// Whether an enrollment adds a new operator, or revives an expired admin with the same key.
+fn can_become_approver(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash) -> bool {
+    ctx.state.operator(name).is_none_or(|row| row.spki == spki && ctx.state.is_admin(name) && !ctx.is_approver(name))
 }
 
-/// Whether an enrollment gives a group's member another key, whose holder would join the group without approval.
-fn replaces_member_key(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash) -> bool {
-    ctx.state.operator(name).is_some_and(|row| row.spki != spki)
-        && !ctx.state.groups_of(&Principal::Operator(name.clone()), &BTreeSet::new()).is_empty()
-}
-
-/// Whether the operator holds the admin role, itself or through a group.
-fn holds_admin(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
-    ctx.state.has_admin_role(&Principal::Operator(name.clone()))
-}
-
-/// Whether the operator was suspended recently. The cooldown keeps one admin from locking another out with repeated
-/// suspensions.
-fn is_in_cooldown(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
+/// Whether one admin may suspend the operator. A cooldown keeps it from locking out an approver with repeated
+/// suspensions, and a suspended admin can only suspend approvers.
+fn is_emergency_suspension(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
+    if !ctx.is_approver(name) {
+        return ctx.state.suspension_end(ctx.actor, ctx.leader_time).is_none();
+    }
     let last_end = ctx.state.operator(name).and_then(|row| row.suspended_until);
-    last_end.is_some_and(|end| ctx.leader_time < end.after(OPERATOR_SUSPENSION_COOLDOWN))
+    last_end.is_none_or(|end| ctx.leader_time >= end.after(OPERATOR_SUSPENSION_COOLDOWN))
+}
+
+/// Whether the actor revokes itself, for example after its key was stolen, and leaves enough admins to approve changes.
+fn is_resignation(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
+    let remaining = ctx.state.active_admins(ctx.leader_time).filter(|admin| *admin != name).count();
+    matches!(ctx.actor, Principal::Operator(actor) if actor == name)
+        && remaining > ctx.state.required_approvals() as usize
 }
 
 /// Returns an operator's credential for its audit records.

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::approvals::ApprovalKind;
 use types::limits::{
     AUDIT_TEXT_BYTES_MAX, NAMESPACE_POLICIES_BYTES_MAX, NAMESPACE_POLICIES_MAX, POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX,
     POLICY_SET_FILES_MAX,
@@ -12,7 +11,7 @@ use types::{Action, NamespaceName, PolicyName, Reason, Refusal, ResourceKind, Sc
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{PolicyCommand, PolicyDocument, PolicySet, Reply};
 use crate::store::State;
 
@@ -41,13 +40,13 @@ const TEXT_FIELDS: [&str; 7] = ["text", "text_02", "text_03", "text_04", "text_0
 
 pub(crate) fn describe(command: &PolicyCommand) -> Description<'_> {
     let PolicyCommand::Apply { namespace, .. } = command;
-    let (target, approval) = match namespace {
-        None => (Target::cluster(), Approval::Always(ApprovalKind::Policy)),
-        Some(name) => (Target::namespace(name).in_namespace(name), Approval::Never),
+    let target = match namespace {
+        None => Target::cluster(),
+        Some(name) => Target::namespace(name).in_namespace(name),
     };
     let target = target.with_revision(move |state| state.policy_set(namespace.as_ref()).map(|row| row.revision));
     // A new policy may be the response to an incident, so it is accepted on a nearly full disk.
-    Description::new(Action::ApplyPolicies, target, Actor::Caller, approval, Impact::REVOKES)
+    Description::new(Action::ApplyPolicies, target, Actor::Caller, Impact::REVOKES)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> HandlerResult {

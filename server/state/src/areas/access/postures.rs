@@ -3,7 +3,7 @@
 use types::{Action, AgentName, Posture, PostureReport, Reason};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{PostureCommand, Reply};
 use crate::store::State;
@@ -14,7 +14,7 @@ pub(crate) fn describe(command: &PostureCommand) -> Description<'_> {
         PostureCommand::Refresh { agent } => (agent, Impact::NONE),
     };
     let target = Target::named(format!("agents/{agent}"));
-    Description::new(Action::ReportPosture, target, Actor::Agent(agent), Approval::Never, impact)
+    Description::new(Action::ReportPosture, target, Actor::Agent(agent), impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PostureCommand) -> HandlerResult {

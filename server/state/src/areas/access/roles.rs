@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use types::approvals::ApprovalKind;
 use types::budget::Disclosure;
 use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX};
 use types::{
@@ -17,7 +16,7 @@ use types::{
 use super::join_tokens;
 use super::{approvals, break_glass, groups};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::seal::peer_unseal;
 use crate::areas::values::Values;
 use crate::areas::{budgets, checks};
@@ -33,16 +32,11 @@ pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
             describe_grant(binding, Impact::REVOKES_AND_GROWS)
         }
         RoleCommand::Revoke(binding) => {
-            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
-                let is_other_approver = |name: &OperatorName| !ctx.is_actor(name) && ctx.is_approver(name);
-                binding.role == Role::Admin
-                    && matches!(&binding.principal, Principal::Operator(name) if is_other_approver(name))
-            });
-            Description::new(Action::RevokeRole, target(binding), Actor::Caller, approval, Impact::REVOKES)
+            Description::new(Action::RevokeRole, target(binding), Actor::Caller, Impact::REVOKES)
         }
         // Every node already ignores the binding.
         RoleCommand::Prune(binding) => {
-            Description::new(Action::RevokeRole, target(binding), Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::RevokeRole, target(binding), Actor::AnyNode, Impact::NONE)
         }
     }
 }
@@ -293,11 +287,10 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
 }
 
 fn describe_grant(binding: &Binding, impact: Impact) -> Description<'_> {
-    let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+    Description::new(Action::GrantRole, target(binding), Actor::Caller, impact).exempt_if(move |ctx| {
         let is_new_admin = matches!(&binding.principal, Principal::Operator(name) if !ctx.state.is_admin(name));
-        binding.role == Role::Admin && !(is_new_admin && break_glass::is_restoring_quorum(ctx))
-    });
-    Description::new(Action::GrantRole, target(binding), Actor::Caller, approval, impact)
+        binding.role == Role::Admin && is_new_admin && break_glass::is_restoring_quorum(ctx)
+    })
 }
 
 /// Adds or replaces a binding. It keeps its budget if `new_budget` is `None`.
@@ -418,8 +411,9 @@ fn check_role(binding: &Binding) -> Result<(), Refusal> {
 fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(), Refusal> {
     let Some(namespace) = scope.namespace() else { return Ok(()) };
     let (applies_to_key, applies_to_labels) = match role {
-        Role::Admin => {
-            return refuse(Reason::InvalidArgument, "the role `admin` is cluster-wide: use the scope `cluster`");
+        Role::Admin | Role::Deployer => {
+            let message = format!("the role `{role}` is cluster-wide: use the scope `cluster`");
+            return refuse(Reason::InvalidArgument, message);
         }
         Role::KeyAdmin
         | Role::KeyUser

@@ -14,7 +14,7 @@ use types::{Action, IdentityProviderName, Member, Reason, Refusal, ResourceKind,
 
 use super::{groups, signals};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Reply, ScimAttribute, ScimCommand, ScimGroup, ScimGroupChange, ScimUser, ScimUserChange};
 use crate::store::State;
@@ -42,7 +42,7 @@ pub(crate) fn describe(command: &ScimCommand) -> Description<'_> {
         ScimCommand::DeleteGroup { provider, id } => (Action::DeleteScimGroup, "groups", provider, id, Impact::REVOKES),
     };
     let target = Target::named(format!("identityProviders/{provider}/{collection}/{id}"));
-    Description::new(action, target, Actor::IdentityProvider(provider), Approval::Never, impact)
+    Description::new(action, target, Actor::IdentityProvider(provider), impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> HandlerResult {

@@ -13,7 +13,7 @@ use types::{
 
 use super::access_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Reply, SecurityEvent, SignalChange, SignalCommand, Signals};
 use crate::queries::page::{Page, page, range_after};
@@ -32,21 +32,16 @@ pub(crate) fn describe(command: &SignalCommand) -> Description<'_> {
         SignalCommand::Receive { provider, event } => {
             let target = Target::named(format!("identityProviders/{provider}"));
             let impact = if event.change.is_some() { Impact::REVOKES } else { Impact::NONE };
-            Description::new(
-                Action::ReceiveSecurityEvent,
-                target,
-                Actor::IdentityProvider(provider),
-                Approval::Never,
-                impact,
-            )
+            Description::new(Action::ReceiveSecurityEvent, target, Actor::IdentityProvider(provider), impact)
         }
-        SignalCommand::SetRisk { principal, .. } => {
-            let target = Target::named(principal.to_string());
-            Description::new(Action::SetRisk, target, Actor::Caller, Approval::Never, Impact::REVOKES)
+        // Only the highest level is an emergency stop. Any other may override a higher one.
+        SignalCommand::SetRisk { principal, risk } => {
+            Description::new(Action::SetRisk, Target::named(principal.to_string()), Actor::Caller, Impact::REVOKES)
+                .exempt_if(move |_| *risk == RiskLevel::High)
         }
         SignalCommand::Prune => {
             let target = Target::named("signals".to_owned());
-            Description::new(Action::SetRisk, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::SetRisk, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }
@@ -112,6 +107,20 @@ pub(super) fn deactivate<'a>(
     if !keys.is_empty() {
         revoke_logins(ctx, &keys, Time::NEVER);
         ctx.bump_global_revision();
+    }
+}
+
+/// Rejects the JWTs, ID tokens and logins of a user's authentications so far. Other principals have none.
+pub(super) fn revoke_sessions(ctx: &mut ApplyContext<'_>, principal: &Principal) {
+    let Some(provider) = provider_of(principal).filter(|name| ctx.state.identity_provider(name).is_some()) else {
+        return;
+    };
+    let (key, now) = (principal.lowercase(), ctx.leader_time);
+    if ctx.state.signals_table().contains(&key) || ensure_capacity(ctx, Some(provider)).is_ok() {
+        let row = row_of(ctx.state, &key);
+        put_row(ctx, key, Signals { sessions_revoked_at: row.sessions_revoked_at.max(Some(now)), ..row });
+    } else {
+        revoke_all_sessions(ctx, provider, now);
     }
 }
 
@@ -195,10 +204,15 @@ impl State {
         let raised = self.signals().filter(|(key, row)| row.risk != RiskLevel::Low && provider_of(key).is_some());
         let oldest_raised = raised.map(|(_, row)| row.risk_revision).min();
         let granted = std::cell::LazyCell::new(|| self.granted_users());
+        let jwts = self.login_role_table().iter().filter_map(|(_, row)| row.settings.jwt());
+        let long_lived: BTreeSet<_> =
+            jwts.filter(|jwt| jwt.conditions.allows_long_lived).map(|jwt| &jwt.provider).collect();
         let is_needed = |key: &Principal, row: &Signals| match key {
             Principal::IdentityProvider(_) => true,
             _ if row.risk != RiskLevel::Low || row.device_compliant.is_some() => true,
             Principal::User(_) if oldest_raised.is_some_and(|raised| raised < row.risk_override) => true,
+            // Applied to all users, the revocation would end every long-lived token, and nothing replaces those.
+            Principal::User(user) if row.sessions_revoked_at.is_some() && long_lived.contains(user.provider()) => true,
             // A deleted user stays deactivated while a grant would give the name access again.
             Principal::User(user) if row.is_deactivated => {
                 !self.has_expired(row)

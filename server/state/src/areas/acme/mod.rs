@@ -11,7 +11,7 @@ use ca::acme::{ProblemType, Thumbprint};
 use types::{AcmeAccountId, Action, CertificateProfileName, NamespaceName, Principal, Refusal, ResourceKind};
 
 use crate::areas::context::{ApplyContext, HandlerResult};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{AcmeAccountStatus, AcmeChange, AcmeCommand, CertificateProfile, Reply};
 use crate::store::State;
 
@@ -45,7 +45,7 @@ pub(crate) fn describe(command: &AcmeCommand) -> Description<'_> {
         }
         AcmeCommand::Prune => (Action::PruneAcme, Target::cluster(), Actor::AnyNode, Impact::NONE),
     };
-    Description::new(action, target, actor, Approval::Never, impact)
+    Description::new(action, target, actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AcmeCommand) -> HandlerResult {

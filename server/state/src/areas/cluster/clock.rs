@@ -5,7 +5,7 @@ use types::limits::{
     CLOCK_AGREEMENT_PERIOD, CLOCK_AGREEMENT_TOLERANCE, CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_SKEW_MAX,
     CLOCK_STEP_INTERVAL_MIN,
 };
-use types::{Millis, NodeId, Reason, Revision, Time};
+use types::{Millis, NodeId, Reason, Refusal, Revision, Time};
 
 use super::rewind::{Rewind, rewind};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -53,6 +53,26 @@ impl State {
             }
         };
         is_allowed && self.time().since(since) >= CLOCK_AGREEMENT_PERIOD
+    }
+
+    /// Checks that a reset is unlikely to be a mistake. Clocks that are behind by more than cluster time has recently
+    /// jumped are probably wrong, and a reset to them would shorten every credential for good.
+    ///
+    /// # Errors
+    /// Returns `PreconditionFailed` if no recent jump explains the difference.
+    pub fn check_reset_is_plausible(&self) -> Result<(), Refusal> {
+        let Some(offset @ ClockOffset::Behind(size)) = self.clock_offset() else { return Ok(()) };
+        let mut jumps = self.progress().last_jump.into_iter().chain(self.unconfirmed_clock_jump());
+        let explains = |jump: ClockJump| jump.covers(size) && self.time().since(jump.to) < CLOCK_JUMP_DOUBT_PERIOD;
+        if size <= CLOCK_JUMP_MAX || jumps.any(explains) {
+            return Ok(());
+        }
+        let message = format!(
+            "most nodes' clocks show {}, which is {offset}, but cluster time has not jumped that far: correct the \
+             clocks, or pass --force if they are right, which makes credentials expire that much earlier",
+            offset.wall_at(self.time())
+        );
+        refuse(Reason::PreconditionFailed, message)
     }
 
     /// Returns the last report of each voter that has sent one.

@@ -9,53 +9,51 @@ mod rewind;
 mod upgrade;
 
 use types::Action;
-use types::approvals::ApprovalKind;
 
 use super::backup::restore;
 use super::context::{ApplyContext, HandlerResult};
-use super::description::{Actor, Approval, Description, Impact, Target};
+use super::description::{Actor, Description, Impact, Target};
 use crate::model::ClusterCommand;
 
 pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
     match command {
         ClusterCommand::Init(new) => {
             let target = Target::named(format!("clusters/{}", new.cluster));
-            Description::new(Action::Init, target, Actor::LocalAdmin, Approval::Never, Impact::NONE)
+            Description::new(Action::Init, target, Actor::LocalAdmin, Impact::NONE)
         }
         // Needs no fence, because no node of the new generation is running yet.
         ClusterCommand::OpenGeneration(_) => {
             let target = Target::cluster();
-            Description::new(Action::OpenGeneration, target, Actor::LocalAdmin, Approval::Never, Impact::NONE)
+            Description::new(Action::OpenGeneration, target, Actor::LocalAdmin, Impact::NONE)
         }
         ClusterCommand::RaiseVersion { .. } => {
             let target = Target::cluster().with_revision(|state| state.version_row().get(&()).map(|row| row.revision));
-            Description::new(Action::UpgradeCluster, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::UpgradeCluster, target, Actor::Caller, Impact::NONE)
         }
         // Lease and time changes need no fence (a wait until no node serves the old state). Other fences already allow
         // for the longer lease duration, whatever the clocks show.
         ClusterCommand::SetLease { .. } => {
             let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
-            Description::new(Action::SetLease, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::SetLease, target, Actor::Caller, Impact::NONE)
         }
         ClusterCommand::SetLimits(_) => {
             let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
-            Description::new(Action::SetLimits, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::SetLimits, target, Actor::Caller, Impact::NONE)
         }
         ClusterCommand::SettleLease { .. } => {
-            Description::new(Action::SetLease, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::SetLease, Target::cluster(), Actor::AnyNode, Impact::NONE)
         }
         ClusterCommand::ResetTime => {
-            let approval = Approval::Always(ApprovalKind::ResetTime);
-            Description::new(Action::ResetTime, Target::cluster(), Actor::Caller, approval, Impact::NONE)
+            Description::new(Action::ResetTime, Target::cluster(), Actor::Caller, Impact::NONE)
         }
         ClusterCommand::RecoverTime(_) => {
-            Description::new(Action::RecoverTime, Target::cluster(), Actor::SealHolder, Approval::Never, Impact::NONE)
+            Description::new(Action::RecoverTime, Target::cluster(), Actor::SealHolder, Impact::NONE)
         }
         ClusterCommand::FollowClocks => {
-            Description::new(Action::ResetTime, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::ResetTime, Target::cluster(), Actor::AnyNode, Impact::NONE)
         }
         ClusterCommand::ConfirmTime { .. } => {
-            Description::new(Action::ConfirmTime, Target::cluster(), Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::ConfirmTime, Target::cluster(), Actor::Caller, Impact::NONE)
         }
     }
 }

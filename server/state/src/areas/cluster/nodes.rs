@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use audit::{Head, LogName};
-use types::approvals::ApprovalKind;
 use types::limits::{NODES_MAX, SITE_NAME_BYTES_MAX, VOTERS_MAX};
 use types::{Action, NodeId, Principal, Reason, Refusal, ResourceKind, TokenId};
 
 use super::clock;
 use crate::areas::access::join_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::identity::authorities::{self, DeactivationReason};
 use crate::areas::keys::erasure;
 use crate::areas::seal::peer_unseal;
@@ -22,28 +21,26 @@ use crate::model::{
 };
 
 pub(crate) fn describe(command: &NodeCommand) -> Description<'_> {
-    let by_itself =
-        |action, node| Description::new(action, Target::node(node), Actor::Node(node), Approval::Never, Impact::NONE);
+    let by_itself = |action, node| Description::new(action, Target::node(node), Actor::Node(node), Impact::NONE);
     match command {
         NodeCommand::RedeemToken { token, .. } => {
             let target = Target::join_token(token);
-            Description::new(Action::RedeemNodeToken, target, Actor::Joiner, Approval::Never, Impact::GROWS)
+            Description::new(Action::RedeemNodeToken, target, Actor::Joiner, Impact::GROWS)
         }
         NodeCommand::Report(report) => by_itself(Action::ReportNode, report.node),
         NodeCommand::Update { node, .. } => by_itself(Action::UpdateNode, *node),
         NodeCommand::ReportErasure { node, .. } => by_itself(Action::ReportErasure, *node),
         NodeCommand::Promote { node } => {
-            Description::new(Action::PromoteNode, target(*node), Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::PromoteNode, target(*node), Actor::Caller, Impact::NONE)
         }
         // When the leader removes a replaced node, it needs no approval. The replacement's join token was already
         // approved, and `remove` checks that the replacement was admitted.
         NodeCommand::Remove { node, .. } => {
-            let approval = Approval::when(ApprovalKind::RemoveNode, |ctx| !matches!(ctx.actor, Principal::Node(_)));
-            Description::new(Action::RemoveNode, target(*node), Actor::CallerOrAnyNode, approval, Impact::REVOKES)
+            Description::new(Action::RemoveNode, target(*node), Actor::CallerOrAnyNode, Impact::REVOKES)
         }
         NodeCommand::SettleDeparture { node } => {
             let target = Target::node(*node);
-            Description::new(Action::SettleDeparture, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::SettleDeparture, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }

@@ -3,14 +3,13 @@
 
 pub(crate) mod exposure;
 
-use types::approvals::ApprovalKind;
 use types::limits::{KEYS_MARKED_PER_ENTRY, NODES_MAX, PREVIOUS_KEY_SETS_MAX};
 use types::{Action, CertificateIssuerName, NodeId, Reason, Refusal, Revision, SpkiHash};
 
 use crate::areas::access::access_tokens;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::pki::issuers;
 use crate::areas::seal::{peer_unseal, root_keys};
 use crate::model::{
@@ -23,11 +22,10 @@ use crate::store::State;
 pub(crate) fn describe(command: &CompromiseCommand) -> Description<'_> {
     let by_admin = |action, impact| {
         let target = Target::cluster().with_revision(|state| state.compromise_recovery().map(|row| row.revision));
-        Description::new(action, target, Actor::Caller, Approval::Always(ApprovalKind::Rekey), impact)
+        Description::new(action, target, Actor::Caller, impact)
     };
     // A full disk must not stop these steps, so they do not count as growing the state.
-    let by_leader =
-        |target| Description::new(Action::AdvanceRecovery, target, Actor::AnyNode, Approval::Never, Impact::NONE);
+    let by_leader = |target| Description::new(Action::AdvanceRecovery, target, Actor::AnyNode, Impact::NONE);
     match command {
         CompromiseCommand::Start => by_admin(Action::StartRecovery, Impact::REVOKES),
         // A node that uses the previous keys a little longer gives their holder nothing.

@@ -2,14 +2,13 @@
 
 use std::ops::Bound;
 
-use types::approvals::ApprovalKind;
 use types::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
 use types::{Action, HoldName, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
 use super::namespace_id;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Hold, HoldCommand, Reply};
 use crate::queries::page::{Page, lower_bound, page};
 use crate::store::State;
@@ -19,11 +18,10 @@ pub(crate) fn describe(command: &HoldCommand) -> Description<'_> {
         // A hold counts as a revocation: it takes away permission to erase, and must be accepted on a nearly full disk.
         HoldCommand::Create { namespace, name, .. } => {
             let target = target(namespace, name);
-            Description::new(Action::CreateHold, target, Actor::Caller, Approval::Never, Impact::REVOKES)
+            Description::new(Action::CreateHold, target, Actor::Caller, Impact::REVOKES)
         }
         HoldCommand::Delete { namespace, name } => {
-            let approval = Approval::Always(ApprovalKind::Loosen);
-            Description::new(Action::DeleteHold, target(namespace, name), Actor::Caller, approval, Impact::NONE)
+            Description::new(Action::DeleteHold, target(namespace, name), Actor::Caller, Impact::NONE)
         }
     }
 }

@@ -8,13 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use kms::subject::SubjectKey;
-use types::approvals::ApprovalKind;
 use types::limits::{BATCH_ITEMS_MAX, ERASED_SUBJECT_ROWS_MIN, SUBJECT_ROWS_MAX, SUBJECTS_QUOTA_DEFAULT};
 use types::{Action, KeyId, NamespaceName, Reason, Refusal, ResourceKind, SubjectHash};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
-use super::description::{Actor, Approval, Description, Impact, Target};
+use super::description::{Actor, Description, Impact, Target};
 use super::keys::erasure::begin_receipt;
 use crate::areas::protection;
 use crate::model::MaterialId;
@@ -30,24 +29,23 @@ pub(crate) fn describe(command: &SubjectCommand) -> Description<'_> {
     match command {
         SubjectCommand::CreateOnFirstUse { namespace, .. } => {
             let target = Target::namespace(namespace);
-            Description::new(Action::CreateSubjects, target, Actor::AnyNode, Approval::Never, Impact::GROWS)
+            Description::new(Action::CreateSubjects, target, Actor::AnyNode, Impact::GROWS)
         }
         SubjectCommand::Create { namespace, .. } => {
             let target = Target::namespace(namespace).in_namespace(namespace);
-            Description::new(Action::CreateSubjects, target, Actor::Caller, Approval::Never, Impact::GROWS)
+            Description::new(Action::CreateSubjects, target, Actor::Caller, Impact::GROWS)
         }
         SubjectCommand::Erase { namespace, .. } => {
             let target = Target::namespace(namespace).in_namespace(namespace);
-            let approval = Approval::Always(ApprovalKind::Destroy);
-            Description::new(Action::EraseSubjects, target, Actor::Caller, approval, Impact::REVOKES)
+            Description::new(Action::EraseSubjects, target, Actor::Caller, Impact::REVOKES)
         }
         SubjectCommand::Purge { namespace } => {
             let target = Target::namespace(namespace).in_namespace(namespace);
-            Description::new(Action::PurgeSubjects, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::PurgeSubjects, target, Actor::Caller, Impact::NONE)
         }
         SubjectCommand::Prune { namespace } => {
             let target = Target::namespace(namespace);
-            Description::new(Action::PurgeSubjects, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::PurgeSubjects, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }

@@ -2,14 +2,14 @@
 //! is evicted or banned.
 
 use ca::Authority;
-use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
+use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, JWT_LEEWAY, SVID_TTL_MAX};
 use types::{Action, AgentName, Principal, Reason, Refusal, ResourceKind, SpkiHash, Time, TokenId};
 
 use crate::areas::access::join_tokens;
 use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
@@ -20,19 +20,19 @@ pub(crate) fn describe(command: &AgentCommand) -> Description<'_> {
         // reliably, ban the agent.
         AgentCommand::RedeemToken { token, .. } => {
             let target = Target::join_token(token);
-            Description::new(Action::RedeemAgentToken, target, Actor::Joiner, Approval::Never, Impact::GROWS)
+            Description::new(Action::RedeemAgentToken, target, Actor::Joiner, Impact::GROWS)
         }
         AgentCommand::Revoke { name, ban } => {
             let action = if *ban { Action::RevokeAgent } else { Action::DeleteAgent };
-            Description::new(action, target(name), Actor::Caller, Approval::Never, Impact::REVOKES)
+            Description::new(action, target(name), Actor::Caller, Impact::REVOKES)
         }
         AgentCommand::AckBundle { agent, .. } => {
-            Description::new(Action::AckBundle, target(agent), Actor::Agent(agent), Approval::Never, Impact::NONE)
+            Description::new(Action::AckBundle, target(agent), Actor::Agent(agent), Impact::NONE)
         }
         // The agent has been silent for months.
         AgentCommand::Prune { name } => {
             let target = Target::named(format!("agents/{name}"));
-            Description::new(Action::PruneAgent, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::PruneAgent, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }
@@ -57,6 +57,7 @@ impl State {
     ///   was running.
     /// - An evicted agent is due once all its SVIDs have expired.
     /// - A banned agent is never due.
+    /// - No agent is due while its attestor would accept its old evidence, because its row prevents a replay.
     pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
         let now = self.without_jump(now);
         let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
@@ -66,7 +67,12 @@ impl State {
             // Its SVIDs may be valid until then.
             Some(evicted) => !agent.banned && evicted.after(SVID_TTL_MAX) <= now,
         };
-        self.agent_table().iter().filter(move |(_, agent)| is_due(agent))
+        let has_valid_evidence = move |agent: &Agent| {
+            let attestor = agent.admission.as_ref().and_then(|admission| self.attestor(&admission.attestor));
+            let last_issued = agent.revoked.unwrap_or(agent.enrolled).after(JWT_LEEWAY);
+            attestor.is_some_and(|row| now.since(last_issued) <= row.attestor.max_evidence_age())
+        };
+        self.agent_table().iter().filter(move |(_, agent)| is_due(agent) && !has_valid_evidence(agent))
     }
 
     /// Returns an agent, regardless of its status.

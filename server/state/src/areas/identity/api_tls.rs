@@ -4,28 +4,25 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ca::DnsName;
-use types::approvals::ApprovalKind;
 use types::limits::API_NAMES_MAX;
 use types::{Action, Reason, Refusal, SpkiHash};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{ApiRoot, ApiTls, ApiTlsCommand, Reply};
 use crate::store::State;
 
 pub(crate) fn describe(command: &ApiTlsCommand) -> Description<'_> {
     // Serving certificates grant no access, so none of these commands revokes access.
-    let (action, actor, approval, impact) = match command {
-        ApiTlsCommand::Initialize(_) => (Action::PrepareApiRoot, Actor::AnyNode, Approval::Never, Impact::NONE),
-        ApiTlsCommand::Prepare(_) => (Action::PrepareApiRoot, Actor::Caller, Approval::Never, Impact::NONE),
-        ApiTlsCommand::Activate(_) => {
-            (Action::ActivateApiRoot, Actor::Caller, Approval::Always(ApprovalKind::Rekey), Impact::NONE)
-        }
-        ApiTlsCommand::SetNames(_) => (Action::SetApiNames, Actor::Caller, Approval::Never, Impact::NONE),
+    let (action, actor, impact) = match command {
+        ApiTlsCommand::Initialize(_) => (Action::PrepareApiRoot, Actor::AnyNode, Impact::NONE),
+        ApiTlsCommand::Prepare(_) => (Action::PrepareApiRoot, Actor::Caller, Impact::NONE),
+        ApiTlsCommand::Activate(_) => (Action::ActivateApiRoot, Actor::Caller, Impact::NONE),
+        ApiTlsCommand::SetNames(_) => (Action::SetApiNames, Actor::Caller, Impact::NONE),
     };
-    Description::new(action, Target::cluster(), actor, approval, impact)
+    Description::new(action, Target::cluster(), actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApiTlsCommand) -> HandlerResult {

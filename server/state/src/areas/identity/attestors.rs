@@ -1,8 +1,6 @@
 //! Handles attestors, which admit agents without a join token. The attestation itself is verified before the entry is
 //! proposed (`ca::attest`); this module checks the result against the attestor's current state.
 
-use std::collections::BTreeMap;
-
 use types::limits::{ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
 use types::{
     Action, AgentName, AttestorName, Binding, Member, Principal, Reason, Refusal, ResourceKind, Revision, SpkiHash,
@@ -14,7 +12,7 @@ use crate::areas::access::join_tokens;
 use crate::areas::access::{groups, roles};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Admission, Attestor, AttestorCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
@@ -32,7 +30,7 @@ pub(crate) fn describe(command: &AttestorCommand) -> Description<'_> {
     };
     let target = Target::named(format!("attestors/{name}"))
         .with_revision(move |state| state.attestor(name).map(|row| row.revision));
-    Description::new(action, target, actor, Approval::Never, impact)
+    Description::new(action, target, actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AttestorCommand) -> HandlerResult {
@@ -46,8 +44,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AttestorCommand) -> Ha
             ctx.audit_changes(&old_values, &Values::new());
             Ok(Reply::Done)
         }
-        AttestorCommand::Admit { name, revision, agent, values, spki, expires } => {
-            admit(ctx, name, *revision, agent, values, *spki, *expires)
+        AttestorCommand::Admit { name, revision, agent, values, issued, spki, expires } => {
+            let admission = Admission { attestor: name.clone(), values: values.clone(), issued: *issued };
+            admit(ctx, *revision, agent, &admission, *spki, *expires)
         }
         AttestorCommand::UpdateKeys { name, revision, keys } => update_keys(ctx, name, *revision, keys),
         AttestorCommand::SetFetchError { name, revision, error } => {
@@ -147,17 +146,16 @@ fn update_keys(ctx: &mut ApplyContext<'_>, name: &AttestorName, revision: Revisi
     Ok(Reply::Done)
 }
 
-/// Enrolls an attested agent, replacing its previous key. A reinstalled machine presents the same evidence with a new
-/// key.
+/// Enrolls an attested agent, replacing its previous key. A reinstalled machine presents new evidence with a new key.
 fn admit(
     ctx: &mut ApplyContext<'_>,
-    name: &AttestorName,
     revision: Revision,
     agent: &AgentName,
-    values: &BTreeMap<String, String>,
+    admission: &Admission,
     spki: SpkiHash,
     expires: Time,
 ) -> HandlerResult {
+    let name = &admission.attestor;
     let Some(row) = ctx.state.attestor(name).filter(|row| row.revision == revision).cloned() else {
         return refuse(Reason::Conflict, "the attestor changed during attestation: try again");
     };
@@ -178,11 +176,11 @@ fn admit(
         Some(old) if old.admission.as_ref().is_none_or(|admission| admission.attestor != *name) => {
             return name_taken(agent, name);
         }
-        // Every process on an instance can read its document, which never changes, so only the first use counts.
+        // Every process on an instance can read its document, so only the first use counts.
         Some(old) if old.spki != spki && matches!(row.attestor.trust_source, ca::TrustSource::Aws(_)) => {
             let message = format!(
                 "instance `{agent}` has already enrolled with another key: if its data directory was lost, run \
-                 `chancery agent evict {agent}` and try again"
+                 `chancery agent evict {agent}`, and then stop and start the instance"
             );
             return refuse(Reason::AlreadyExists, message);
         }
@@ -192,13 +190,35 @@ fn admit(
         }
         Some(_) => false,
     };
+    let issued = check_not_replayed(ctx.state, agent, spki, admission.issued)?;
     // Grant roles only to new agents, so that re-attesting does not restore roles that an admin revoked.
     let bindings = if is_new { new_bindings(ctx, &row.attestor, agent)? } else { Vec::new() };
-    agents::enroll(ctx, agent, spki, expires, Some(Admission { attestor: name.clone(), values: values.clone() }));
+    agents::enroll(ctx, agent, spki, expires, Some(Admission { issued, ..admission.clone() }));
     bindings.into_iter().for_each(|binding| roles::put(ctx, binding));
-    let values: Vec<_> = values.iter().map(|(variable, value)| format!("{variable}={value}")).collect();
+    let values: Vec<_> = admission.values.iter().map(|(variable, value)| format!("{variable}={value}")).collect();
     ctx.audit_text("variables", &values.join(" "));
     Ok(Reply::Agent(agent.clone()))
+}
+
+/// Refuses evidence that is not newer than the agent's eviction, or than the evidence that enrolled another key.
+/// Returns when the agent's newest evidence was issued.
+fn check_not_replayed(
+    state: &State,
+    agent: &AgentName,
+    spki: SpkiHash,
+    issued: Option<Time>,
+) -> Result<Option<Time>, Refusal> {
+    let Some(old) = state.agent(agent) else { return Ok(issued) };
+    let used = old.admission.as_ref().and_then(|admission| admission.issued);
+    let void_until = old.revoked.max(used.filter(|_| old.spki != spki));
+    if issued.is_none() || issued > void_until {
+        return Ok(issued.max(used));
+    }
+    let message = format!(
+        "the evidence of agent `{agent}` was issued before its eviction, or has enrolled another key: get a new token, \
+         stop and start an EC2 instance, or use a join token"
+    );
+    refuse(Reason::PermissionDenied, message)
 }
 
 fn name_taken<T>(agent: &AgentName, attestor: &AttestorName) -> Result<T, Refusal> {
@@ -232,9 +252,9 @@ fn settings(attestor: &ca::Attestor) -> Values {
             .flag("discovery", issuer.uses_discovery)
             .digest("jwks_sha256", issuer.keys.as_bytes()),
         ca::TrustSource::Kubernetes(tokens) => values.flag("kubernetes", true).text("audience", &tokens.audience),
-        ca::TrustSource::Aws(aws) => {
-            values.list("aws_certificates_sha256", aws.certificates.iter().map(|der| hex(&crypto::hash::sha256(der))))
-        }
+        ca::TrustSource::Aws(aws) => values
+            .list("aws_certificates_sha256", aws.certificates.iter().map(|der| hex(&crypto::hash::sha256(der))))
+            .list("max_instance_age", aws.max_instance_age),
         ca::TrustSource::Roots(machine) => {
             values.list("roots_sha256", machine.roots.iter().map(|root| hex(&crypto::hash::sha256(root))))
         }

@@ -5,7 +5,7 @@ use ca::{Authority, AuthorityState, Step};
 use types::{Action, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{AuthorityCommand, AuthorityStep, Reply};
 use crate::store::State;
 
@@ -23,23 +23,21 @@ pub(crate) fn describe(command: &AuthorityCommand) -> Description<'_> {
     match command {
         AuthorityCommand::Publish { node, .. } | AuthorityCommand::Abandon { node, .. } => {
             let target = Target::node(*node);
-            Description::new(Action::AdvanceAuthority, target, Actor::Node(*node), Approval::Never, Impact::NONE)
+            Description::new(Action::AdvanceAuthority, target, Actor::Node(*node), Impact::NONE)
         }
         // These steps do not wait for all nodes to apply them (no fence). No caller is waiting for the result, and each
         // node also checks its own authority against its own clock.
         AuthorityCommand::Advance {
             authority,
             step: AuthorityStep::Activate | AuthorityStep::Drain | AuthorityStep::Retire,
-        } => {
-            Description::new(Action::AdvanceAuthority, target(authority), Actor::AnyNode, Approval::Never, Impact::NONE)
-        }
+        } => Description::new(Action::AdvanceAuthority, target(authority), Actor::AnyNode, Impact::NONE),
         // The authority stops signing.
         AuthorityCommand::Taint { authority, .. } => {
-            Description::new(Action::TaintAuthority, target(authority), Actor::Caller, Approval::Never, Impact::REVOKES)
+            Description::new(Action::TaintAuthority, target(authority), Actor::Caller, Impact::REVOKES)
         }
         // Issued SVIDs stay valid.
         AuthorityCommand::Rotate => {
-            Description::new(Action::RotateAuthorities, Target::cluster(), Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::RotateAuthorities, Target::cluster(), Actor::Caller, Impact::NONE)
         }
     }
 }

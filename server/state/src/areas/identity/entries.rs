@@ -7,12 +7,16 @@ use std::ops::Bound;
 use audit::Detail;
 use ca::pki::CertificateName;
 use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
-use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION};
-use types::{Action, EntryName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, Time, TrustDomain};
+use types::limits::{
+    AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION, ID_TEMPLATES_PER_NAMESPACE_MAX,
+};
+use types::{
+    Action, EntryName, Millis, NamespaceName, Reason, Refusal, ResourceKind, Revision, SpiffeId, Time, TrustDomain,
+};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply};
 use crate::queries::page::{Page, lower_bound, page};
@@ -72,21 +76,17 @@ impl<'a> NamespaceScope<'a> {
 
 pub(crate) fn describe(command: &EntryCommand) -> Description<'_> {
     match command {
-        EntryCommand::Create { namespace, name, .. } => Description::new(
-            Action::CreateEntry,
-            target(namespace, name),
-            Actor::Caller,
-            Approval::Never,
-            Impact::GROWS,
-        ),
+        EntryCommand::Create { namespace, name, .. } => {
+            Description::new(Action::CreateEntry, target(namespace, name), Actor::Caller, Impact::GROWS)
+        }
         // An update revokes access, because the registration entry's previous identity must no longer be issued.
         EntryCommand::Update { namespace, name, .. } => {
             let target = target(namespace, name);
-            Description::new(Action::UpdateEntry, target, Actor::Caller, Approval::Never, Impact::REVOKES_AND_GROWS)
+            Description::new(Action::UpdateEntry, target, Actor::Caller, Impact::REVOKES_AND_GROWS)
         }
         EntryCommand::Delete { namespace, name } => {
             let target = target(namespace, name);
-            Description::new(Action::DeleteEntry, target, Actor::Caller, Approval::Never, Impact::REVOKES)
+            Description::new(Action::DeleteEntry, target, Actor::Caller, Impact::REVOKES)
         }
         EntryCommand::WriteBatch(batch) => {
             let EntryBatch { namespace, deletes, updates, creates } = batch;
@@ -97,12 +97,12 @@ pub(crate) fn describe(command: &EntryCommand) -> Description<'_> {
                 revokes_access: !deletes.is_empty() || !updates.is_empty(),
                 grows_state: !updates.is_empty() || !creates.is_empty(),
             };
-            Description::new(Action::BatchWriteEntries, target, Actor::Caller, Approval::Never, impact)
+            Description::new(Action::BatchWriteEntries, target, Actor::Caller, impact)
         }
         // The entry has already expired.
         EntryCommand::Prune { namespace, name } => {
             let target = Target::named(format!("namespaces/{namespace}/entries/{name}")).in_namespace(namespace);
-            Description::new(Action::DeleteEntry, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::DeleteEntry, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }
@@ -145,6 +145,16 @@ impl State {
     #[must_use]
     pub fn entry(&self, namespace: &NamespaceName, name: &EntryName) -> Option<&ca::Entry> {
         self.entry_table().get(&(namespace.clone(), name.clone()))
+    }
+
+    /// Whether an entry has the SPIFFE ID `id`, which `namespace` owns, or a template that matches it.
+    #[must_use]
+    pub fn is_registered(&self, namespace: &NamespaceName, id: &SpiffeId) -> bool {
+        self.indexes().entry_paths.contains_key(id.path())
+            || self.indexes().entry_templates.get(namespace).is_some_and(|templates| {
+                let id = id.to_string();
+                templates.keys().any(|template| template.matches_id(&id))
+            })
     }
 
     /// Returns a page of a namespace's registration entries after `after`, ordered by name.
@@ -249,6 +259,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?
     };
     check_names_owned(ctx.state, namespace, entry.spec())?;
+    check_template_count(ctx.state, namespace, entry.spec())?;
     write(ctx, namespace, name, entry);
     Ok(Reply::Done)
 }
@@ -271,6 +282,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         ctx.state.check_memory(namespace)?;
     }
     check_names_owned(ctx.state, namespace, entry.spec())?;
+    check_template_count(ctx.state, namespace, entry.spec())?;
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
     write(ctx, namespace, name, entry);
     Ok(Reply::Done)
@@ -337,6 +349,19 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
 /// Refuses DNS names that are under a longer suffix of another namespace.
 fn check_names_owned(state: &State, namespace: &NamespaceName, spec: &EntrySpec) -> Result<(), Refusal> {
     state.check_names_owned(namespace, &spec.sample_dns_names().map(CertificateName::Dns).collect::<Vec<_>>())
+}
+
+fn check_template_count(state: &State, namespace: &NamespaceName, spec: &EntrySpec) -> Result<(), Refusal> {
+    let templates = state.indexes().entry_templates.get(namespace);
+    let others = templates.filter(|templates| spec.path().contains('{') && !templates.contains_key(&spec.spiffe_id));
+    if others.is_none_or(|others| others.len() < ID_TEMPLATES_PER_NAMESPACE_MAX) {
+        return Ok(());
+    }
+    let message = format!(
+        "a namespace can have at most {ID_TEMPLATES_PER_NAMESPACE_MAX} different SPIFFE IDs with variables: let one \
+         entry cover more workloads"
+    );
+    refuse(Reason::LimitExceeded, message)
 }
 
 fn check_expiry(now: Time, expires: Option<Time>) -> Result<(), Refusal> {

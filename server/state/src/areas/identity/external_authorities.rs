@@ -1,30 +1,24 @@
 //! Handles the external authorities (`docs/spec/identities.md` §15).
 
 use ca::{Bundle, JwtKey};
-use types::approvals::ApprovalKind;
 use types::{Action, Principal, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{ExternalAuthorities, ExternalAuthoritiesCommand, ExternalSource, ExternalSync, Reply};
 use crate::store::State;
 
 pub(crate) fn describe(command: &ExternalAuthoritiesCommand) -> Description<'_> {
-    let (action, approval, impact) = match command {
-        ExternalAuthoritiesCommand::Set { source, allows_api } => {
-            let approval = Approval::when(ApprovalKind::Policy, |ctx| {
-                adds_trust(ctx.state, ctx.actor, source.as_ref(), *allows_api == Some(true))
-            });
-            (Action::SetExternalAuthorities, approval, Impact::REVOKES)
-        }
-        // Approving a sync covers its reports, because the other issuer rotates unattended.
-        ExternalAuthoritiesCommand::Sync { .. } => (Action::SyncExternalAuthorities, Approval::Never, Impact::REVOKES),
-        ExternalAuthoritiesCommand::Delete => (Action::DeleteExternalAuthorities, Approval::Never, Impact::REVOKES),
-    };
     let target = Target::named("externalAuthorities".to_owned())
         .with_revision(|state| state.external_authorities().map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, approval, impact)
+    let description = |action| Description::new(action, target, Actor::Caller, Impact::REVOKES);
+    match command {
+        ExternalAuthoritiesCommand::Set { source, allows_api } => description(Action::SetExternalAuthorities)
+            .exempt_if(move |ctx| only_closes_api(ctx.state, ctx.actor, source.as_ref(), *allows_api == Some(true))),
+        ExternalAuthoritiesCommand::Sync { .. } => description(Action::SyncExternalAuthorities),
+        ExternalAuthoritiesCommand::Delete => description(Action::DeleteExternalAuthorities),
+    }
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ExternalAuthoritiesCommand) -> HandlerResult {
@@ -145,20 +139,17 @@ fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) {
     }
 }
 
-/// Returns whether a `Set` would add an authority, open the API, or let another principal synchronize.
-fn adds_trust(state: &State, actor: &Principal, source: Option<&ExternalSource>, allows_api: bool) -> bool {
-    let Some(row) = state.external_authorities() else { return true };
-    let adds_authority = match source {
+/// Returns whether a `Set` keeps the authorities and their sync, and does not open the API.
+fn only_closes_api(state: &State, actor: &Principal, source: Option<&ExternalSource>, allows_api: bool) -> bool {
+    let Some(row) = state.external_authorities() else { return false };
+    let keeps_source = match source {
         Some(ExternalSource::Document(document)) => {
-            parse(state, document).ok().zip(state.external_bundle()).is_none_or(|(new, old)| {
-                new.roots.iter().any(|root| !old.roots.contains(root))
-                    || new.jwt_keys.iter().any(|key| !old.jwt_keys.contains(key))
-            })
+            row.sync.is_none() && normalize(state, document).is_ok_and(|document| document == row.document)
         }
-        Some(ExternalSource::Sync) => row.sync.as_ref().is_none_or(|sync| sync.principal != *actor),
-        None => false,
+        Some(ExternalSource::Sync) => row.sync.as_ref().is_some_and(|sync| sync.principal == *actor),
+        None => true,
     };
-    adds_authority || (allows_api && !row.allows_api)
+    keeps_source && (row.allows_api || !allows_api)
 }
 
 fn parse(state: &State, document: &str) -> Result<Bundle, Refusal> {

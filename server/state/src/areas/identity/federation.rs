@@ -8,7 +8,7 @@ use types::{Action, Reason, Refusal, ResourceKind, Revision, TrustDomain};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Federation, FederationCommand, Reply};
 use crate::queries::page::{Page, page, range_after};
@@ -31,7 +31,7 @@ pub(crate) fn describe(command: &FederationCommand) -> Description<'_> {
     };
     let target = Target::named(format!("trust-domains/{trust_domain}"))
         .with_revision(move |state| state.federation(trust_domain).map(|row| row.revision));
-    Description::new(action, target, actor, Approval::Never, impact)
+    Description::new(action, target, actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &FederationCommand) -> HandlerResult {

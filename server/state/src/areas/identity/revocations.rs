@@ -1,4 +1,5 @@
-//! Quarantines identities and revokes SVIDs. Such SVIDs are rejected even though their authority is trusted.
+//! Quarantines and revokes workload identities (`docs/spec/authentication.md` §9). Their SVIDs are rejected even
+//! though their authority is trusted.
 
 use std::ops::Bound;
 
@@ -7,9 +8,10 @@ use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, 
 use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, ResourceKind, SpiffeId, SpkiHash};
 
 use super::deliveries::DeliverySnapshot;
+use crate::areas::access::access_tokens;
 use crate::areas::access::credentials::CredentialError;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Reply, Response, RevocationAction, RevocationCommand, SvidRevocation};
 use crate::queries::page::{Page, page};
 use crate::store::State;
@@ -24,12 +26,31 @@ pub(crate) fn describe(command: &RevocationCommand) -> Description<'_> {
     let target = Target::namespace(namespace).in_namespace(namespace).with_revision(move |state| {
         state.revocation_table().get(&(namespace.clone(), command.target.clone())).map(|row| row.revision)
     });
-    Description::new(action, target, Actor::Caller, Approval::Never, impact)
+    let mut description = Description::new(action, target, Actor::Caller, impact);
+    // An admin can release another admin's quarantine, which no delegated role allows.
+    description.is_delegable &= !command.by_admin;
+    description
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> HandlerResult {
     let RevocationCommand { namespace, target, action, reason, .. } = command;
     check(ctx, command)?;
+    ctx.audit_text("svids", &target.to_string());
+    ctx.audit_text("reason", reason);
+    let mut reply = Reply::Done;
+    if let (RevocationAction::Revoke, RevocationTarget::Workloads(ids)) = (action, target) {
+        // A stored credential can outlast the row below, so its own row is marked.
+        let prefixes = ctx.state.path_prefixes().clone();
+        let count = access_tokens::revoke_where(ctx, |_, grant| match &grant.principal {
+            Principal::Workload(id) => prefixes.owns(namespace, id) && ids.matches_id(&id.to_string()),
+            _ => false,
+        });
+        ctx.audit_count("revoked_tokens", count);
+        reply = Reply::Count(count);
+        if ctx.state.revocations(namespace).any(|(existing, row)| existing == target && row.max_sequence.is_none()) {
+            return Ok(reply);
+        }
+    }
     // Revoke only SVIDs with a lower sequence number than this log entry's. Any other SVID was signed by a node that
     // had already applied the entry.
     let last_sequence = ctx.state.sequence_at(ctx.revision).saturating_sub(1);
@@ -51,9 +72,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
     };
     let row = SvidRevocation { max_sequence, since, expires, actor, by_admin, reason: reason.clone(), revision };
     ctx.state.put_revocation((namespace.clone(), target.clone()), row);
-    ctx.audit_text("svids", &target.to_string());
-    ctx.audit_text("reason", reason);
-    Ok(Reply::Done)
+    Ok(reply)
 }
 
 impl State {
@@ -203,6 +222,12 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
         ),
         // An admin takes over an entry-admin's quarantine. Otherwise the entry-admin could still release it.
         (RevocationAction::Quarantine, _) if quarantined && is_admin && !set_by_admin && !is_full() => Ok(()),
+        // A release restores a login role's credentials, so stolen ones are revoked before it.
+        (RevocationAction::Revoke, RevocationTarget::Workloads(ids))
+            if quarantined && SpiffeId::parse(ids.as_str()).is_ok_and(|id| id.login_role().is_some()) =>
+        {
+            Ok(())
+        }
         (RevocationAction::Quarantine | RevocationAction::Revoke, _) if quarantined => refuse(
             Reason::PreconditionFailed,
             format!("`{target}` is already quarantined, so all its SVIDs are rejected"),

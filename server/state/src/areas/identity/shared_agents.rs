@@ -17,7 +17,7 @@ use crate::store::State;
 /// Maximum number of warnings in the cluster's status.
 const WARNINGS_MAX: usize = 16;
 
-/// A way in which a namespace that is not trusted can harm the others on an agent.
+/// A way in which a namespace that is not [trusted](is_trusted) can harm the others on an agent.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Conflict {
     /// The entries of the first namespace can match the processes of the second.
@@ -48,7 +48,7 @@ impl State {
             let key = (matches!(conflict, Conflict::Size(_)), conflict.namespace().clone());
             last.replace(key.clone()) != Some(key)
         });
-        distinct.take(WARNINGS_MAX).map(|(conflict, host)| conflict.describe(host, "can")).collect()
+        distinct.take(WARNINGS_MAX).map(|(conflict, host)| conflict.describe(self, host, "can")).collect()
     }
 }
 
@@ -90,7 +90,7 @@ impl Conflict {
     }
 
     /// Describes the conflict for an admin. `verb` is `can`, or `could` for a change that is refused.
-    fn describe(&self, host: &Member, verb: &str) -> String {
+    fn describe(&self, state: &State, host: &Member, verb: &str) -> String {
         let namespace = self.namespace();
         let (problem, remedy) = match self {
             Self::Overlap(_, other) => (
@@ -106,11 +106,27 @@ impl Conflict {
                 "delete entries".to_owned(),
             ),
         };
-        format!(
-            "namespace `{namespace}` {verb} {problem} on `{host}`: {remedy}, use separate agents, or accept that with \
-             `chancery namespace update {namespace} --trusted-on-shared-agents true`"
-        )
+        let exemption = if has_own_admin(state, namespace) {
+            "grant `entry-admin` and `policy-admin` only cluster-wide, without which it cannot be trusted on shared \
+             agents"
+                .to_owned()
+        } else {
+            format!("accept that with `chancery namespace update {namespace} --trusted-on-shared-agents true`")
+        };
+        format!("namespace `{namespace}` {verb} {problem} on `{host}`: {remedy}, use separate agents, or {exemption}")
     }
+}
+
+/// Whether a namespace is exempt from conflicts. The setting means that one team runs all the namespaces, so it does not
+/// apply to a namespace with an admin of its own.
+fn is_trusted(state: &State, name: &NamespaceName) -> bool {
+    state.namespace(name).is_some_and(|row| row.settings.trusted_on_shared_agents) && !has_own_admin(state, name)
+}
+
+/// Whether a role in the namespace lets a principal write its entries, or grant itself that.
+fn has_own_admin(state: &State, name: &NamespaceName) -> bool {
+    let mut bindings = state.indexes().namespace_bindings.get(name).into_iter().flatten();
+    bindings.any(|binding| matches!(binding.role, Role::EntryAdmin | Role::PolicyAdmin))
 }
 
 fn size_limit() -> String {
@@ -120,7 +136,13 @@ fn size_limit() -> String {
 /// Returns the hosts whose namespaces, or the settings of whose namespaces, `command` has changed.
 fn affected_hosts(before: &State, after: &State, command: &Command) -> Hosts {
     let separation = |state: &State, name: &NamespaceName| {
-        state.namespace(name).map(|row| (row.settings.selectors.clone(), row.settings.trusted_on_shared_agents))
+        state.namespace(name).map(|row| (row.settings.selectors.clone(), is_trusted(state, name)))
+    };
+    let if_changed = |name: &NamespaceName| {
+        if separation(before, name) == separation(after, name) {
+            return Hosts::new();
+        }
+        deliverers_of(after, name).into_iter().chain(attestor_hosts(after)).collect()
     };
     match command {
         Command::JoinToken(JoinTokenCommand::Create { kind: JoinKind::Agent(agent), .. }) => [agent_host(agent)].into(),
@@ -132,12 +154,13 @@ fn affected_hosts(before: &State, after: &State, command: &Command) -> Hosts {
         Command::Group(GroupCommand::Create { name, .. } | GroupCommand::Update { name, .. }) => {
             hosts_of(after, [&Principal::Group(name.clone())])
         }
-        Command::Namespace(NamespaceCommand::Create { name, .. } | NamespaceCommand::Update { name, .. })
-            if separation(before, name) != separation(after, name) =>
-        {
-            let mut hosts = deliverers_of(after, name);
-            hosts.extend(attestor_hosts(after));
-            hosts
+        Command::Role(
+            RoleCommand::Grant(binding)
+            | RoleCommand::GrantUntil(binding, _)
+            | RoleCommand::GrantWithBudget { binding, .. },
+        ) => binding.scope.namespace().map(if_changed).unwrap_or_default(),
+        Command::Namespace(NamespaceCommand::Create { name, .. } | NamespaceCommand::Update { name, .. }) => {
+            if_changed(name)
         }
         _ => Hosts::new(),
     }
@@ -151,7 +174,7 @@ fn check_no_new_conflict(before: &State, after: &State, hosts: &Hosts) -> Result
         added.retain(|conflict, _| !known.contains_key(conflict));
     }
     match added.first_key_value() {
-        Some((conflict, host)) => refuse(Reason::PreconditionFailed, conflict.describe(host, "could")),
+        Some((conflict, host)) => refuse(Reason::PreconditionFailed, conflict.describe(after, host, "could")),
         None => Ok(()),
     }
 }
@@ -206,8 +229,7 @@ fn delivers_the_same(old: &EntrySpec, new: &EntrySpec) -> bool {
 /// Returns the conflicts on `hosts`, each with one host that has it. With `only`, returns those of that namespace.
 fn conflicts(state: &State, hosts: &Hosts, only: Option<&NamespaceName>) -> BTreeMap<Conflict, Member> {
     let is_checked = |name: &NamespaceName| {
-        only.is_none_or(|only| only == name)
-            && state.namespace(name).is_some_and(|row| !row.settings.trusted_on_shared_agents)
+        only.is_none_or(|only| only == name) && state.namespace(name).is_some() && !is_trusted(state, name)
     };
     let (mut found, mut known) = (BTreeMap::new(), BTreeMap::<Grants, BTreeSet<NamespaceName>>::new());
     for host in hosts {

@@ -10,7 +10,7 @@ use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal, Resource
 use super::lifecycle;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Alias, AliasCommand, Reply};
 use crate::queries::page::{Page, lower_bound, page};
 use crate::store::State;
@@ -27,7 +27,7 @@ pub(crate) fn describe(command: &AliasCommand) -> Description<'_> {
     let target = Target::named(format!("namespaces/{namespace}/aliases/{name}"))
         .in_namespace(namespace)
         .with_revision(move |state| state.alias(namespace, name).map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, Approval::Never, impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AliasCommand) -> HandlerResult {

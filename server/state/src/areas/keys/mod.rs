@@ -11,12 +11,11 @@ pub(crate) mod usage;
 use std::ops::{Bound, RangeInclusive};
 
 use kms::{Origin, WrappedMaterial};
-use types::approvals::ApprovalKind;
 use types::{Action, KeyId, KeyName, NamespaceName};
 
 use self::lifecycle::{NewKey, NewVersion};
 use super::context::{ApplyContext, HandlerResult};
-use super::description::{Actor, Approval, Description, Impact, Target};
+use super::description::{Actor, Description, Impact, Target};
 use crate::model::KeyCommand;
 use crate::queries::page::{Page, lower_bound, page};
 use crate::store::State;
@@ -24,24 +23,16 @@ use crate::store::State;
 pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
     match command {
         KeyCommand::Create { namespace, name, material, .. } => {
-            let (action, approval) = by_origin(material, Action::CreateKey, Action::ImportKey);
-            Description::new(action, target(namespace, name, None), Actor::Caller, approval, Impact::GROWS)
+            let action = by_origin(material, Action::CreateKey, Action::ImportKey);
+            Description::new(action, target(namespace, name, None), Actor::Caller, Impact::GROWS)
         }
         KeyCommand::Import { namespace, name, .. } | KeyCommand::ImportVersions { namespace, name, .. } => {
             let is_new = matches!(command, KeyCommand::Import { .. });
             let action = if is_new { Action::ImportKey } else { Action::ImportKeyVersion };
-            let approval = Approval::Always(ApprovalKind::Import);
-            Description::new(action, target(namespace, name, None), Actor::Caller, approval, Impact::GROWS)
+            Description::new(action, target(namespace, name, None), Actor::Caller, Impact::GROWS)
         }
         KeyCommand::DisableAndDestroy { namespace, name } => {
-            let approval = Approval::Always(ApprovalKind::Destroy);
-            Description::new(
-                Action::DestroyKey,
-                target(namespace, name, None),
-                Actor::Caller,
-                approval,
-                Impact::REVOKES,
-            )
+            Description::new(Action::DestroyKey, target(namespace, name, None), Actor::Caller, Impact::REVOKES)
         }
         KeyCommand::Update { namespace, name, change } => {
             let revokes_access = change.may_restrict_use();
@@ -49,45 +40,38 @@ pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
             let grows_state = !revokes_access && change.deletion_protection.is_none();
             // Role bindings and policies can select keys by label.
             let impact = Impact { revokes_access: revokes_access || change.labels.is_some(), grows_state };
-            Description::new(Action::UpdateKey, target(namespace, name, None), Actor::Caller, Approval::Never, impact)
+            Description::new(Action::UpdateKey, target(namespace, name, None), Actor::Caller, impact)
         }
         // Earlier versions stay usable, so adding or activating a version revokes nothing.
         KeyCommand::AddVersion { namespace, name, cause, material, .. } => {
-            let (action, approval) = by_origin(material, Action::RotateKey, Action::ImportKeyVersion);
+            let action = by_origin(material, Action::RotateKey, Action::ImportKeyVersion);
             let actor = if cause.is_automatic() { Actor::AnyNode } else { Actor::Caller };
-            Description::new(action, target(namespace, name, None), actor, approval, Impact::GROWS)
+            Description::new(action, target(namespace, name, None), actor, Impact::GROWS)
         }
         KeyCommand::AddPreActiveVersion { namespace, name, material, .. } => {
-            let (action, approval) = by_origin(material, Action::RotateKey, Action::ImportKeyVersion);
-            Description::new(action, target(namespace, name, None), Actor::Caller, approval, Impact::GROWS)
+            let action = by_origin(material, Action::RotateKey, Action::ImportKeyVersion);
+            Description::new(action, target(namespace, name, None), Actor::Caller, Impact::GROWS)
         }
         KeyCommand::ActivateVersion { namespace, name, version } => {
             let target = target(namespace, name, Some(*version));
-            Description::new(Action::ActivateKeyVersion, target, Actor::Caller, Approval::Never, Impact::GROWS)
+            Description::new(Action::ActivateKeyVersion, target, Actor::Caller, Impact::GROWS)
         }
         KeyCommand::SetEnabled { namespace, name, version, enabled } => {
             let (action, impact) =
                 if *enabled { (Action::EnableKey, Impact::GROWS) } else { (Action::DisableKey, Impact::REVOKES) };
-            Description::new(action, target(namespace, name, *version), Actor::Caller, Approval::Never, impact)
+            Description::new(action, target(namespace, name, *version), Actor::Caller, impact)
         }
         KeyCommand::Destroy { namespace, name, version, .. } => {
-            let approval = Approval::Always(ApprovalKind::Destroy);
-            Description::new(
-                Action::DestroyKey,
-                target(namespace, name, *version),
-                Actor::Caller,
-                approval,
-                Impact::REVOKES,
-            )
+            Description::new(Action::DestroyKey, target(namespace, name, *version), Actor::Caller, Impact::REVOKES)
         }
         KeyCommand::Restore { namespace, name, version } => {
             let target = target(namespace, name, *version);
-            Description::new(Action::RestoreKey, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::RestoreKey, target, Actor::Caller, Impact::NONE)
         }
         // Access was revoked when the destruction was scheduled.
         KeyCommand::ExecuteDestruction { namespace, name, version } => {
             let target = Target::named(resource_name(namespace, name, *version));
-            Description::new(Action::DestroyKey, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::DestroyKey, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }
@@ -243,12 +227,7 @@ fn resource_name(namespace: &NamespaceName, name: &KeyName, version: Option<u32>
     format!("namespaces/{namespace}/keys/{name}{version}")
 }
 
-/// Returns the action and the approval requirement for new key material. Imported material uses the `import` action and
-/// needs approval; generated material uses `generate` and needs none.
-fn by_origin<'a>(material: &WrappedMaterial, generate: Action, import: Action) -> (Action, Approval<'a>) {
-    if matches!(material.origin, Origin::Imported { .. }) {
-        (import, Approval::Always(ApprovalKind::Import))
-    } else {
-        (generate, Approval::Never)
-    }
+/// Returns the action that adds `material`: `import` if it was imported, and otherwise `generate`.
+fn by_origin(material: &WrappedMaterial, generate: Action, import: Action) -> Action {
+    if matches!(material.origin, Origin::Imported { .. }) { import } else { generate }
 }

@@ -10,7 +10,7 @@ use super::activity;
 use super::lifecycle::{find_key, find_version};
 use crate::areas::budgets;
 use crate::areas::context::{ApplyContext, HandlerResult};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Reply, UsageCommand};
 use crate::store::State;
 
@@ -20,17 +20,17 @@ pub(crate) fn describe(command: &UsageCommand) -> Description<'_> {
         // freed.
         UsageCommand::Lease { node, namespace, name, version, .. } => {
             let target = Target::named(super::resource_name(namespace, name, Some(*version)));
-            Description::new(Action::LeaseUsage, target, Actor::Node(*node), Approval::Never, Impact::GROWS)
+            Description::new(Action::LeaseUsage, target, Actor::Node(*node), Impact::GROWS)
         }
         UsageCommand::Count { node, .. } => {
-            Description::new(Action::CountUses, Target::node(*node), Actor::Node(*node), Approval::Never, Impact::NONE)
+            Description::new(Action::CountUses, Target::node(*node), Actor::Node(*node), Impact::NONE)
         }
         UsageCommand::LeaseBudget { node, lease } => {
             let target = Target::namespace(&lease.namespace);
-            Description::new(Action::LeaseUsage, target, Actor::Node(*node), Approval::Never, Impact::GROWS)
+            Description::new(Action::LeaseUsage, target, Actor::Node(*node), Impact::GROWS)
         }
         UsageCommand::PruneBudgets => {
-            Description::new(Action::LeaseUsage, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::LeaseUsage, Target::cluster(), Actor::AnyNode, Impact::NONE)
         }
     }
 }

@@ -3,17 +3,14 @@
 pub(crate) mod destruction;
 mod path_prefixes;
 
-use kms::MinPeriods;
-use types::approvals::ApprovalKind;
 use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
 use types::{Action, KeyId, NamespaceName, Reason, Refusal, ResourceKind};
 
 use super::checks;
 use super::context::{ApplyContext, HandlerResult, refuse};
-use super::description::{Actor, Approval, Description, Impact, Target};
+use super::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Namespace, NamespaceCommand, NamespaceSettings, Quarantine, Reply};
-use crate::store::State;
 
 /// Maximum number of DNS suffixes per namespace.
 const SUFFIXES_MAX: usize = types::limits::DNS_NAMES_MAX;
@@ -21,31 +18,30 @@ const SUFFIXES_MAX: usize = types::limits::DNS_NAMES_MAX;
 pub(crate) fn describe(command: &NamespaceCommand) -> Description<'_> {
     match command {
         NamespaceCommand::Create { name, .. } => {
-            Description::new(Action::CreateNamespace, target(name), Actor::Caller, Approval::Never, Impact::GROWS)
+            Description::new(Action::CreateNamespace, target(name), Actor::Caller, Impact::GROWS)
         }
         // An update may remove a DNS suffix or deny a profile. It adds no row, and an admin must be able to lower a
         // rate limit on a nearly full disk.
-        NamespaceCommand::Update { name, settings } => {
-            let approval = Approval::when(ApprovalKind::Loosen, move |ctx| lowers_minimum(ctx.state, name, settings));
+        NamespaceCommand::Update { name, .. } => {
             let target = target(name).in_namespace(name);
-            Description::new(Action::UpdateNamespace, target, Actor::Caller, approval, Impact::REVOKES)
+            Description::new(Action::UpdateNamespace, target, Actor::Caller, Impact::REVOKES)
         }
         NamespaceCommand::Release { name } => {
-            let (target, approval) = (target(name).in_namespace(name), Approval::Always(ApprovalKind::Release));
-            Description::new(Action::ReleaseNamespace, target, Actor::Caller, approval, Impact::NONE)
+            let target = target(name).in_namespace(name);
+            Description::new(Action::ReleaseNamespace, target, Actor::Caller, Impact::NONE)
         }
         NamespaceCommand::Destroy { name, .. } => {
-            let (target, approval) = (target(name).in_namespace(name), Approval::Always(ApprovalKind::Destroy));
-            Description::new(Action::DestroyNamespace, target, Actor::Caller, approval, Impact::REVOKES)
+            let target = target(name).in_namespace(name);
+            Description::new(Action::DestroyNamespace, target, Actor::Caller, Impact::REVOKES)
         }
         NamespaceCommand::Restore { name } => {
             let target = target(name).in_namespace(name);
-            Description::new(Action::RestoreNamespace, target, Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::RestoreNamespace, target, Actor::Caller, Impact::NONE)
         }
         // Access was revoked when the destruction was scheduled.
         NamespaceCommand::ExecuteDestruction { name } => {
             let target = Target::namespace(name);
-            Description::new(Action::DestroyNamespace, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::DestroyNamespace, target, Actor::AnyNode, Impact::NONE)
         }
     }
 }
@@ -147,14 +143,6 @@ fn target(name: &NamespaceName) -> Target<'_> {
     Target::namespace(name).with_revision(move |state| state.namespace(name).map(|row| row.revision))
 }
 
-/// Whether the new settings lower the namespace's minimum rotation period or minimum waiting period.
-fn lowers_minimum(state: &State, name: &NamespaceName, settings: &NamespaceSettings) -> bool {
-    state.namespace(name).is_some_and(|row| {
-        let MinPeriods { rotation, waiting_period } = row.settings.min_periods();
-        settings.min_rotation_period < rotation || settings.min_waiting_period < waiting_period
-    })
-}
-
 /// Returns a namespace's settings for its audit records.
 fn values(settings: &NamespaceSettings) -> Values {
     let NamespaceSettings {
@@ -171,6 +159,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         path_prefixes,
         memory_max_mib,
         trusted_on_shared_agents,
+        require_approval,
     } = settings;
     Values::new()
         .count("min_rotation_period_ms", min_rotation_period.0)
@@ -185,5 +174,6 @@ fn values(settings: &NamespaceSettings) -> Values {
         .list("path_prefixes", path_prefixes)
         .list("selectors", selectors)
         .count("trusted", trusted_on_shared_agents.then_some(1_u64))
+        .count("require_approval", require_approval.then_some(1_u64))
         .list("denied_profiles", denied_profiles)
 }

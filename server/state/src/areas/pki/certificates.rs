@@ -13,7 +13,7 @@ use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Reso
 use super::cleanup;
 use super::shares::ClusterUse;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Certificate, CertificateCommand, CertificateRevocation, Reply, SignedCertificate};
 use crate::store::State;
@@ -34,7 +34,7 @@ pub(crate) fn describe(command: &CertificateCommand) -> Description<'_> {
         }
         CertificateCommand::Prune => (Action::PruneCertificates, Target::cluster(), Actor::AnyNode, Impact::NONE),
     };
-    Description::new(action, target, actor, Approval::Never, impact)
+    Description::new(action, target, actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateCommand) -> HandlerResult {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ca::pki::{Chain, Subject};
-use types::approvals::ApprovalKind;
 use types::limits::{
     CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
     CRL_LIFETIME_MIN,
@@ -11,7 +10,7 @@ use types::limits::{
 use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::keys::erasure::begin_receipt;
 use crate::areas::values::Values;
 use crate::areas::{checks, protection};
@@ -27,20 +26,18 @@ const ERASURE_ID: KeyId = KeyId(*b"certificate keys");
 
 pub(crate) fn describe(command: &CertificateIssuerCommand) -> Description<'_> {
     use CertificateIssuerCommand as C;
-    let (action, name, approval, impact) = match command {
-        C::Create { name, .. } => (Action::CreateCertificateIssuer, name, Approval::Never, Impact::GROWS),
-        C::Update { name, .. } => (Action::UpdateCertificateIssuer, name, Approval::Never, Impact::NONE),
+    let (action, name, impact) = match command {
+        C::Create { name, .. } => (Action::CreateCertificateIssuer, name, Impact::GROWS),
+        C::Update { name, .. } => (Action::UpdateCertificateIssuer, name, Impact::NONE),
         // A full disk must not make an issuer expire. A retired key stops signing without a fence, because `apply`
         // refuses its certificates.
-        C::Renew { name, .. } => (Action::RenewCertificateIssuer, name, Approval::Never, Impact::NONE),
-        C::Import { name, .. } => (Action::ImportCertificateChain, name, Approval::Never, Impact::NONE),
-        C::Delete { name, .. } => {
-            (Action::DeleteCertificateIssuer, name, Approval::Always(ApprovalKind::Destroy), Impact::REVOKES)
-        }
+        C::Renew { name, .. } => (Action::RenewCertificateIssuer, name, Impact::NONE),
+        C::Import { name, .. } => (Action::ImportCertificateChain, name, Impact::NONE),
+        C::Delete { name, .. } => (Action::DeleteCertificateIssuer, name, Impact::REVOKES),
     };
     let target = Target::named(format!("certificateIssuers/{name}"))
         .with_revision(move |state| state.certificate_issuer(name).map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, approval, impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateIssuerCommand) -> HandlerResult {

@@ -6,7 +6,7 @@ use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{CertificateProfile, CertificateProfileCommand, Reply};
 use crate::store::State;
@@ -25,7 +25,7 @@ pub(crate) fn describe(command: &CertificateProfileCommand) -> Description<'_> {
     let target = Target::named(format!("namespaces/{namespace}/certificateProfiles/{name}"))
         .in_namespace(namespace)
         .with_revision(move |state| state.certificate_profile(namespace, name).map(|row| row.revision));
-    Description::new(action, target, Actor::Caller, Approval::Never, impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateProfileCommand) -> HandlerResult {

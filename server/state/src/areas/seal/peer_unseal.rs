@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use types::approvals::ApprovalKind;
 use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use types::{Action, Millis, NodeId, Principal, Reason, Refusal, ResourceKind, Revision, Time};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{KeyTransfer, PeerUnseal, PeerUnsealCommand, Reply, UnsealGrant};
 use crate::store::State;
 
@@ -27,24 +26,20 @@ pub(crate) fn describe(command: &PeerUnsealCommand) -> Description<'_> {
     match command {
         PeerUnsealCommand::SetEnabled { enabled } => {
             let target = Target::cluster().with_revision(revision);
-            let approval = Approval::when(ApprovalKind::Seal, move |ctx| {
-                *enabled && !ctx.state.peer_unseal().is_some_and(|row| row.enabled)
-            });
-            Description::new(Action::SetPeerUnseal, target, Actor::Caller, approval, Impact::NONE)
+            Description::new(Action::SetPeerUnseal, target, Actor::Caller, Impact::NONE).exempt_if(move |_| !*enabled)
         }
         PeerUnsealCommand::Approve { node } => {
-            let (target, approval) =
-                (Target::node(*node).with_revision(revision), Approval::Always(ApprovalKind::Seal));
-            Description::new(Action::ApproveUnseal, target, Actor::Caller, approval, Impact::NONE)
+            let target = Target::node(*node).with_revision(revision);
+            Description::new(Action::ApproveUnseal, target, Actor::Caller, Impact::NONE)
         }
         // A node that is sealed manually cancels its own grant.
         PeerUnsealCommand::CancelGrant { node } => {
             let (target, actor) = (Target::node(*node).with_revision(revision), Actor::CallerOrNode(*node));
-            Description::new(Action::CancelUnsealGrant, target, actor, Approval::Never, Impact::NONE)
+            Description::new(Action::CancelUnsealGrant, target, actor, Impact::NONE)
         }
         PeerUnsealCommand::TransferRootKey(transfer) => {
             let (target, actor) = (Target::node(transfer.node), Actor::Node(transfer.leader));
-            Description::new(Action::ReleaseRoot, target, actor, Approval::Never, Impact::NONE)
+            Description::new(Action::ReleaseRoot, target, actor, Impact::NONE)
         }
     }
 }

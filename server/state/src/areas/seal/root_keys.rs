@@ -3,12 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use types::approvals::ApprovalKind;
 use types::{Action, NamespaceName, NodeId, Reason, Refusal, ResourceKind, RootId};
 
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Cluster, CompromiseStep, Namespace, ROOT_EPOCH_FIRST, Reply, RootKeyCommand, RootKeys, StagedRoot};
 use crate::store::State;
 
@@ -21,17 +20,16 @@ pub(crate) fn describe(command: &RootKeyCommand) -> Description<'_> {
     // The root key only wraps other keys, so none of these commands revokes access.
     match command {
         RootKeyCommand::Rotate { .. } => {
-            let approval = Approval::Always(ApprovalKind::Rekey);
-            Description::new(Action::RotateRootKey, rotation(), Actor::Caller, approval, Impact::NONE)
+            Description::new(Action::RotateRootKey, rotation(), Actor::Caller, Impact::NONE)
         }
         RootKeyCommand::CancelRotation => {
-            Description::new(Action::CancelRootKeyRotation, rotation(), Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::CancelRootKeyRotation, rotation(), Actor::Caller, Impact::NONE)
         }
         RootKeyCommand::Stage { epoch, .. } | RootKeyCommand::Activate { epoch, .. } => {
-            Description::new(Action::AdvanceRootKey, staged(epoch), Actor::AnyNode, Approval::Never, Impact::NONE)
+            Description::new(Action::AdvanceRootKey, staged(epoch), Actor::AnyNode, Impact::NONE)
         }
         RootKeyCommand::Confirm { node, epoch, .. } => {
-            Description::new(Action::AdvanceRootKey, staged(epoch), Actor::Node(*node), Approval::Never, Impact::NONE)
+            Description::new(Action::AdvanceRootKey, staged(epoch), Actor::Node(*node), Impact::NONE)
         }
     }
 }

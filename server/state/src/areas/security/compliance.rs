@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use types::approvals::ApprovalKind;
 use types::detection::Alert;
 use types::limits::{ALERT_TEXT_BYTES_MAX, EXCEPTION_DURATION_MAX, EXCEPTION_RETENTION, EXCEPTIONS_MAX};
 use types::{Action, CheckName, ExceptionName, Reason, Refusal, ResourceKind};
@@ -12,7 +11,7 @@ use types::{Action, CheckName, ExceptionName, Reason, Refusal, ResourceKind};
 use super::{findings, merging};
 use crate::areas::checks::{self, CLOCK_SLACK};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
 use crate::model::{Authored, CheckStatus, ComplianceCommand, ComplianceException, Reply};
 use crate::store::State;
@@ -20,15 +19,14 @@ use crate::store::State;
 pub(crate) fn describe(command: &ComplianceCommand) -> Description<'_> {
     let target = |name: &ExceptionName| Target::named(format!("exceptions/{name}"));
     let by_leader = |action, resource: &str| {
-        Description::new(action, Target::named(resource.to_owned()), Actor::AnyNode, Approval::Never, Impact::NONE)
+        Description::new(action, Target::named(resource.to_owned()), Actor::AnyNode, Impact::NONE)
     };
     match command {
         ComplianceCommand::CreateException { name, .. } => {
-            let approval = Approval::Always(ApprovalKind::Loosen);
-            Description::new(Action::CreateException, target(name), Actor::Caller, approval, Impact::GROWS)
+            Description::new(Action::CreateException, target(name), Actor::Caller, Impact::GROWS)
         }
         ComplianceCommand::DeleteException(name) => {
-            Description::new(Action::DeleteException, target(name), Actor::Caller, Approval::Never, Impact::NONE)
+            Description::new(Action::DeleteException, target(name), Actor::Caller, Impact::NONE)
         }
         ComplianceCommand::PruneExceptions => by_leader(Action::PruneExceptions, "exceptions"),
         ComplianceCommand::RecordStatuses(_) => by_leader(Action::RecordCheckStatuses, "checks"),

@@ -19,7 +19,7 @@ use types::{
 use super::responses;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::keys::lifecycle::find_key;
 use crate::areas::values::Values;
 use crate::model::{Authored, DetectionCommand, Reply, SecuritySettings};
@@ -42,14 +42,14 @@ pub(crate) fn describe(command: &DetectionCommand) -> Description<'_> {
         DetectionCommand::CreateWindow { name, .. } => (Action::CreateWindow, window(name), Impact::GROWS),
         DetectionCommand::DeleteWindow(name) => (Action::DeleteWindow, window(name), Impact::NONE),
         // The command replaces all settings. With the revision as a precondition, the leader builds it again after a
-        // concurrent update. It needs neither approval nor disk space, so that enforcement can always be turned off.
+        // concurrent update. It needs no disk space, so that enforcement can be turned off on a full disk.
         DetectionCommand::SetSettings(_) => {
             let target = Target::named("security/settings".to_owned());
             let target = target.with_revision(|state| Some(state.security_settings_revision()));
             (Action::UpdateSecuritySettings, target, Impact::NONE)
         }
     };
-    Description::new(action, target, Actor::Caller, Approval::Never, impact)
+    Description::new(action, target, Actor::Caller, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &DetectionCommand) -> HandlerResult {

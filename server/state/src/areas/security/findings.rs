@@ -7,7 +7,7 @@ use types::{Action, Reason, Refusal, ResourceKind, Time};
 use super::merging::{self, Change};
 use super::{responses, retention};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{Finding, FindingCommand, FindingId, Reply, Resolution};
 use crate::store::State;
 
@@ -19,7 +19,7 @@ pub(crate) fn describe(command: &FindingCommand) -> Description<'_> {
         FindingCommand::Prune => (Action::PruneFindings, "findings".to_owned(), Actor::AnyNode),
     };
     // The table is bounded, and filling the disk must not be a way to suppress findings.
-    Description::new(action, Target::named(resource), actor, Approval::Never, Impact::NONE)
+    Description::new(action, Target::named(resource), actor, Impact::NONE)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &FindingCommand) -> HandlerResult {

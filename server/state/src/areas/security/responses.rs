@@ -11,7 +11,7 @@ use types::{Action, Reason, Refusal, ResourceKind, Time};
 use super::response_plan::Planner;
 use crate::areas::access::access_tokens;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{FindingId, Reply, Response, ResponseCommand, ResponseState};
 use crate::store::State;
 
@@ -22,7 +22,7 @@ pub(crate) fn describe(command: &ResponseCommand) -> Description<'_> {
         ResponseCommand::Expire(id) => (Action::ExpireResponse, id, Actor::AnyNode, Impact::NONE),
         ResponseCommand::Undo { id, .. } => (Action::UndoResponse, id, Actor::Caller, Impact::NONE),
     };
-    Description::new(action, Target::named(format!("responses/{id}")), actor, Approval::Never, impact)
+    Description::new(action, Target::named(format!("responses/{id}")), actor, impact)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ResponseCommand) -> HandlerResult {

@@ -100,6 +100,10 @@ indexes! {
     entry_counts: OrdMap<NamespaceName, u64>,
     /// The memory of keys and their versions.
     key_memory: MemoryIndex,
+    /// Number of entries with each SPIFFE ID path that has no variables.
+    entry_paths: OrdMap<String, u64>,
+    /// Number of entries with each SPIFFE ID that has variables, by namespace.
+    entry_templates: OrdMap<NamespaceName, OrdMap<ca::Template, u64>>,
     /// The memory of registration entries.
     entry_memory: MemoryIndex,
     /// Number of aliases in each namespace.
@@ -431,6 +435,7 @@ impl Indexes {
             self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
         }
         self.update_entry_bytes(namespace, entry, u64::saturating_add);
+        self.count_entry_id(namespace, entry, true);
         increment(&mut self.entry_counts, namespace);
         self.entry_memory.replace(namespace, 0, memory::entry_bytes(entry));
         increment(&mut self.svid_ttls, &entry.spec().svid_ttl);
@@ -446,9 +451,23 @@ impl Indexes {
             self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
         }
         self.update_entry_bytes(namespace, entry, u64::saturating_sub);
+        self.count_entry_id(namespace, entry, false);
         decrement(&mut self.entry_counts, namespace);
         self.entry_memory.replace(namespace, memory::entry_bytes(entry), 0);
         decrement(&mut self.svid_ttls, &entry.spec().svid_ttl);
+    }
+
+    fn count_entry_id(&mut self, namespace: &NamespaceName, entry: &ca::Entry, is_present: bool) {
+        let spec = entry.spec();
+        if !spec.path().contains('{') {
+            count(&mut self.entry_paths, &spec.path().to_owned(), is_present);
+            return;
+        }
+        let templates = self.entry_templates.entry(namespace.clone()).or_default();
+        count(templates, &spec.spiffe_id, is_present);
+        if templates.is_empty() {
+            self.entry_templates.remove(namespace);
+        }
     }
 
     fn update_entry_bytes(&mut self, namespace: &NamespaceName, entry: &ca::Entry, change: fn(u64, u64) -> u64) {

@@ -48,7 +48,7 @@ macro_rules! unchanged {
 
 // These have no time.
 unchanged!(ApprovalRules, CheckStatus, Creators, GenerationHistory, Principal, Protection, Revision, Settings);
-unchanged!(UnprotectedMaterial);
+unchanged!(UnprotectedMaterial, crate::model::ApprovalStep, u32);
 // The clock and the idempotency table have their own rules, and an API root has only the times of its certificate.
 unchanged!(Report, IdempotencyRecord, Horizon, ApiTls);
 

@@ -1,0 +1,90 @@
+//! What a review of access needs besides decisions: whom and what to ask about, and all statements behind an answer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use types::Action;
+
+use super::{Authorizer, counts_for};
+use crate::assumption::Assumption;
+use crate::attributes::Attributes;
+use crate::cache::Cache;
+use crate::entities::{principal_party, resource_party};
+use crate::policy_set::PolicySet;
+use crate::request::Request;
+use crate::rule::Rule;
+use crate::schema::{Kind, Model};
+use crate::stack;
+
+impl Authorizer {
+    /// Returns an authorizer with the same policies that decides under `assumption`.
+    #[must_use]
+    pub fn assuming(&self, assumption: Assumption) -> Self {
+        Self {
+            slices: Cache::new(),
+            decisions: Cache::new(),
+            cluster: Arc::clone(&self.cluster),
+            namespace: self.namespace.clone(),
+            trust_domain: self.trust_domain.clone(),
+            path_prefixes: self.path_prefixes.clone(),
+            assumption: Some(assumption),
+        }
+    }
+
+    /// Returns the resource names of the principals, groups and namespaces that the scopes of the namespace's
+    /// statements name as principals, and those of the cluster's if `with_cluster` is set.
+    #[must_use]
+    pub fn named_principals(&self, with_cluster: bool) -> BTreeSet<String> {
+        let sets = self.namespace.iter().chain(with_cluster.then_some(&self.cluster));
+        let entities = sets.flat_map(|set| set.rules()).filter_map(|rule| rule.principal.entity.as_ref());
+        let names = entities.filter_map(|uid| {
+            let prefix = match uid.kind {
+                Kind::Operator => "operators/",
+                Kind::User => "users/",
+                Kind::Group => "groups/",
+                Kind::Namespace => "namespaces/",
+                Kind::Workload => "",
+                _ => return None,
+            };
+            Some(format!("{prefix}{}", uid.id))
+        });
+        names.collect()
+    }
+
+    /// Returns the actions that a role or a `permit` may allow the request's principal on its resource, and whether the
+    /// scope of any statement but a role's has both. The request's action is ignored.
+    #[must_use]
+    pub fn candidate_actions(&self, request: &Request) -> (BTreeSet<Action>, bool) {
+        let principal = principal_party(request, self.trust_domain.as_ref(), &self.path_prefixes);
+        let Some((principal, model)) = principal.zip(Model::get().ok()) else { return (BTreeSet::new(), false) };
+        let resource = resource_party(&request.resource);
+        let is_declared = |action: &&Action| {
+            model.actions.get(*action).is_some_and(|declared| {
+                declared.principals.contains(&principal.uid.kind) && declared.resources.contains(&resource.uid.kind)
+            })
+        };
+        let (mut actions, mut has_policy) = (BTreeSet::new(), false);
+        for rule in self.sets().flat_map(PolicySet::rules) {
+            if rule.principal.matches(&principal) && rule.resource.matches(&resource) {
+                has_policy |= !rule.id.starts_with("roles/");
+                actions.extend(rule.actions.iter().filter(|_| !rule.is_forbid).filter(is_declared).copied());
+            }
+        }
+        (actions, has_policy)
+    }
+
+    /// Returns the ID of every statement that matches the request, and whether it is a `forbid`.
+    #[must_use]
+    pub fn matching(&self, request: &Request) -> BTreeSet<(Arc<str>, bool)> {
+        let Ok(parties) = self.parties(request) else { return BTreeSet::new() };
+        let in_scope = self.sets_for(request).flat_map(|set| set.slice(&parties));
+        let rules: Vec<Arc<Rule>> = in_scope.filter(|rule| counts_for(rule, &request.principal)).collect();
+        let describe = |rule: &Rule| (Arc::clone(&rule.id), rule.is_forbid);
+        if !rules.iter().any(|rule| rule.is_conditional) {
+            return rules.iter().map(|rule| describe(rule)).collect();
+        }
+        let outcomes = stack::for_evaluation(|| self.outcomes(request, &rules, Attributes::for_action(parties.action)));
+        let matched = outcomes.into_iter().flatten().filter(|(_, outcome)| *outcome == Ok(true));
+        matched.map(|(rule, _)| describe(rule)).collect()
+    }
+}

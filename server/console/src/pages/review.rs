@@ -1,0 +1,100 @@
+//! Shows who can use a key, and what an identity can do.
+
+use axum::response::Response;
+use proto::access::v1::{Access, ListAccessRequest};
+use types::{Action, Member, Scope};
+
+use super::context::{Context, url};
+use super::layout::Page;
+use super::navigation::{POLICIES, parent};
+use super::paging::{Listing, PAGE_SIZE};
+use super::view::{Cell, Field, Form, Link, Part, Section, Tone, capitalize};
+
+pub(crate) const PATH: &str = "/console/policies/access";
+
+/// The page for the key or the principal in the query.
+pub(crate) async fn show(context: Context) -> Response {
+    let (key, principal) = (context.param("key"), context.param("principal"));
+    let mut page = Page::detail(POLICIES, "Review access", "Through all roles, groups and policies, in every API.");
+    if key.is_empty() {
+        let field = Field::search("principal", "Operator, user or SPIFFE ID", principal).required();
+        page = page.filters(
+            Form::filters(PATH, "Review").field(POLICIES.switcher(&context, "Cluster-wide").await).field(field),
+        );
+        if principal.is_empty() {
+            return page.render(&context);
+        }
+    }
+    let request = request(key, principal, &POLICIES.namespace(&context));
+    let parts =
+        parts(&context, ListAccessRequest { page_token: context.param("page").to_owned(), ..request }, true).await;
+    page.section(Section::new(title(key), parts).description(if key.is_empty() { principal } else { key }))
+        .render(&context)
+}
+
+/// Returns the first results for `key`, or else for `principal`, if the user may review access in `namespace`.
+pub(crate) async fn section(context: &Context, namespace: &str, key: &str, principal: &str) -> Option<Section> {
+    if !context.access.allows(Action::ListAccess, namespace) {
+        return None;
+    }
+    let scope = if context.access.allows(Action::ListAccess, "") { "" } else { namespace };
+    let all = Link::new("Review access", url(PATH, &[("ns", scope), ("key", key), ("principal", principal)]));
+    Some(Section::new(title(key), parts(context, request(key, principal, scope), false).await).links([all]))
+}
+
+const fn title(key: &str) -> &'static str {
+    if key.is_empty() { "What it can do" } else { "Who can use this key" }
+}
+
+fn request(key: &str, principal: &str, namespace: &str) -> ListAccessRequest {
+    let request = ListAccessRequest { page_size: PAGE_SIZE, ..Default::default() };
+    if !key.is_empty() {
+        return ListAccessRequest { key: key.to_owned(), ..request };
+    }
+    let parent = if namespace.is_empty() { Scope::Cluster.to_string() } else { parent(namespace) };
+    ListAccessRequest { parent, principal: principal.to_owned(), ..request }
+}
+
+async fn parts(context: &Context, request: ListAccessRequest, has_pager: bool) -> Vec<Part> {
+    let is_for_key = !request.key.is_empty();
+    let response = match context.call(request).await {
+        Ok(response) => response,
+        Err(failure) => return failure.parts(),
+    };
+    let listing = Listing { items: response.accesses, next: response.next_page_token };
+    let draw = |accesses: &[Access]| table(context, accesses, is_for_key);
+    let empty = Part::empty("No access", "No role or policy gives any.", "");
+    let mut parts = match (has_pager, listing.next.is_empty()) {
+        (true, _) => listing.parts(context, draw, empty),
+        (false, true) if listing.items.is_empty() => vec![empty],
+        (false, true) => vec![draw(&listing.items)],
+        (false, false) => {
+            vec![
+                draw(&listing.items),
+                Part::notice(Tone::Info, "There may be more", "Select Review access to see all."),
+            ]
+        }
+    };
+    parts.extend(response.notes.iter().map(|note| Part::Text(format!("{}.", capitalize(note)))));
+    parts
+}
+
+fn table(context: &Context, accesses: &[Access], is_for_key: bool) -> Part {
+    let rows = accesses.iter().map(|access| {
+        let name = if is_for_key {
+            let is_linked = Member::parse(&access.principal).is_some() && context.access.allows(Action::ListAccess, "");
+            let href = is_linked.then(|| url(PATH, &[("principal", access.principal.as_str())]));
+            Cell::name(&access.principal).link(href.unwrap_or_default())
+        } else {
+            Cell::name(&access.resource)
+        };
+        let tone = match access.effect.as_str() {
+            "allowed" => Tone::Good,
+            "blocked" => Tone::Neutral,
+            _ => Tone::Warning,
+        };
+        let effect = Cell::badge(tone, &access.effect).note(capitalize(&access.conditions.join("; ")));
+        [name, effect, Cell::text(access.actions.join(", ")), Cell::text(access.through.join("; "))]
+    });
+    Part::table("Access", [if is_for_key { "Principal" } else { "Resource" }, "Access", "Actions", "Through"], rows)
+}

@@ -1,0 +1,220 @@
+//! Authorizes and dry-runs the steps of a plan (`docs/spec/approvals.md` §2).
+//!
+//! Steps are authorized against the real state, and applied to a copy. The shared caches of policies and of namespace
+//! keys must never see that copy, because later entries reuse its revisions and names.
+
+use std::collections::BTreeSet;
+use std::sync::{LazyLock, OnceLock};
+
+use audit::{Detail, DetailValue, Tenant};
+use proto::cluster::v1 as wire;
+use state::{ApprovalStep, PlanCheck, Proposal, RequestOrigin, State};
+use types::limits::{PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
+use types::{Action, Refusal, RequestId, Role};
+
+use super::erased::AnyMutation;
+use super::stages::authorize_mutation;
+use super::{MutationContext, generate_request_id};
+use crate::common::fair_semaphore::FairSemaphore;
+use crate::node::Node;
+use crate::node::rate_limits::Cost;
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::pipeline::authn::Caller;
+use crate::pipeline::authz::Authorization;
+use crate::pipeline::operation::FindOperation;
+use crate::pipeline::query::{Query, QueryContext, trim};
+use crate::pipeline::target::Target;
+use crate::wire::approval::to_wire;
+
+/// This many bytes of a plan's requests cost as much as one more step. It is about the size of an entry in a batch.
+const BYTES_PER_ITEM: usize = 128;
+
+static DEPLOYER_ACTIONS: LazyLock<BTreeSet<Action>> = LazyLock::new(|| policy::roles::actions(Role::Deployer));
+
+/// What a node needs to validate plans.
+#[derive(Debug)]
+pub struct Plans {
+    /// Finds the operation of a step. The application sets it before the node serves requests.
+    pub find_operation: OnceLock<FindOperation>,
+    turns: FairSemaphore<Tenant>,
+}
+
+impl Default for Plans {
+    fn default() -> Self {
+        Self { find_operation: OnceLock::new(), turns: FairSemaphore::new("plans", Some(2), 1) }
+    }
+}
+
+impl Query<()> for wire::ValidatePlanRequest {
+    fn trim(&mut self) {
+        trim(&mut self.steps, PLAN_STEPS_MAX);
+    }
+
+    fn cost(&self) -> Cost {
+        cost(&self.steps)
+    }
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ValidatePlanResponse, Detail), Refusal> {
+        let (state, now) = (&context.state, effective_time(&context.state));
+        let validator = Validator { node: context.node, unsealed: context.unsealed, state, caller: context.caller };
+        let (check, errors) = validator.run(&self.steps).await?;
+        let matches = |void: bool| check.matches.iter().filter(move |(_, is_void)| *is_void == void).map(|(id, _)| *id);
+        let approvals = matches(false).filter_map(|id| Some((id, state.approval(id)?)));
+        let approval = approvals.min_by_key(|(_, row)| state.missing_signatures(row, now));
+        let detail = Detail::new().count("steps", self.steps.len() as u64);
+        let detail = match errors.len() {
+            0 => detail.with("change_sha256", DetailValue::Digest(ApprovalStep::hash_all(&check.steps))),
+            count => detail.count("errors", count as u64),
+        };
+        let to_error = |(step, refusal): (u32, Refusal)| wire::StepError {
+            step,
+            reason: refusal.reason.as_str().to_owned(),
+            message: refusal.message,
+        };
+        let response = wire::ValidatePlanResponse {
+            errors: errors.into_iter().map(to_error).collect(),
+            requires_approval: check.requires_approval,
+            approval: approval.map(|(id, row)| to_wire(state, id, row)),
+            void_approvals: matches(true).map(|id| format!("approvals/{}", id.0)).collect(),
+        };
+        Ok((response, detail))
+    }
+}
+
+/// Checks one caller's steps against one state.
+#[derive(Clone, Copy)]
+pub(in crate::pipeline) struct Validator<'a> {
+    pub(in crate::pipeline) node: &'a Node,
+    pub(in crate::pipeline) unsealed: &'a UnsealedNode,
+    pub(in crate::pipeline) state: &'a StateView,
+    pub(in crate::pipeline) caller: &'a Caller,
+}
+
+impl Validator<'_> {
+    /// Dry-runs `steps`, and returns what it found and the errors by step. Fails as a whole if a step is denied.
+    pub(in crate::pipeline) async fn run(
+        self,
+        steps: &[wire::Step],
+    ) -> Result<(PlanCheck, Vec<(u32, Refusal)>), Refusal> {
+        let Self { node, unsealed, state, caller } = self;
+        ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
+        // No tenant may keep an admin waiting.
+        let turn = (!caller.is_admin(state)).then(|| node.local::<Plans>().turns.acquire(caller.tenant(state, None)));
+        let _turn = futures::future::OptionFuture::from(turn).await.transpose()?;
+        let (keyring, at) = (unsealed.keyring.for_dry_run(), unsealed.now());
+        let request_id = RequestId(generate_request_id(at).into_bytes());
+        let (mut check, mut errors) = (PlanCheck::new(state, steps.len(), effective_time(state)), Vec::new());
+        for (index, step) in (0_u32..).zip(steps) {
+            tokio::task::yield_now().await;
+            let result = match self.decode(step, true) {
+                Ok((mut message, target)) => {
+                    let authorized = self.authorize(&message, &target).await;
+                    let caller = authorized.map_err(|refusal| at_step(index, refusal))?;
+                    let dry_run = async {
+                        // The steps after it would be counted under other rules than their approvers saw.
+                        if message.action() == Action::SetApprovalRules && index as usize + 1 < steps.len() {
+                            return Err(Refusal::invalid("the approval rules can change only in a plan's last step"));
+                        }
+                        message.request_id().clear();
+                        let (request, message) = (message.encode_for_idempotency(), message.with_dry_run());
+                        let prepared = message.prepare_step(unsealed, &check.state).await?;
+                        let context = MutationContext {
+                            state: &check.state,
+                            keyring: &keyring,
+                            caller: &caller,
+                            request_id,
+                            prepared,
+                        };
+                        let proposal = Proposal::new(caller.principal.clone(), at, message.command(&context)?);
+                        let origin = RequestOrigin {
+                            is_delegated: caller.authorization.is_delegated,
+                            is_deployer: is_deployer(state, &caller, &caller.authorization),
+                            ..RequestOrigin::default()
+                        };
+                        check.run(message.action(), request, &Proposal { origin, ..proposal })
+                    };
+                    dry_run.await
+                }
+                Err(refusal) => Err(refusal),
+            };
+            if let Err(refusal) = result {
+                check.matches.clear();
+                errors.push((index, refusal));
+            }
+            if errors.len() == PLAN_ERRORS_MAX {
+                break;
+            }
+        }
+        Ok((check, errors))
+    }
+
+    /// Decodes a step's request, and returns it with its target.
+    pub(in crate::pipeline) fn decode(
+        self,
+        step: &wire::Step,
+        is_plan: bool,
+    ) -> Result<(AnyMutation, Target), Refusal> {
+        let unsuitable = || {
+            let kind = if is_plan { "a plan" } else { "an approval" };
+            Refusal::invalid(format!("`{}` is not a change that {kind} can contain: send it directly", step.action))
+        };
+        let operation = self.node.local::<Plans>().find_operation.get().and_then(|find| find(&step.action));
+        let message = operation.and_then(|operation| operation.decode_step(&step.request, is_plan));
+        let message = message.ok_or_else(unsuitable)??;
+        // Only its own credential authorizes a login, and the caller has not presented that.
+        if message.has_own_credential()
+            || message.jwt().is_some()
+            || matches!(message.action(), Action::CreateApproval | Action::Approve | Action::DeleteApproval)
+        {
+            return Err(unsuitable());
+        }
+        let target = message.target(self.caller)?;
+        Ok((message, target))
+    }
+
+    /// Authorizes a step, and returns the caller with that decision. A denial is kept for the call's audit record.
+    pub(in crate::pipeline) async fn authorize(
+        self,
+        message: &AnyMutation,
+        target: &Target,
+    ) -> Result<Caller, Refusal> {
+        self.unsealed.policies.compile(self.state, target.containing_namespace()).await;
+        let mut caller = self.caller.clone();
+        let Err(refusal) = authorize_mutation(self.unsealed, self.state, &mut caller, message, target) else {
+            return Ok(caller);
+        };
+        let step = Detail::new().text("denied_action", message.action().name());
+        let detail = step.text("denied_resource", &target.to_string()).merge(&caller.authorization.detail);
+        self.caller.authorization.denied_step.get_or_init(|| detail);
+        Err(refusal)
+    }
+}
+
+/// Says in a refusal which step it is about.
+pub(in crate::pipeline) fn at_step(index: u32, mut refusal: Refusal) -> Refusal {
+    refusal.message = format!("step {}: {}", index.saturating_add(1), refusal.message);
+    refusal
+}
+
+/// Returns what the rate limits charge for validating `steps`.
+pub(in crate::pipeline) fn cost(steps: &[wire::Step]) -> Cost {
+    let items: usize = steps.iter().map(|step| 1 + step.request.len() / BYTES_PER_ITEM).sum();
+    Cost { batch_items: items as u64, ..Cost::default() }
+}
+
+/// Returns whether the caller holds `role`, itself or through a group.
+pub(in crate::pipeline) fn holds_role(state: &State, caller: &Caller, role: Role) -> bool {
+    let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
+    state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(|binding| binding.role == role)
+}
+
+/// See [`RequestOrigin::is_deployer`]. That role allows nothing that returns a secret.
+pub(super) fn is_deployer(state: &State, caller: &Caller, authorization: &Authorization) -> bool {
+    state.approval_rules().is_some()
+        && authorization.allowed_action().is_some_and(|action| DEPLOYER_ACTIONS.contains(&action))
+        && holds_role(state, caller, Role::Deployer)
+}

@@ -1,0 +1,66 @@
+//! Dry-runs the steps of a plan on one copy of the state (`docs/spec/approvals.md` §2).
+
+use types::{Action, Refusal, Revision, Time};
+
+use super::approval_check::{check_not_void, target_version};
+use crate::areas;
+use crate::areas::access::approvals::is_pending;
+use crate::model::{ApprovalStep, Proposal, ProtectionCommand};
+use crate::store::State;
+
+/// A dry run of a plan, and what it has found so far.
+pub struct PlanCheck {
+    /// The state after the steps so far. Nothing that is derived from it may be cached outside the dry run.
+    pub state: State,
+    /// The steps that succeeded, as an approval stores them.
+    pub steps: Vec<ApprovalStep>,
+    /// Whether one of those steps needs approval.
+    pub requires_approval: bool,
+    /// The approvals whose remaining steps match so far, each with whether it is void.
+    pub matches: Vec<(Revision, bool)>,
+    /// The last entry that was really applied.
+    last_real: Revision,
+}
+
+impl PlanCheck {
+    /// Starts a dry run of `step_count` steps.
+    #[must_use]
+    pub fn new(state: &State, step_count: usize, leader_time: Time) -> Self {
+        let candidates = state.approval_table().iter().filter(|(_, row)| {
+            row.step_count.saturating_sub(row.completed) as usize == step_count
+                && is_pending(row, state.time(), leader_time)
+        });
+        let (matches, last_real) = (candidates.map(|(id, _)| (*id, false)).collect(), Revision(state.index()));
+        Self { state: state.clone(), steps: Vec::new(), requires_approval: false, matches, last_real }
+    }
+
+    /// Runs the next step as if it were approved. `proposal` is what the leader would build from `request`.
+    ///
+    /// # Errors
+    /// Returns the refusal of the command's handler.
+    pub fn run(&mut self, action: Action, request: Vec<u8>, proposal: &Proposal) -> Result<(), Refusal> {
+        let Self { state, steps, last_real, .. } = self;
+        let (command, leader_time) = (&proposal.command, state.time().max(proposal.at));
+        let position = u32::try_from(steps.len()).unwrap_or(u32::MAX);
+        self.matches.retain_mut(|(id, is_void)| {
+            let Some(row) = state.approval(*id) else { return false };
+            let index = row.completed.saturating_add(position);
+            *is_void = *is_void || check_not_void(state, (*id, row), index, command, *last_real).is_err();
+            (row.requester == proposal.actor || (row.is_plan && proposal.origin.is_deployer))
+                && state.step_table().get(&(*id, index)).is_some_and(|s| s.action == action && s.request == request)
+        });
+        let target = (state.resource_revision(command) <= *last_real).then(|| target_version(state, command));
+        // A step that changes nothing needs no approval. Stop comparing hashes once one step does.
+        let before = (!self.requires_approval && areas::describe(command).needs_approval(state, proposal, leader_time))
+            .then(|| state.content_hash());
+        let has_effects = state.run_unchecked(proposal, leader_time)?;
+        self.requires_approval |= before.is_some_and(|before| has_effects || state.content_hash() != before);
+        steps.push(ApprovalStep { action, request, target });
+        // The real step would not return before its key material is usable.
+        if state.has_unprotected_material() {
+            let advance = ProtectionCommand::Advance { stored: None, protected: Revision(state.index()) };
+            state.run_unchecked(&Proposal::new(proposal.actor.clone(), proposal.at, advance.into()), leader_time)?;
+        }
+        Ok(())
+    }
+}

@@ -35,6 +35,7 @@ mod validation;
 
 pub use assumption::{Assumption, Unknown};
 pub use authorizer::Authorizer;
+pub use authorizer::review::Candidates;
 pub use decision::Decision;
 pub use document::{Diagnostic, Document, Statement, statements};
 pub use policy_set::PolicySet;

@@ -23,15 +23,30 @@ pub(crate) const NAMESPACE_LIFECYCLE: &[Action] = &[
     Action::RestoreNamespace,
 ];
 
-/// The actions with which an admin removes a tenant's access. A namespace's policies cannot deny them to an admin.
+/// The actions with which an admin investigates and stops a tenant. A namespace's policies cannot deny them to an admin.
 const INCIDENT_RESPONSE: &[Action] = &[
-    Action::GetNamespace,
-    Action::ListBindings,
     Action::ListAccess,
     Action::RevokeRole,
     Action::QuarantineIdentity,
     Action::RevokeSvids,
     Action::DisableKey,
+    Action::CreateHold,
+    Action::ListHolds,
+    Action::SearchRecords,
+    Action::TailRecords,
+    Action::ListFindings,
+    Action::GetFinding,
+];
+
+/// The lists that manifests are compared with. A namespace's policies cannot deny them to an admin or a deployer, or one
+/// tenant could stop every export and `chancery apply`.
+const CONFIGURATION_LISTS: &[Action] = &[
+    Action::GetNamespace,
+    Action::ListBindings,
+    Action::ListKeys,
+    Action::ListAliases,
+    Action::ListEntries,
+    Action::ListCertificateProfiles,
 ];
 
 /// The parsed policies of the cluster or of one namespace.
@@ -86,8 +101,12 @@ impl PolicySet {
 
     /// Returns whether these policies may affect the request. This is the boundary of a namespace's policies.
     pub(crate) fn reaches(&self, request: &Request) -> bool {
+        let is_for =
+            |role: Role, actions: &[Action]| request.roles.contains(&role) && actions.contains(&request.action);
         let is_exempt = NAMESPACE_LIFECYCLE.contains(&request.action)
-            || (INCIDENT_RESPONSE.contains(&request.action) && request.roles.contains(&Role::Admin));
+            || is_for(Role::Admin, INCIDENT_RESPONSE)
+            || is_for(Role::Admin, CONFIGURATION_LISTS)
+            || is_for(Role::Deployer, CONFIGURATION_LISTS);
         self.namespace.is_none() || (self.namespace == request.resource.namespace() && !is_exempt)
     }
 

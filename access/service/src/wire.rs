@@ -23,7 +23,7 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         path_prefixes: row.settings.path_prefixes.clone(),
         removed_path_prefixes: row.removed_path_prefixes.keys().cloned().collect(),
         create_time: timestamp(row.created),
-        etag: etag(state, row.revision),
+        etag: etag(state, row.settings_revision.unwrap_or_default()),
         restore_quarantine: state.quarantine(name).map(|quarantine| wire::RestoreQuarantine {
             start_time: timestamp(quarantine.since),
             reason: quarantine.reason.as_str().to_owned(),

@@ -37,6 +37,8 @@ pub struct DetailError;
 
 /// Name of the field that counts the fields that did not fit.
 const OMITTED_FIELD: &str = "omitted";
+/// The fields that say who allowed a call. In a full record, each displaces the last other field.
+const KEPT_FIELDS: [&str; 3] = ["approval", "approved_by", "policy"];
 /// Maximum length of a field name.
 const NAME_BYTES_MAX: usize = 64;
 /// Worst-case leaf size: all detail fields and the record's three other texts at maximum length, plus JSON overhead.
@@ -52,7 +54,7 @@ impl Detail {
     }
 
     /// Sets a field, replacing any previous value. If the field limit is reached, a new field is only counted as
-    /// omitted.
+    /// omitted, unless it says who allowed the call.
     ///
     /// `name` is a literal in the code, never client input: snake case, at most 64 bytes.
     #[must_use]
@@ -93,6 +95,13 @@ impl Detail {
         if self.0.contains_key(&name) || field_count < AUDIT_DETAIL_FIELDS_MAX {
             self.0.insert(name, value);
         } else {
+            let can_go = |name: &&Text| name.as_str() != OMITTED_FIELD && !KEPT_FIELDS.contains(&name.as_str());
+            if KEPT_FIELDS.contains(&name.as_str())
+                && let Some(displaced) = self.0.keys().rfind(can_go).cloned()
+            {
+                self.0.remove(&displaced);
+                self.0.insert(name, value);
+            }
             let count = self.0.entry(Text::sanitize(OMITTED_FIELD)).or_insert(DetailValue::Count(0));
             if let DetailValue::Count(count) = count {
                 *count = count.saturating_add(1);
@@ -188,6 +197,10 @@ mod tests {
         let replaced = detail.clone().text("fact_00", "again");
         assert_eq!(replaced.get("fact_00"), Some(&DetailValue::Text(Text::sanitize("again"))));
         assert_eq!(replaced.get("omitted"), Some(&DetailValue::Count(3)));
+        let allowed = detail.count("policy", 1).count("approval", 1).count("approved_by", 1);
+        assert!(["policy", "approval", "approved_by"].iter().all(|name| allowed.get(name).is_some()));
+        assert_eq!(allowed.iter().count(), AUDIT_DETAIL_FIELDS_MAX + 1);
+        assert_eq!(allowed.get("omitted"), Some(&DetailValue::Count(6)));
     }
 
     #[test]

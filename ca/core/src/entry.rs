@@ -187,6 +187,9 @@ impl EntrySpec {
 pub struct Entry {
     spec: EntrySpec,
     created: Time,
+    /// When an update last changed the expiry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expiry_changed: Option<Time>,
     revision: Revision,
 }
 
@@ -212,20 +215,30 @@ impl Entry {
         check_hint(&spec.hint)?;
         spec.labels.check()?;
         check_federation(&spec.federates_with, grant.trust_domain)?;
-        Ok(Self { spec, created, revision })
+        Ok(Self { spec, created, expiry_changed: None, revision })
     }
 
     /// Returns the entry with a new spec. The creation time is kept, because it determines the order of entries.
     ///
     /// # Errors
     /// Returns the same errors as [`Entry::new`].
-    pub fn update(&self, spec: EntrySpec, grant: NamespaceGrant<'_>, revision: Revision) -> Result<Self, Refusal> {
-        Self::new(spec, grant, self.created, revision)
+    pub fn update(
+        &self,
+        spec: EntrySpec,
+        grant: NamespaceGrant<'_>,
+        now: Time,
+        revision: Revision,
+    ) -> Result<Self, Refusal> {
+        let expiry_changed =
+            if spec.expires == self.spec.expires { self.expiry_changed } else { spec.expires.and(Some(now)) };
+        Ok(Self { expiry_changed, ..Self::new(spec, grant, self.created, revision)? })
     }
 
-    /// Replaces the creation and expiry times, after cluster time was set back.
-    pub const fn set_times(&mut self, created: Time, expires: Option<Time>) {
-        (self.created, self.spec.expires) = (created, expires);
+    /// Corrects the times after cluster time was set back. `deadline` gets the expiry and the time when it was set.
+    pub fn correct_times(&mut self, event: impl Fn(Time) -> Time, deadline: impl Fn(Time, Time) -> Time) {
+        let set_at = self.expiry_changed.unwrap_or(self.created);
+        self.spec.expires = self.spec.expires.map(|expires| deadline(expires, set_at));
+        (self.created, self.expiry_changed) = (event(self.created), self.expiry_changed.map(&event));
     }
 
     /// Returns the entry's spec.
@@ -575,7 +588,8 @@ mod tests {
             path_prefixes: &[],
             dns_suffixes: &[],
         };
-        let updated = entry.update(spec("spiffe://example.org/ns/pay/b"), grant, Revision(9)).expect("valid entry");
+        let updated =
+            entry.update(spec("spiffe://example.org/ns/pay/b"), grant, Time(8), Revision(9)).expect("valid entry");
         assert_eq!((updated.created(), updated.revision()), (Time(5), Revision(9)));
     }
 

@@ -2,7 +2,7 @@
 
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use cli_common::Failure;
-use cli_common::entries::Step;
+use cli_common::entries::EntryWrite;
 use cli_common::entries::spire::{Destination, Export, Mapping, map};
 use cli_common::input::values::short_name;
 use types::{NamespaceName, Time, TrustDomain};
@@ -35,7 +35,12 @@ pub fn spire_entries(
         let current = existing.iter().find(|current| short_name(&current.name) == entry.name);
         steps.extend(entry.plan(current.cloned()).ok()?);
     }
-    Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
+    Some(
+        steps
+            .into_iter()
+            .map(|step| if let EntryWrite::Create(request) = step { Some(*request) } else { None })
+            .collect(),
+    )
 }
 
 /// Replaces the values in the columns `a` and `b.c` of a CSV or JSON lines file. Returns `None` if the file is invalid.

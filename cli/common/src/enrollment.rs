@@ -139,7 +139,7 @@ pub fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
         Some(file.parse(crypto::pki_file::public_key)?)
     } else if ["ssh-", "ecdsa-", "sk-"].iter().any(|kind| file.bytes().trim_ascii().starts_with(kind.as_bytes())) {
         let point = ssh_agent::parse_public_key(&file.text()?).map_err(|reason| file.invalid(reason))?;
-        Some(crypto::sign::spki_from_point(&point))
+        Some(crypto::sign::p256_spki(&point))
     } else {
         file.text().ok().and_then(|text| decode_base64(&text))
     };

@@ -226,6 +226,7 @@ impl From<chancery_client::Error> for Failure {
             (_, Some(Reason::Sealed)) => Some("chancery seal unseal"),
             // The message has the repair.
             _ if error.cause() == Some(Cause::NodeDamaged) => None,
+            (_, Some(Reason::CredentialRejected)) if error.to_string().contains("operator recover") => None,
             (_, Some(Reason::CredentialRejected)) => Some(
                 "check `--credentials`; an admin can look for it in `chancery auth operator list` and `chancery \
                  security response list`",

@@ -138,7 +138,7 @@ mod tests {
         visible.sort_unstable();
         listed.sort_unstable();
         assert_eq!(visible, listed);
-        assert!(listed.len() <= 30, "put the new command into a group");
+        assert!(listed.iter().filter(|name| **name != "help").count() <= 30, "put the new command into a group");
         let help = output("-h");
         assert!(help.contains("\nGet started:\n  dev          Run "), "{help}");
         assert!(help.lines().take_while(|line| *line != "Options:").all(|line| line.len() <= 80), "{help}");

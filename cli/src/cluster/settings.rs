@@ -51,7 +51,7 @@ pub(super) fn warnings(status: &ClusterStatus) -> Vec<String> {
         format!("warning: the recovery that started {time} is not finished: see `chancery cluster recovery status`")
     }));
     lines.extend(status.recovered_operators.iter().filter_map(recovered_admin_warning));
-    let others = status.expiry_warnings.iter().chain(&status.warnings);
+    let others = status.warnings.iter().chain(&status.expiry_warnings);
     lines.extend(others.map(|text| format!("warning: {}", printable(text))));
     lines
 }

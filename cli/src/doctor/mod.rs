@@ -45,7 +45,7 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     }
     let metrics = metrics.and_then(Result::ok);
     node::check_files(&config.data_dir, metrics.as_ref(), &mut report);
-    node::check_clock(metrics.as_ref(), &mut report);
+    node::check_clock(metrics.as_ref(), now(), &mut report);
     host::check_limits(pid, &mut report);
     host::check_ports(&config, pid.is_some(), &mut report).await;
     host::check_disk(&config, &mut report);

@@ -51,6 +51,8 @@ pub(super) fn check_files(data_dir: &Path, metrics: Option<&Metrics>, report: &m
         report.fail("files", format!("the node is damaged: {}", damage.problem), Damage::REPAIR);
     } else if metrics.is_some_and(|metrics| metrics.is_set("damaged")) {
         report.warn("files", "changed since the damage was found", "if you have repaired them, restart the node");
+    } else if unsealed(metrics).is_none() {
+        report.skip("files", "the Raft log, snapshots and audit logs are checked only when the node is unsealed");
     }
 }
 
@@ -61,17 +63,21 @@ pub(super) fn check_quarantine(metrics: Option<&Metrics>, report: &mut Report) {
     }
 }
 
-pub(super) fn check_clock(metrics: Option<&Metrics>, report: &mut Report) {
+pub(super) fn check_clock(metrics: Option<&Metrics>, now: Time, report: &mut Report) {
     let Some(metrics) = unsealed(metrics) else { return report.skip("clock", NEEDS_UNSEALED_NODE) };
     let skew = Millis((metrics.value("clock_skew_seconds").unwrap_or_default().abs() * 1_000.0) as u64);
-    let (detail, fix) =
-        (format!("{skew} from cluster time"), "synchronize the clock with NTP, then see `chancery cluster status`");
-    if skew > limits::CLOCK_SKEW_MAX {
-        report.fail("clock", detail, fix);
-    } else if skew > limits::CLOCK_SKEW_WARNING {
-        report.warn("clock", detail, fix);
-    } else {
-        report.ok("clock", detail);
+    let (detail, time) = (format!("{skew} from cluster time"), metrics.value("time_seconds"));
+    let fix = "if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise";
+    match time.map_or(now, |seconds| from_unix_seconds(seconds as u64)) {
+        time if skew.max(time.since(now)).max(now.since(time)) > limits::CLOCK_SKEW_MAX => {
+            let detail = format!("cluster time is {time}; this clock shows {now}, and the node's is {detail}");
+            report.fail("clock", detail, &format!("{fix} synchronize this clock with NTP"));
+        }
+        _ if skew > limits::CLOCK_SKEW_WARNING => report.warn("clock", detail, "synchronize the clock with NTP"),
+        _ => report.ok("clock", detail),
+    }
+    if metrics.is_set("clock_jump_unconfirmed") {
+        report.warn("clock", "cluster time has jumped", &format!("{fix} run `chancery cluster confirm-time`"));
     }
 }
 
@@ -84,8 +90,16 @@ pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Tim
         return report.fail("backups", format!("cannot use {destination}"), SEE_STATUS);
     }
     let fix = "look for `backup` in the leader's log";
-    let age_of = |name| metrics.value(name).filter(|at| *at > 0.0).map(|at| now.since(from_unix_seconds(at as u64)));
-    match age_of("backup_last_success_timestamp_seconds") {
+    let newest = metrics.value("backup_last_success_timestamp_seconds").filter(|at| *at > 0.0);
+    let newest = newest.map(|at| from_unix_seconds(at as u64));
+    match newest.map(|at| now.since(at)) {
+        _ if newest > Some(now.after(limits::CLOCK_SKEW_MAX)) => {
+            report.fail(
+                "backups",
+                format!("the newest in {destination} is dated in the future"),
+                "see the check `clock`",
+            );
+        }
         Some(age) if metrics.is_set("backup_failing") => {
             report.fail("backups", format!("the latest attempt failed; the newest in {destination} is {age} old"), fix);
         }
@@ -123,7 +137,12 @@ pub(super) fn check_expiry(metrics: Option<&Metrics>, now: Time, report: &mut Re
         } else {
             continue;
         };
-        report.problem("expiry", result, detail, "renew it as docs/runbooks/README.md#chanceryexpiressoon describes");
+        // The metrics port has no authentication, so it does not name these.
+        let fix = match kind {
+            "operator" | "agent" | "secret_id" | "fixed_token" => "`chancery cluster status` names it, and the fix",
+            _ => "renew it as docs/runbooks/README.md#chanceryexpiressoon describes",
+        };
+        report.problem("expiry", result, detail, fix);
     }
     report.otherwise_ok("expiry", "no certificate or credential expires soon");
 }
@@ -160,7 +179,7 @@ mod tests {
         let metrics = Metrics { text, readiness: "the node is sealed".to_owned() };
         let (mut report, now) = (Report::default(), from_unix_seconds(1_000_000));
         check_node(&metrics, true, &mut report);
-        check_clock(Some(&metrics), &mut report);
+        check_clock(Some(&metrics), now, &mut report);
         check_backups(&config, Some(&metrics), now, &mut report);
         check_sites(Some(&metrics), &mut report);
         check_quarantine(Some(&metrics), &mut report);
@@ -191,7 +210,7 @@ mod tests {
     fn reports_skew_old_backups_site_risk_and_expiry() {
         let metrics = r#"ready 1
             raft_voters 3
-            clock_skew_seconds -600.0
+            clock_skew_seconds -6.0
             backup_last_success_timestamp_seconds 989200
             survives{loss="site"} 0
             expiry_timestamp_seconds{kind="last_admin",name=""} 1086400
@@ -200,8 +219,8 @@ mod tests {
             metrics,
             &expect_test::expect![[r#"
             ok    node     ready
-            FAIL  clock    10m from cluster time
-                           fix: synchronize the clock with NTP, then see `chancery cluster status`
+            WARN  clock    6s from cluster time
+                           fix: synchronize the clock with NTP
             FAIL  backups  the newest in /backups is 3h old
                            fix: look for `backup` in the leader's log
             WARN  sites    the cluster cannot survive the loss of a site
@@ -210,6 +229,23 @@ mod tests {
                            fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes
             FAIL  expiry   certificate_issuer corp expired 1h ago
                            fix: renew it as docs/runbooks/README.md#chanceryexpiressoon describes"#]],
+        );
+    }
+
+    #[test]
+    fn reports_a_node_whose_time_is_in_the_future() {
+        check(
+            "ready 1\ntime_seconds 1086400\nclock_jump_unconfirmed 1\nbackup_last_success_timestamp_seconds 1086400",
+            &expect_test::expect![[r#"
+                ok    node     ready
+                FAIL  clock    cluster time is 1970-01-13T13:46:40Z; this clock shows 1970-01-12T13:46:40Z, and the node's is 0ms from cluster time
+                               fix: if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise synchronize this clock with NTP
+                WARN  clock    cluster time has jumped
+                               fix: if cluster time is wrong, correct the nodes' clocks and run `chancery cluster reset-time`; otherwise run `chancery cluster confirm-time`
+                FAIL  backups  the newest in /backups is dated in the future
+                               fix: see the check `clock`
+                skip  sites    needs an unsealed node
+                ok    expiry   no certificate or credential expires soon"#]],
         );
     }
 

@@ -100,12 +100,6 @@ pub fn verify_p256_spki(spki_der: &[u8], message: &[u8], signature: &[u8]) -> Re
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, point).verify(message, signature).map_err(|_| VerificationError)
 }
 
-/// Encodes an uncompressed P-256 point as a DER SubjectPublicKeyInfo.
-#[must_use]
-pub fn spki_from_point(point: &[u8; POINT_BYTES]) -> Vec<u8> {
-    [&SPKI_PREFIX[..], point].concat()
-}
-
 /// Extracts the uncompressed point from a P-256 DER SubjectPublicKeyInfo, or returns `None` for any other encoding.
 /// This does not check that the point is on the curve.
 #[must_use]

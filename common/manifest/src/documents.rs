@@ -170,7 +170,8 @@ fn read(file: &File) -> Result<Vec<Document>, Problem> {
 fn check_field(kind: &Kind, name: &str, value: &Value) -> Result<(), String> {
     let is_known = kind.has_field(name) || kind.id_fields().contains(&name);
     let is_secret = !is_known && kind.message.get_field_by_name(name).is_some_and(|field| kind::is_secret(&field));
-    if is_secret || codec::texts(value).iter().any(|text| text.contains("PRIVATE KEY-----\n")) {
+    let has_key = |text: &str| text.split("PRIVATE KEY-----").skip(1).any(|rest| rest.starts_with(char::is_whitespace));
+    if is_secret || codec::texts(value).into_iter().any(has_key) {
         return Err(format!("`{name}` holds a secret, which a manifest must not: remove it"));
     }
     let names = kind.id_fields().iter().copied().chain(kind.fields.iter().map(|field| field.name()));

@@ -73,6 +73,7 @@ impl Writer {
         for (kind, listing) in listings {
             for (id, Resource { fields, status, .. }) in &listing.resources {
                 match status {
+                    Status::Runtime if fields.contains_key("expire_time") => {}
                     Status::Runtime if !parents.contains(codec::text(fields, "principal")) => {}
                     Status::Destroyed => {
                         let name = kind.describe(id);

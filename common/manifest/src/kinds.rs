@@ -20,7 +20,8 @@ use crate::kind::{Id, Kind, Level, Method, Status, immutable};
 pub const OWNER_LABEL: &str = "managed-by";
 
 /// Every kind, in the order in which resources are created and updated. Each follows the kinds that it can refer to,
-/// and those that restrict access precede those that grant it.
+/// and those that restrict access precede those that grant it. A wrong message name leaves the table empty, which fails
+/// `every_change_has_a_manifest_or_a_reason`.
 pub(crate) static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| table().unwrap_or_default());
 
 const HOLDS_KEYS: Status = Status::Kept("pruning never destroys key material");
@@ -234,6 +235,16 @@ fn table() -> Option<Vec<Kind>> {
             ..kind!("Mount", "compat.v1.Mount", Field("path"), ListMounts, compat::CreateMountRequest)
         },
         Kind {
+            update: Method::of::<access::UpdateGroupRequest>()?,
+            delete: Some(Method::of::<access::DeleteGroupRequest>()?),
+            to_request: |values, old| {
+                set_default(values, "description", "");
+                split_list(values, old, ["members", "add_members", "remove_members"]);
+            },
+            from_request: |fields, values| merge_list(fields, values, ["members", "add_members", "remove_members"]),
+            ..kind!("Group", "access.v1.Group", Collection("groups"), ListGroups, access::CreateGroupRequest)
+        },
+        Kind {
             level: Level::Namespace,
             update: Method::of::<keys::UpdateKeyRequest>()?,
             defaults: json!({"algorithm": "aes-256-gcm"}),
@@ -271,16 +282,6 @@ fn table() -> Option<Vec<Kind>> {
                 ListCertificateProfiles,
                 ca::SetCertificateProfileRequest
             )
-        },
-        Kind {
-            update: Method::of::<access::UpdateGroupRequest>()?,
-            delete: Some(Method::of::<access::DeleteGroupRequest>()?),
-            to_request: |values, old| {
-                set_default(values, "description", "");
-                split_list(values, old, ["members", "add_members", "remove_members"]);
-            },
-            from_request: |fields, values| merge_list(fields, values, ["members", "add_members", "remove_members"]),
-            ..kind!("Group", "access.v1.Group", Collection("groups"), ListGroups, access::CreateGroupRequest)
         },
         Kind {
             level: Level::Both,

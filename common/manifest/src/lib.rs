@@ -30,7 +30,7 @@ pub use live::Cluster;
 pub use plan::{Plan, plan};
 pub use review::review;
 pub use schema::schema;
-pub use step::Step;
+pub use step::{Step, entry_batch_len};
 
 #[cfg(test)]
 mod tests;

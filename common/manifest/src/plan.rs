@@ -68,8 +68,8 @@ pub async fn plan(cluster: &dyn Cluster, manifest: &Manifest, prune: bool) -> Re
     planner.finish()
 }
 
-/// When a step runs. An interrupted plan must not leave a principal with a role that the files take away and a key
-/// that they add, so revocations come first.
+/// When a step runs. Roles are revoked, and policies and groups are changed, before keys are created, so that an
+/// interrupted plan does not expose new keys through them. Entries, groups and login roles are deleted only afterward.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Revoke,
@@ -165,13 +165,12 @@ impl Planner<'_> {
         let mut rest = edits.as_slice();
         while let Some((batch @ [first, ..], others)) = rest.split_at_checked(step::batch_len(kind, rest)) {
             let role = first.old.as_ref().map_or("", |old| codec::text(&old.fields, "role"));
+            let is_administrative = role.ends_with("admin") || role == "deployer";
             let phase = match first.operation() {
                 _ if kind.name == "ApprovalRules" => Phase::ApprovalRules,
                 Operation::Delete if kind.batch.is_some() => Phase::Write(position),
-                Operation::Delete if role.is_empty() || role.ends_with("admin") || role == "deployer" => {
-                    Phase::Delete(Reverse(position))
-                }
-                Operation::Delete => Phase::Revoke,
+                Operation::Delete if kind.name == "RoleBinding" && !is_administrative => Phase::Revoke,
+                Operation::Delete => Phase::Delete(Reverse(position)),
                 _ => Phase::Write(position),
             };
             match Step::new(kind, batch, etag) {

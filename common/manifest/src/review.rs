@@ -19,7 +19,7 @@ use crate::live::{self, Cluster, Listing};
 use crate::step::{self, ENTRY_LISTS, Step};
 use crate::yaml;
 
-/// Returns what steps that have not run yet would change. For the steps of a plan, it is the plan's diff.
+/// Returns what the steps would change: for a plan, its diff. A step that has already run is shown whole.
 pub async fn review(cluster: &dyn Cluster, steps: &[Step]) -> Vec<Change> {
     let (mut listings, mut changed, mut changes) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for (index, step) in steps.iter().enumerate() {

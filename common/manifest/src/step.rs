@@ -61,22 +61,29 @@ impl Step {
     }
 }
 
+/// Returns how many writes of entries, from the first, go in one batch: at least one. For each, `sizes` has an upper
+/// bound on its encoded size, and the length of its name, path and parent, which the audit record lists.
+pub fn entry_batch_len(sizes: impl Iterator<Item = (usize, usize)>) -> usize {
+    const AUDIT_PUNCTUATION_BYTES: usize = 4;
+    let (mut bytes, mut audit_bytes) = (0, 0);
+    let fits = |(size, listed): &(usize, usize)| {
+        (bytes, audit_bytes) = (bytes + size, audit_bytes + listed + AUDIT_PUNCTUATION_BYTES);
+        bytes <= ENTRY_BATCH_BYTES_MAX && audit_bytes <= ENTRY_BATCH_AUDIT_BYTES_MAX
+    };
+    sizes.take(ENTRY_BATCH_MAX).take_while(fits).count().max(1)
+}
+
 /// Returns how many of `edits`, from the first, the next step makes.
 pub(crate) fn batch_len(kind: &Kind, edits: &[Edit]) -> usize {
     match kind.batch.as_ref().map(|batch| batch.action) {
         None => 1,
         Some(Action::ApplyPolicies) => edits.len(),
-        Some(_) => {
-            let (mut bytes, mut audit_bytes) = (0, 0);
-            let fits = |edit: &&Edit| {
-                // The JSON is longer than the encoded entry. The audit record lists its name, path and parent.
-                bytes += Value::from(request(kind, edit)).to_string().len();
-                let length = |name: &str| edit.new.as_ref().map_or(0, |new| codec::text(new, name).len());
-                audit_bytes += edit.id.name.len() + length("path") + length("parent_agent") + 4;
-                bytes <= ENTRY_BATCH_BYTES_MAX && audit_bytes <= ENTRY_BATCH_AUDIT_BYTES_MAX
-            };
-            edits.iter().take(ENTRY_BATCH_MAX).take_while(fits).count().max(1)
-        }
+        Some(_) => entry_batch_len(edits.iter().map(|edit| {
+            let length = |name: &str| edit.new.as_ref().map_or(0, |new| codec::text(new, name).len());
+            // The JSON is longer than the encoded entry.
+            let size = Value::from(request(kind, edit)).to_string().len();
+            (size, edit.id.name.len() + length("path") + length("parent_agent"))
+        })),
     }
 }
 

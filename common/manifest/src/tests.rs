@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use types::action::ActionKind;
 use types::{Action, NamespaceName, Refusal, Scope};
 
-use crate::{Cluster, Error, File, Manifest, Operation, Plan, Step, actions, codec, plan, review, schema, yaml};
+use crate::{
+    Cluster, Error, File, Manifest, Operation, Plan, Step, actions, codec, export, plan, review, schema, yaml,
+};
 
 /// The response to each read, by its action. Any other response is empty.
 struct Responses(Value);
@@ -87,6 +89,8 @@ fn errors_name_the_line_and_the_fix() {
         ("kind: \"\\e[2J\"", "a.yaml:1: unknown kind `\\u{1b}[2J`"),
         ("kind: Entry\nname: a\nselectors: [unix:uid:1]", "a.yaml:1: `parent_agent` is missing"),
         ("kind: IdentityProvider\npublic_client_secret: x", "a.yaml:2: `public_client_secret` holds a secret"),
+        ("kind: Key\ndescription: \"PRIVATE KEY-----\\r\\nMII\"", "a.yaml:2: `description` holds a secret"),
+        ("kind: Key\ndescription: BEGIN PRIVATE KEY-----\n  MII", "a.yaml:2: `description` holds a secret"),
         ("kind: Scope\ncluster: true\n---\nkind: Key\nname: a", "a.yaml:4: `namespace` is missing"),
         ("kind: Scope\ncluster: true\nkinds: [Key]", "a.yaml:1: unknown kind `Key`"),
         ("kind: Key\nname: old\nalgorithm: ed25519", "a.yaml:1: Key `namespaces/pay/keys/old`: `algorithm` is \"aes"),
@@ -178,6 +182,29 @@ fn prune_keeps_admins_and_what_documents_refer_to() {
 }
 
 #[test]
+fn member_is_removed_before_a_key_is_created() {
+    let cluster = Responses(json!({"ListGroups": {"groups": [{"name": "groups/g", "members": ["operators/eve"]}]}}));
+    let plan = plan_for("[{kind: Key, name: new}, {kind: Group, name: g}]", &cluster).expect("plans");
+    let actions: Vec<_> = plan.steps.iter().map(|step| step.action).collect();
+    assert_eq!(actions, [Action::UpdateGroup, Action::CreateKey]);
+}
+
+#[test]
+fn export_has_only_the_permanent_bindings_of_parent_agents() {
+    let mut temporary = binding("agents/spare", "deliverer");
+    temporary["expire_time"] = "2099-01-01T00:00:00Z".into();
+    let entry = |id| json!({"name": format!("namespaces/pay/entries/{id}"), "parent_agent": format!("agents/{id}")});
+    let cluster = Responses(json!({
+        "ListBindings": {"bindings": [binding("agents/web", "deliverer"), temporary]},
+        "ListEntries": {"entries": [entry("web"), entry("spare")]},
+    }));
+    let namespace = NamespaceName::parse("pay").expect("valid name");
+    let files = export(&cluster, Some(&namespace)).now_or_never().expect("no read waits").expect("exports").files;
+    let text = &files.iter().find(|file| file.path.ends_with("role-bindings.yaml")).expect("has bindings").text;
+    assert!(text.contains("agents/web") && !text.contains("agents/spare"), "{text}");
+}
+
+#[test]
 fn update_keeps_the_client_secret() {
     let provider = json!({"name": "identityProviders/corp", "client_id": "cli", "public_client_secret": "hush"});
     let cluster = Responses(json!({"ListIdentityProviders": {"identity_providers": [provider]}}));
@@ -195,6 +222,13 @@ fn entries_are_batched_with_the_same_bytes_every_time() {
     let (first, second) = (plan_for(&text, &cluster).expect("plans"), plan_for(&text, &cluster).expect("plans"));
     assert_eq!((first.steps.len(), first.changes.len()), (2, 1_001));
     assert!(first.steps == second.steps);
+}
+
+#[test]
+fn carriage_return_hides_no_statement_in_a_comment() {
+    let shown = |text: &str| yaml::lines("text", &json!(text), true);
+    assert_eq!(shown("// harmless\rpermit"), ["text: |-", r"  // harmless\r", "  permit"]);
+    assert_eq!(shown("a\r\n\nb\n"), ["text: |", r"  a\r", "  ", "  b"]);
 }
 
 #[test]

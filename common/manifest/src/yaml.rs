@@ -56,9 +56,12 @@ pub(crate) fn lines(key: &str, value: &Value, for_display: bool) -> Vec<String> 
     let (header, nested): (String, Vec<String>) = match value {
         Value::Object(fields) if !fields.is_empty() => (String::new(), object(fields)),
         Value::Array(items) if !items.is_empty() => (String::new(), items.iter().flat_map(item).collect()),
-        Value::String(text) if for_display && text.contains('\n') => {
+        Value::String(text) if for_display && text.contains(['\n', '\r']) => {
             let header = if text.ends_with('\n') { " |" } else { " |-" };
-            (header.to_owned(), text.split_terminator('\n').map(escape).collect())
+            // A carriage return also ends a comment, in Cedar and in YAML. It stays visible.
+            let text = text.replace("\r\n", "\r");
+            let lines = text.split_inclusive(['\n', '\r']).map(|line| escape(line.trim_end_matches('\n')));
+            (header.to_owned(), lines.collect())
         }
         other => (format!(" {}", inline(other)), Vec::new()),
     };

@@ -111,7 +111,7 @@ impl SshAgentKey {
     /// Fails if the agent does not sign within [`CLIENT_SIGNATURE_TIMEOUT`].
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SshAgentError> {
         let reply = self.call(&[&[SIGN_REQUEST], &strings(&[&self.blob(), message]), &[0; 4]], SIGN_RESPONSE)?;
-        let spki = sign::spki_from_point(&self.point);
+        let spki = sign::p256_spki(&self.point);
         let signature = parse_signature(&reply).filter(|der| sign::verify_p256_spki(&spki, message, der).is_ok());
         signature.ok_or(SshAgentError::InvalidReply)
     }

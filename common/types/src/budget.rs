@@ -117,7 +117,6 @@ mod tests {
         ("GenerateDataKey BatchGenerateDataKeys GenerateRandom", "the plaintext is new and protects nothing yet"),
         ("Sign BatchSign Verify BatchVerify", "no plaintext"),
         ("GenerateMac BatchGenerateMacs VerifyMac BatchVerifyMacs", "no plaintext"),
-        ("Remask", "the result is masked under the same key and tweak"),
         ("UnmaskRedacted", "the result is a placeholder"),
         ("ExportKeyVersion CreateBackup", "whole keys, which only admins get, and which no count could limit"),
         ("IssueSvid IssueJwtSvid IssueCertificate CreateAwsCredentials", "new credentials"),

@@ -240,7 +240,7 @@ pub struct Revocation {
     /// Time by which all affected SVIDs have expired and the revocation can be dropped. Unset for a quarantine.
     #[prost(message, optional, tag = "5")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Principal that requested the revocation.
+    /// Principal that requested the revocation, or the quarantine if it was released.
     #[prost(string, tag = "6")]
     pub principal: ::prost::alloc::string::String,
     /// Reason given in the request.

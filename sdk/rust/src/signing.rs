@@ -167,6 +167,7 @@ mod tests {
             let Ok(algorithm) = Algorithm::try_from(number) else { break };
             let name = algorithm.as_str_name();
             let expected = match name {
+                _ if name.contains("RSA_SIGN") => Some(HashFunction::Sha256),
                 _ if name.contains("VAULT_RSA") || name.ends_with("VAULT_ECDSA_P256") => Some(HashFunction::Sha256),
                 _ if name.ends_with("VAULT_ECDSA_P384") => Some(HashFunction::Sha384),
                 _ if !name.contains("ECDSA") && !name.contains("PSS") && !name.contains("PKCS1") => None,

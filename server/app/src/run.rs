@@ -261,7 +261,6 @@ async fn serve(
     console_listener: Option<TcpListener>,
     pki_listener: Option<TcpListener>,
 ) -> Result<(), RunError> {
-    let health = async { Ok(health::serve(health_listener, Arc::clone(&node), node.drain.closing.clone()).await?) };
     let web = async {
         match web_listener {
             Some(listener) => web::serve(listener, &node).await.map_err(RunError::from),
@@ -275,7 +274,7 @@ async fn serve(
     tokio::try_join!(
         serve_api(Arc::clone(&node), api),
         serve_admin(Arc::clone(&node)),
-        health,
+        health::serve(health_listener, &node).map(Ok),
         web,
         console.map(Ok),
         pki.map(Ok)

@@ -19,7 +19,8 @@ use types::{NodeId, Reason, Refusal, limits};
 use crate::status::hello_response;
 
 /// A node that does not respond to `Hello` within this time is reported as unreachable.
-const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
+/// It allows for a busy node, and for a new connection to a distant site.
+const HELLO_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Creates a lazy connection to a peer port, pinned to the peer's key. Does not require Raft to be running.
 pub(crate) fn dial(identity: &tls::Identity, member: &Member) -> Result<Channel, Refusal> {

@@ -57,8 +57,10 @@ pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
 pub use self::raft::{RaftConfig, RaftSettings};
 
-/// Logs Chancery at `info`, and dependencies only for warnings or errors.
-const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,sled=warn";
+/// Logs Chancery at `info`, and dependencies only for warnings or errors. Two modules of openraft only report that
+/// Raft has stopped, even after a clean stop. If it has failed, the node logs the cause itself.
+const LOG_LEVEL_DEFAULT: &str =
+    "info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,chunked_wal=warn,raft_log=warn,sled=warn";
 
 /// Default number of scheduled backups to keep.
 const BACKUP_KEEP_DEFAULT: usize = 7;

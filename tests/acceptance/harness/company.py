@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from . import tools
 from .acme import Account, Binding
+from .approvals import REQUEST, with_approval
 from .cluster import TRUST_DOMAIN
 from .mesh import EXAMPLE, GREETING, NAMESPACE, IdentityProvider, Mesh, send, shop_id
 from .process import TIMEOUT, CommandFailed, run, wait_for
@@ -73,7 +74,16 @@ class Company(contextlib.ExitStack):
         self.cli("role", "grant", shop_id("reports"), "key-user", "--key", "customer-data")
         cluster.add_operator("bob", "auditor")
         cluster.cli("role", "grant", "operators/bob", "admin", "--cluster-wide")
-        cluster.cli("auth", "approval", "set-rules", "--required", "1")
+
+    @contextlib.contextmanager
+    def approval_rules(self):
+        """Requires a second admin during the block. Turning the rules off again deletes the pending approvals."""
+        set_rules = lambda count: self.cluster.cli("auth", "approval", "set-rules", "--required", count)
+        set_rules(1)
+        try:
+            yield
+        finally:
+            with_approval(lambda: set_rules(0), lambda *arguments: self.cluster.cli(*arguments, credentials="bob"))
 
     def make_traffic(self):
         """Calls every service and uses the keys. The frontend also tries to bypass the gateway, which is denied."""
@@ -145,14 +155,14 @@ class Company(contextlib.ExitStack):
         try:
             self.cluster.cli(*arguments)
         except CommandFailed as failure:
-            _, found, rest = str(failure).partition("chancery auth approval approve approvals/")
-            assert found and rest[0].isdigit(), failure
-            return "".join(itertools.takewhile(str.isdigit, rest))
+            request = REQUEST.search(str(failure))
+            assert request, failure
+            return request[1]
         raise AssertionError(f"{arguments} needed no approval")
 
-    def approve(self, request):
+    def approve(self, request, credentials="bob"):
         change = self.cluster.json("auth", "approval", "describe", request)["change_sha256"]
-        self.cluster.cli("auth", "approval", "approve", request, "--change", change, credentials="bob")
+        self.cluster.cli("auth", "approval", "approve", request, "--change", change, credentials=credentials)
 
     def create_keys(self, namespace, names):
         """Creates many keys over the JSON API, which is much faster than running the command line for each."""

@@ -1,10 +1,12 @@
 """Every page and action of the web console in Chromium, on a cluster with a history and real traffic.
 
-Most tests share one cluster. Every test also fails on a script error, a CSP violation or a request to another origin.
+Most tests share one cluster, whose approval rules are off unless a test needs them. Every test also fails on a script
+error, a CSP violation or a request to another origin.
 """
 
 import contextlib
 import http.server
+import json
 import os
 import re
 import shlex
@@ -15,6 +17,7 @@ import unittest
 from urllib.parse import quote
 
 from harness import tools
+from harness.approvals import REQUEST
 from harness.browser import DESKTOP, PHONE, SCREENSHOTS, Tab, chromium
 from harness.cluster import Cluster, spiffe_id
 from harness.company import CANARY, DNS_SUFFIX, Company
@@ -54,13 +57,20 @@ detection:
   condition: selection
 level: low
 """
+PLAN = f"""
+{{kind: Key, name: refunds, rotation_period: 90d, description: {json.dumps(HOSTILE)}}}
+---
+{{kind: Key, name: exports, rotation_period: 30d, labels: {{env: staging}}}}
+---
+{{kind: RoleBinding, principal: "{shop_id("orders")}", role: key-user, scope: namespaces/shop/keys/refunds}}
+"""
 
-# Set by `setUpModule`. `incident` is the ID of an open finding with an active response, and `approval` is pending.
-browser = cluster = shop = incident = approval = None
+# Set by `setUpModule`. `incident` is the ID of an open finding with an active response.
+browser = cluster = shop = incident = None
 
 
 def setUpModule():
-    global browser, cluster, shop, incident, approval
+    global browser, cluster, shop, incident
     step("install the tools")
     for install in (tools.axe_core, tools.envoy, tools.nginx):
         install()
@@ -81,7 +91,6 @@ def setUpModule():
     shop.start()
     shop.make_traffic()
     shop.cli("key", "disable", "exports")
-    approval = shop.request_approval("key", "destroy", "exports", "--namespace", "shop")
     incident, _ = shop.add_incident("image-resizer")
     ConsoleTest.failure = None
     step(f"screenshots will be in {SCREENSHOTS}")
@@ -185,9 +194,10 @@ class AllPages(ConsoleTest):
             ("policies", "policies?ns=shop", "only-orders"),
             ("policies-empty", "policies?ns=default", "No policies here"),
             ("explain", f"policies/explain?{explain}", "only-orders"),
-            ("approvals", "approvals", "namespaces/shop/keys/exports"),
-            ("approval", f"approvals/{approval}", f"chancery auth approval approve {approval}"),
-            ("approval-delete", f"approvals/{approval}/delete", "discarded"),
+            ("access-form", "policies/access", "Review access"),
+            ("access-key", "policies/access?resource=namespaces/shop/keys/cards", "cards#only-orders"),
+            ("access-identity", f"policies/access?principal={shop_id('orders')}", "keys/customer-data"),
+            ("approvals-off", "approvals", "Approvals are off"),
             ("compliance", "compliance", "Not a certification"),
             ("compliance-framework", "compliance?framework=pci-dss", "--framework pci-dss"),
             ("compliance-check", "compliance/checks/key-rotation", "PCI DSS"),
@@ -248,6 +258,67 @@ class AllPages(ConsoleTest):
             wait_for(problem, lambda: tab.text() and problem in str(tab.problems))
         tab.page.close()
         tab.problems.clear()
+
+
+class Approvals(ConsoleTest):
+    def test_follow_and_delete_a_request(self):
+        self.enterContext(shop.approval_rules())
+        request, tab = shop.request_approval("key", "destroy", "exports", "--namespace", "shop"), self.new_tab()
+        tab.click("Approvals")
+        self.assert_shows(tab, "namespaces/shop/keys/exports")
+        self.check_page(tab, "approvals")
+        tab.click(f"Request {request}")
+        self.assert_shows(tab, "namespaces/shop/keys/exports", "0 of 1")
+        self.check_page(tab, "approval")
+        shop.approve(request)
+        tab.reload_until("1 of 1")
+        self.assert_shows(tab, "operators/bob")
+        tab.click("Delete request")
+        self.check_page(tab, "approval-delete")
+        shell(cluster, f"{command(tab)} --dry-run")
+        tab.submit("Delete request")
+        self.assert_shows(tab, f"Deleted request {request}.")
+        self.assertEqual(cluster.json("auth", "approval", "list"), [])
+        self.assert_audited("operators/root", "DeleteApproval")
+
+    def test_plan_is_shown_as_a_diff_and_approved_with_the_command_on_its_page(self):
+        self.enterContext(shop.approval_rules())
+        apply = ["apply", cluster.write("plan.yaml", PLAN), "--namespace", "shop"]
+        request, tab = shop.request_approval(*apply), self.new_tab("bob")
+        tab.click("Approvals")
+        tab.click(f"Request {request}")
+        self.assert_shows(tab, "+ Key namespaces/shop/keys/refunds", "~ Key namespaces/shop/keys/exports", "0 of 1")
+        self.assert_shows(tab, "- rotation_period: 60d", "+ rotation_period: 30d", "+ RoleBinding", "<hostile-element>")
+        self.check_page(tab, "approval-plan")
+        shell(cluster, tab.page.locator(".command code").inner_text(), "bob")
+        self.assertEqual(cluster.json(*apply)["result"], "applied")
+        tab.click("Approvals")
+        self.assert_shows(tab, "No pending requests")
+
+    def test_request_from_a_session_needs_both_admins(self):
+        principal, tab = f"operators/{self.add_operator('heir', 'shop', 'auditor')}", self.new_tab()
+        self.enterContext(shop.approval_rules())
+        tab.open("roles/grant?scope=cluster")
+        self.assertEqual(tab.submit("Grant role", {"Principal": principal, "Role": "admin"}).status, 403)
+        tab.open("roles/grant?ns=shop")
+        self.assertEqual(tab.submit("Grant role", {"Principal": principal, "Role": "key-admin"}).status, 202)
+        self.check_page(tab, "role-grant-approval")
+        request = REQUEST.search(tab.text())[1]
+        shop.approve(request)
+        self.assertEqual(tab.submit("Grant role").status, 202)
+        shop.approve(request, "root")
+        tab.submit("Grant role")
+        self.assert_shows(tab, f"Granted key-admin in namespaces/shop to {principal}.")
+
+    def test_admin_cannot_use_a_key(self):
+        self.enterContext(shop.approval_rules())
+        tab = self.new_tab()
+        tab.open("keys/shop/sessions/try")
+        self.assertEqual(tab.submit("Encrypt", {"Plaintext": "order 42"}).status, 403)
+        self.check_page(tab, "key-try-admin")
+        tab.open("policies/access?resource=namespaces/shop/keys/sessions")
+        self.check_page(tab, "access-key-approvals")
+        self.assertEqual(decrypt_access(tab)["operators/root"], "Blocked")
 
 
 class Certificates(ConsoleTest):
@@ -319,35 +390,22 @@ class Changes(ConsoleTest):
 
     def test_commands_of_the_forms_pass_a_dry_run(self):
         tab, serial = self.new_tab(), shop.issue("spare")
+        exception = {"Name": "a", "Check": "key-rotation", "Owner": "-", "Reason": HOSTILE, "Duration": "1d"}
         for path, fields in (
             ("keys/shop/cards/rotate", {}),
             ("keys/shop/cards/disable", {}),
             ("keys/default/retired/enable", {}),
             (f"certificates/shop/{serial}/revoke", {"Reason": "superseded"}),
-            (f"approvals/{approval}/delete", {}),
             (f"findings/{incident}", {"Verdict": "drill", "Comment": HOSTILE}),
             (f"responses/{incident}/undo", {"Reason": HOSTILE}),
             ("responses/mode", {"Mode": "monitor"}),
             ("roles/grant?scope=cluster", {"Principal": "operators/bob", "Role": "key-user"}),
+            ("compliance/exceptions/new", exception),
         ):
             with self.subTest(path=path):
                 tab.open(path)
                 tab.fill(fields)
                 shell(cluster, f"{command(tab)} --dry-run")
-        tab.open("compliance/exceptions/new")
-        tab.fill({"Name": "a", "Check": "key-rotation", "Owner": "-", "Reason": HOSTILE, "Duration": "1d"})
-        self.assertRaisesRegex(CommandFailed, "APPROVAL_REQUIRED", shell, cluster, f"{command(tab)} --dry-run")
-
-    def test_grant_that_needs_approval(self):
-        user, tab = self.add_operator("heir", "shop", "auditor"), self.new_tab()
-        tab.open("roles/grant?scope=cluster")
-        self.assertEqual(tab.submit("Grant role", {"Principal": f"operators/{user}", "Role": "admin"}).status, 403)
-        tab.open("roles/grant?ns=shop")
-        self.assertEqual(tab.submit("Grant role", {"Principal": f"operators/{user}", "Role": "key-admin"}).status, 202)
-        self.check_page(tab, "role-grant-approval")
-        shop.approve(shop.request_approval(*shlex.split(command(tab))[1:]))
-        tab.submit("Grant role")
-        self.assert_shows(tab, f"Granted key-admin in namespaces/shop to operators/{user}.")
 
     def test_explain_allowed_and_denied_requests(self):
         tab = self.new_tab()
@@ -359,22 +417,18 @@ class Changes(ConsoleTest):
         tab.submit("Explain", {"Principal": "operators/root"})
         self.assert_shows(tab, "Denied", "cards#only-orders")
 
-    def test_follow_and_delete_an_approval(self):
-        name = self.add_key("doomed")
-        cluster.cli("key", "disable", name)
-        request = shop.request_approval("key", "destroy", name)
-        tab = self.new_tab()
-        tab.click("Approvals")
-        tab.click(f"Request {request}")
-        self.assert_shows(tab, name, "0 of 1")
-        shop.approve(request)
-        tab.reload_until("1 of 1")
-        self.assert_shows(tab, "operators/bob")
-        tab.click("Delete request")
-        tab.submit("Delete request")
-        self.assert_shows(tab, f"Deleted request {request}.")
-        self.assertNotIn(f"approvals/{request}", [each["name"] for each in cluster.json("auth", "approval", "list")])
-        self.assert_audited("operators/root", "DeleteApproval")
+    def test_review_the_access_to_a_key_and_of_an_identity(self):
+        tab, orders = self.new_tab(), shop_id("orders")
+        tab.open("keys/shop/cards")
+        tab.click("Review access")
+        rows = decrypt_access(tab)
+        self.assertEqual((rows[orders], rows["operators/root"]), ("Allowed", "Blocked"))
+        self.assertNotIn(shop_id("gateway"), rows)
+        for control in ("Policies", "Review access"):
+            tab.click(control)
+        tab.submit("Review", {"Operator, user or SPIFFE ID": orders})
+        keys = ("namespaces/shop/keys/cards", "namespaces/shop/keys/customer-data")
+        self.assertEqual(decrypt_access(tab), dict.fromkeys(keys, "Allowed"))
 
     def test_search_the_audit_log_and_prove_a_record(self):
         resource = f"namespaces/default/keys/{self.add_key('audited')}"
@@ -760,7 +814,8 @@ class Login(ConsoleTest):
         run(tools.chancery(), "console", env=env)
         wait_for("the browser to start", (home / "arguments").exists)
         file = home / ".chancery-login.html"
-        self.assertEqual(((home / "arguments").read_text().strip(), file.stat().st_mode & 0o777), (file.as_uri(), 0o600))
+        self.assertEqual((home / "arguments").read_text().strip(), file.as_uri())
+        self.assertEqual(file.stat().st_mode & 0o777, 0o600)
         tab.other_origins.add(re.match("file:///[^/]*", file.as_uri())[0])
         tab.page.goto(file.as_uri(), wait_until="commit")
         tab.page.wait_for_url("**/console/link")
@@ -859,9 +914,7 @@ class SingleSignOn(ConsoleTest):
         realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [redirect_uri]})
         realm.add_user("alice")
         create = ["auth", "identity-provider", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
-        create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
-        shop.approve(shop.request_approval(*create))
-        cluster.cli(*create)
+        cluster.cli(*create, "--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username")
         describe = lambda: cluster.json("auth", "identity-provider", "describe", realm.name)
         wait_for("the provider's keys", lambda: describe()["status"] == "IDENTITY_PROVIDER_STATUS_READY")
         principal, name = f"users/{realm.name}/alice", self.add_key("shared")
@@ -926,12 +979,15 @@ class Tenant(ConsoleTest):
 
     def test_typed_urls_reveal_and_change_nothing(self):
         tab = self.new_tab(self.add_operator("mallory", self.namespace, "key-admin", "entry-admin", "auditor"))
+        self.enterContext(shop.approval_rules())
+        approval = shop.request_approval("key", "destroy", "exports", "--namespace", "shop")
         record = cluster.json("security", "finding", "describe", incident)["evidence"][0]["record"]
         lists = [f"{area}?ns=shop" for area in "keys identities policies graph findings responses audit".split()]
         lists += ["roles?ns=shop", f"identities/workload?workload={shop_id('orders')}", "keys/shop/sessions/try"]
         lists += [f"certificates{page}?ns=shop" for page in ("", "/new", "/profiles", "/acme-accounts")]
         serial = shop.cli("pki", "certificate", "list")[1]["serial"]
         lists += ["certificate-issuers", f"certificates/shop/{serial}"]
+        lists += ["policies/access?resource=namespaces/shop/keys/cards"]
         for path in (*lists, "agents", "approvals", f"approvals/{approval}", f"findings/{incident}", f"audit/{record}"):
             with self.subTest(path=path):
                 tab.open(path)
@@ -956,11 +1012,22 @@ def command(tab, index=0):
     return tab.page.locator("[data-command]").nth(index).inner_text()
 
 
-def shell(cluster, line):
-    """Runs a command line as the admin, in the cluster's directory. It fails if it omits a namespace."""
+def shell(cluster, line, credentials="root"):
+    """Runs a command line as an admin, in the cluster's directory. It fails if it omits a namespace."""
     script = f'chancery() {{ {shlex.quote(str(tools.chancery()))} "$@"; }}; {line}'
-    env = cluster.cli_environment() | {"CHANCERY_NAMESPACE": "missing"}
+    env = cluster.cli_environment(credentials) | {"CHANCERY_NAMESPACE": "missing"}
     return run("sh", "-c", script, env=env, cwd=cluster.directory)
+
+
+def decrypt_access(tab):
+    """The access to Decrypt by name, from all pages of a review. On a busy node, a page may end after any row."""
+    found = {}
+    while True:
+        rows = zip(*(tab.column("Access", index) for index in range(3)))
+        found |= {name: access.split()[0] for name, access, actions in rows if "Decrypt" in actions.split(", ")}
+        if not tab.page.get_by_role("link", name="Next", exact=True).count():
+            return found
+        tab.click("Next")
 
 
 def csrf_token(tab):

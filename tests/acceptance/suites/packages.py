@@ -128,7 +128,6 @@ class Systemd(unittest.TestCase):
         step("doctor passes once there is a backup")
         wait_for("a backup", lambda: (results := self.doctor())["backups"] == results["sites"] == "ok")
         results = self.doctor()
-        self.assertEqual(results.pop("clock"), "skip")
         # The disk is this machine's memory, which may be nearly full.
         self.assertIn(results.pop("disk"), ("ok", "warn"))
         self.assertEqual(set(results.values()), {"ok"}, results)

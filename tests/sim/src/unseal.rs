@@ -126,7 +126,7 @@ impl UnsealModel {
         }
         if !self.is_recovered_admin(actor) {
             self.recovered_admins.remove(name);
-        } else if !was_valid && before.bindings_of(&principal).any(|binding| binding.role == Role::Admin) {
+        } else if !same_key && before.bindings_of(&principal).any(|binding| binding.role == Role::Admin) {
             self.recovered_admins.insert(name.clone());
         }
     }

@@ -1,6 +1,6 @@
 //! Decides requests by the built-in roles, the cluster's policies and one namespace's policies.
 
-mod review;
+pub(crate) mod review;
 
 use std::collections::BTreeSet;
 use std::hash::Hash;

@@ -16,6 +16,15 @@ use crate::rule::Rule;
 use crate::schema::{Kind, Model};
 use crate::stack;
 
+/// What the scopes of the statements say about one principal and resource.
+#[derive(Default, Debug)]
+pub struct Candidates {
+    /// The actions that a role or a `permit` may allow.
+    pub actions: BTreeSet<Action>,
+    /// Whether any statement but a role's has both in its scope.
+    pub has_policy: bool,
+}
+
 impl Authorizer {
     /// Returns an authorizer with the same policies that decides under `assumption`.
     #[must_use]
@@ -51,12 +60,11 @@ impl Authorizer {
         names.collect()
     }
 
-    /// Returns the actions that a role or a `permit` may allow the request's principal on its resource, and whether the
-    /// scope of any statement but a role's has both. The request's action is ignored.
+    /// Returns what may apply to the request's principal and resource. The request's action is ignored.
     #[must_use]
-    pub fn candidate_actions(&self, request: &Request) -> (BTreeSet<Action>, bool) {
+    pub fn candidates(&self, request: &Request) -> Candidates {
         let principal = principal_party(request, self.trust_domain.as_ref(), &self.path_prefixes);
-        let Some((principal, model)) = principal.zip(Model::get().ok()) else { return (BTreeSet::new(), false) };
+        let Some((principal, model)) = principal.zip(Model::get().ok()) else { return Candidates::default() };
         let resource = resource_party(&request.resource);
         let is_declared = |action: &&Action| {
             model.actions.get(*action).is_some_and(|declared| {
@@ -70,7 +78,7 @@ impl Authorizer {
                 actions.extend(rule.actions.iter().filter(|_| !rule.is_forbid).filter(is_declared).copied());
             }
         }
-        (actions, has_policy)
+        Candidates { actions, has_policy }
     }
 
     /// Returns the ID of every statement that matches the request, and whether it is a `forbid`.

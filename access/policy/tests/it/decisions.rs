@@ -93,6 +93,8 @@ fn namespace_policy_cannot_stop_an_admin_from_removing_access() {
         (Action::RevokeRole, pay(), Role::PolicyAdmin),
         (Action::QuarantineIdentity, pay(), Role::EntryAdmin),
         (Action::DisableKey, key("pay"), Role::KeyAdmin),
+        (Action::SearchRecords, pay(), Role::Auditor),
+        (Action::ListKeys, pay(), Role::KeyAdmin),
     ] {
         let admin = request("users/corp/ann", &[Role::Admin], action, resource.clone());
         check(&authorizer("", FORBID_ALL), &admin, "permitted by roles/admin");

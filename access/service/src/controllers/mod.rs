@@ -1,7 +1,6 @@
 //! The background tasks. Each module reconciles the thing that it is named for.
 
 mod binding_pruning;
-mod expiry_log;
 mod provider_keys;
 mod signal_poll;
 mod signal_pruning;
@@ -14,8 +13,6 @@ use kernel::node::unsealed::UnsealedNode;
 /// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
     let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
-    tasks.spawn("expiry log", expiry_log::run(unsealed()));
-
     // These are idle unless this node is the leader.
     tasks.spawn("identity provider key refresh", provider_keys::run(node(), unsealed()));
     tasks.spawn("binding pruning", binding_pruning::run(unsealed()));

@@ -15,7 +15,7 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::cluster::v1 as wire;
 use state::{ApprovalCommand, Command, Reply, State};
-use types::{Action, Reason, Refusal, Revision};
+use types::{Action, Reason, Refusal, ResourceKind, Revision};
 
 use crate::AccessFeature;
 
@@ -26,6 +26,13 @@ fn rules(state: &State) -> wire::ApprovalRules {
 
 fn is_requester(state: &State, name: &str, caller: &Caller) -> bool {
     parse_name(name).ok().and_then(|id| state.approval(id)).is_some_and(|row| row.requester == caller.principal)
+}
+
+/// Whether an approval would tell the caller which key is a canary. Even its hash would confirm a guess.
+fn is_hidden(state: &State, id: Revision, caller: &Caller) -> bool {
+    state.approval_steps(id).any(|step| matches!(step.action, Action::CreateCanary | Action::DeleteCanary))
+        && state.approval(id).is_some_and(|row| row.requester != caller.principal)
+        && !caller.is_admin(state)
 }
 
 impl Mutation<AccessFeature> for wire::ApproveRequest {
@@ -111,6 +118,9 @@ impl Query<AccessFeature> for wire::GetApprovalRequest {
             return Err(Refusal::new(Reason::PermissionDenied, "you can read only your own pending approvals"));
         }
         let id = parse_name(&self.name)?;
+        if is_hidden(state, id, caller) {
+            return Err(Refusal::not_found(ResourceKind::Approval, &id.0));
+        }
         let steps = state.approval_steps(id).map(step_to_wire).collect();
         Ok((wire::Approval { steps, ..approval_response(state, id)? }, Detail::new()))
     }
@@ -131,7 +141,8 @@ impl Query<AccessFeature> for wire::ListApprovalsRequest {
         let listing = list_page(&self.filter, "chancery.cluster.v1.Approval", size, after, |after, size| {
             let page = state.approvals(after.copied().map(Revision), size, now);
             let next = page.next.map(|id| id.0);
-            state::Page { items: page.items, next }.map(|(id, row)| to_wire(state, id, row))
+            let items = page.items.into_iter().filter(|(id, _)| !is_hidden(state, *id, context.caller)).collect();
+            state::Page { items, next }.map(|(id, row)| to_wire(state, id, row))
         })?;
         let detail = Detail::new().count("items", listing.items.len() as u64);
         Ok((

@@ -41,7 +41,7 @@ struct VerifiedLogin<'a> {
     origin: TokenOrigin,
     /// The name of the secret ID or JWT in audit records.
     credential: String,
-    /// When the JWT expires. [`Time::NEVER`] for a secret ID, because `apply` keeps a login from outlasting that.
+    /// When the JWT expires. [`Time::NEVER`] for a secret ID, whose expiry does not limit a login.
     expires: Time,
 }
 

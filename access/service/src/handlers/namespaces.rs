@@ -27,7 +27,7 @@ use crate::{AccessFeature, wire as cluster};
 fn check_namespace_etag(state: &State, full_name: &str, etag: &str) -> Result<NamespaceName, Refusal> {
     let name = resource_name::namespace(full_name)?;
     let row = state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
-    check_etag(state, etag, row.revision)?;
+    check_etag(state, etag, row.settings_revision.unwrap_or_default())?;
     Ok(name)
 }
 
@@ -87,7 +87,7 @@ impl Mutation<AccessFeature> for wire::UpdateNamespaceRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (name, namespace) = parse_update(self)?;
         let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, &name))?;
-        check_etag(context.state, &namespace.etag, row.revision)?;
+        check_etag(context.state, &namespace.etag, row.settings_revision.unwrap_or_default())?;
         Ok(Command::Namespace(NamespaceCommand::Update {
             name,
             settings: cluster::apply_settings_update(self, &row.settings)?,

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use chancery_client::api::request_id;
+use chancery_client::proto::access::v1::ApplyPoliciesRequest;
 use chancery_client::proto::cluster::v1::{Approval, Step, StepError, ValidatePlanRequest, ValidatePlanResponse};
 use clap::Args;
 use cli_common::input::text_file::read_text;
@@ -18,9 +19,10 @@ use cli_common::output::progress::Spinner;
 use cli_common::output::{Format, counted, note, print_line, printable};
 use cli_common::{Context, Exit, Failure};
 use manifest::{Change, File, Manifest, Plan};
+use prost::Message as _;
 use serde_json::json;
 use types::limits::{PLAN_BYTES_MAX, PLAN_STEPS_MAX};
-use types::{Reason, Refusal, Scope};
+use types::{Action, PolicyName, Reason, Refusal, Scope};
 
 /// How often progress is printed if stderr is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,6 +57,7 @@ pub(crate) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
         print_line(&diff_text(&plan))?;
     }
     plan.notes.iter().for_each(|text| note(&format!("note: {text}")));
+    plan.steps.iter().filter(|step| step.action == Action::ApplyPolicies).for_each(warn_about_policies);
     let report = |result: &str, approval: Option<&Approval>| {
         let Plan { changes, unchanged, kept, .. } = &plan;
         let approval = approval.map(|approval| &approval.name);
@@ -120,6 +123,17 @@ fn diff_text(plan: &Plan) -> String {
     plan.changes.iter().map(Change::to_string).chain(kept).chain([summary]).collect::<Vec<_>>().join("\n")
 }
 
+/// Prints the warnings about the policies that a step sets. The cluster reports their errors.
+fn warn_about_policies(step: &manifest::Step) {
+    let ApplyPoliciesRequest { parent, changes, .. } = ApplyPoliciesRequest::decode(&*step.request).unwrap_or_default();
+    let document = |(name, text): (String, _)| Some(policy::Document { name: PolicyName::parse(&name).ok()?, text });
+    let documents: Vec<_> = changes.unwrap_or_default().set.into_iter().filter_map(document).collect();
+    let scope = Scope::parse(&parent).unwrap_or(Scope::Cluster);
+    for warning in policy::validate(scope.namespace(), &documents).unwrap_or_default() {
+        note(&printable(&format!("warning: {scope}: policy {warning}")));
+    }
+}
+
 /// Has the cluster try all steps on a copy of its state. Returns them as the API takes them.
 async fn validate(connection: &Connection, plan: &Plan) -> Result<(Vec<Step>, ValidatePlanResponse), Failure> {
     let size: usize = plan.steps.iter().map(|step| step.request.len()).sum();
@@ -149,12 +163,9 @@ async fn validate(connection: &Connection, plan: &Plan) -> Result<(Vec<Step>, Va
 
 /// Sends the steps in order, and stops at the first failure.
 async fn execute(connection: &Connection, plan: &Plan) -> Result<(), Failure> {
-    let mut sizes = vec![0_usize; plan.steps.len()];
-    for change in &plan.changes {
-        sizes.get_mut(change.step).into_iter().for_each(|size| *size += 1);
-    }
-    let (mut spinner, mut last_printed, mut done) = (Spinner::start(), Instant::now(), 0);
-    for (index, (step, size)) in plan.steps.iter().zip(sizes).enumerate() {
+    let (mut spinner, mut last_printed) = (Spinner::start(), Instant::now());
+    for (index, step) in plan.steps.iter().enumerate() {
+        let done = plan.changes.partition_point(|change| change.step < index);
         let progress = format!("applied {done} of {} changes", plan.changes.len());
         if last_printed.elapsed() >= PROGRESS_INTERVAL {
             spinner.announce(progress.clone());
@@ -166,7 +177,6 @@ async fn execute(connection: &Connection, plan: &Plan) -> Result<(), Failure> {
             let place = locate(plan, index, failure.message());
             return Err(failure.with_prefix(&place).append(&format!("{progress}; repeat the command to continue")));
         }
-        done += size;
     }
     Ok(())
 }

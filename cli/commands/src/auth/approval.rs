@@ -108,6 +108,9 @@ impl ApprovalView {
 
     /// Returns the name of the request's target resource, or a dash if there is none.
     fn target(&self) -> String {
+        if self.request.is_null() && !self.approval.plan && self.approval.steps.len() == 1 {
+            return "a request that cannot be decoded".to_owned();
+        }
         // The JSON mapping writes a 64-bit ID as a string.
         if let Some(node) = self.request.get("node").and_then(Value::as_str).and_then(|id| id.parse().ok()) {
             return NodeName(node).to_string();
@@ -204,8 +207,8 @@ pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let approvals = context.client().await?.approvals();
     let request = ListApprovalsRequest { filter: args.filter, ..Default::default() };
-    let views: Result<Vec<_>, _> = fetch_all(request, &approvals).await?.into_iter().map(to_view).collect();
-    context.print_list(views?, APPROVAL_COLUMNS)
+    let views: Vec<_> = fetch_all(request, &approvals).await?.into_iter().map(to_summary).collect();
+    context.print_list(views, APPROVAL_COLUMNS)
 }
 
 async fn get(args: &ApprovalIdArgs, client: &Client) -> Result<Approval, Failure> {
@@ -274,7 +277,7 @@ fn confirm(details: &ApprovalView) -> Result<(), Failure> {
 
 async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let details = to_view(get(args, &client).await?)?;
+    let details = to_summary(get(args, &client).await?);
     let name = &details.approval.name;
     let request = DeleteApprovalRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     client.approvals().delete(request).await?;
@@ -315,6 +318,12 @@ fn to_view(mut approval: Approval) -> Result<ApprovalView, Failure> {
         change_sha256 = hex::encode(change_hash(&steps));
     }
     Ok(ApprovalView { approval, request, changes: Vec::new(), change_sha256 })
+}
+
+/// Like [`to_view`], for commands that sign nothing. A request that cannot be decoded must not make them fail.
+fn to_summary(approval: Approval) -> ApprovalView {
+    let change_sha256 = hex::encode(&approval.change_sha256);
+    to_view(approval.clone()).unwrap_or(ApprovalView { approval, request: Value::Null, changes: vec![], change_sha256 })
 }
 
 fn undecodable_request(approval: &Approval) -> Failure {
@@ -370,6 +379,8 @@ mod tests {
         assert_ne!(single.change_sha256, hex::encode([7; 32]));
         assert_eq!(view(vec![step.clone(); 2]).expect("decodes").title(), "a plan of 2 steps");
         let unknown_field = Step { request: vec![0xf8, 0x07, 1], ..step.clone() };
-        assert!(view(vec![unknown_field, step]).is_err());
+        assert!(view(vec![unknown_field.clone(), step]).is_err());
+        let listed = to_summary(Approval { steps: vec![unknown_field], ..claimed });
+        assert_eq!(listed.target(), "a request that cannot be decoded");
     }
 }

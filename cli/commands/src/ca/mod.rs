@@ -153,10 +153,21 @@ async fn taint(
         (false, true) => (already_tainted, Vec::new()),
         (false, false) => (Vec::new(), already_tainted),
     };
-    for authority in to_taint {
-        let (name, validate_only) = (authority.name, context.dry_run());
-        let request = TaintAuthorityRequest { name, force, validate_only, ..Default::default() };
-        tainted.push(authorities.taint(request).await?);
+    let request = |authority: &Authority, validate_only| {
+        let name = authority.name.clone();
+        TaintAuthorityRequest { name, force, validate_only, ..Default::default() }
+    };
+    // The repeated command would skip the rest, so request every missing approval before tainting any.
+    let mut unapproved = None;
+    for authority in &to_taint {
+        let error = authorities.taint(request(authority, true)).await.err();
+        if error.is_some_and(|error| error.reason() == Some(types::Reason::ApprovalRequired)) {
+            unapproved = authorities.taint(request(authority, context.dry_run())).await.err().or(unapproved);
+        }
+    }
+    unapproved.map_or(Ok(()), Err)?;
+    for authority in &to_taint {
+        tainted.push(authorities.taint(request(authority, context.dry_run())).await?);
     }
     let pending_reason = |current: &Authority, _: &[Authority]| {
         (current.state() == AuthorityState::Tainted).then(|| blocked_reason(current))

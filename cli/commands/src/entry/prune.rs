@@ -2,7 +2,7 @@
 
 use chancery_client::proto::ca::v1::{Entry, EntryState};
 use clap::Args;
-use cli_common::entries::{Step, validate_and_apply};
+use cli_common::entries::{EntryWrite, validate_and_apply};
 use cli_common::input::values::{from_wire_time, parse_duration};
 use cli_common::lists::fetch_entries_of;
 use cli_common::output::note;
@@ -27,7 +27,7 @@ pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failur
     let client = context.client().await?;
     let cutoff = cluster_time::fetch(&client).await?.before(args.older_than);
     let orphans = orphans(fetch_entries_of(&client, context.namespace(), "").await?, cutoff);
-    let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
+    let steps: Vec<EntryWrite> = orphans.iter().cloned().map(EntryWrite::delete).collect();
     validate_and_apply(&client, context.namespace(), &steps, context.dry_run()).await?;
     context.print_messages(orphans, ENTRY_COLUMNS)?;
     let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };

@@ -9,14 +9,14 @@ use serde::Serialize;
 use types::{Cause, NamespaceName, SpiffeId, TrustDomain};
 
 use super::spire::{Destination, Item, MappedEntry, Mapping, Problem};
-use super::{Change, Step, batches, validate_and_apply, write_batches};
+use super::{EntryWrite, FieldChange, batches, validate_and_apply, write_batches};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{now, parse_parent_agent, short_name};
 use crate::lists::fetch_entries_of;
 
 /// What happened to each mapped entry, by name. An entry that was already up to date is absent.
-type Outcomes = BTreeMap<String, Result<Step, Problem>>;
+type Outcomes = BTreeMap<String, Result<EntryWrite, Problem>>;
 
 /// Imports the mapped entries that the cluster accepts, and returns the result for each of `items`, in order.
 pub async fn import(client: &Client, items: Vec<Item>, dry_run: bool) -> Result<Vec<ItemView>, Failure> {
@@ -134,7 +134,7 @@ async fn import_namespace(
 async fn find_refusals(
     client: &Client,
     namespace: &NamespaceName,
-    steps: &[Step],
+    steps: &[EntryWrite],
 ) -> Result<BTreeMap<usize, Failure>, Failure> {
     let (entries, mut refusals, mut pending) = (client.entries(), BTreeMap::new(), vec![(0, steps)]);
     while let Some((start, part)) = pending.pop() {
@@ -164,7 +164,7 @@ pub struct ItemView {
     pub action: &'static str,
     /// The resource name, if the entry is imported.
     pub name: Option<String>,
-    changes: Vec<Change>,
+    changes: Vec<FieldChange>,
     /// The differences from SPIRE's entry.
     pub warnings: Vec<String>,
     problems: Vec<Problem>,
@@ -174,7 +174,7 @@ impl ItemView {
     /// Returns a line for each change, each problem and each fix.
     pub fn details(&self) -> Vec<String> {
         let mut lines: Vec<_> =
-            self.changes.iter().map(|Change { field, from, to }| format!("{field} {from} → {to}")).collect();
+            self.changes.iter().map(|FieldChange { field, from, to }| format!("{field} {from} → {to}")).collect();
         for Problem { reason, fix } in &self.problems {
             lines.push(reason.clone());
             lines.extend(fix.iter().map(|fix| format!("  try: {fix}")));
@@ -194,7 +194,7 @@ impl ItemView {
             Mapping::Entry(MappedEntry { namespace, name, warnings, .. }) => {
                 let (action, changes) = match outcomes.remove(&name) {
                     Some(Err(problem)) => return Self { problems: vec![problem], ..skipped },
-                    Some(Ok(Step::Update(_, changes))) => ("update", changes),
+                    Some(Ok(EntryWrite::Update(_, changes))) => ("update", changes),
                     Some(Ok(_)) => ("create", Vec::new()),
                     None => ("unchanged", Vec::new()),
                 };

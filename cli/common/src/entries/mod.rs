@@ -9,9 +9,9 @@ use chancery_client::proto::ca::v1::{
     BatchWriteEntriesRequest, CreateEntryRequest, DeleteEntryRequest, Entry, UpdateEntryRequest,
 };
 use chancery_client::proto::cluster::v1::GetNamespaceRequest;
+pub use manifest::OWNER_LABEL;
 use prost::Message as _;
 use serde::Serialize;
-use types::limits::{ENTRY_BATCH_AUDIT_BYTES_MAX, ENTRY_BATCH_BYTES_MAX, ENTRY_BATCH_MAX};
 use types::{NamespaceName, Reason};
 
 use crate::exit::Exit;
@@ -20,24 +20,18 @@ use crate::input::values::short_name;
 use crate::output::note;
 use crate::output::progress::Spinner;
 
-/// Label that records which import manages an entry.
-pub const OWNER_LABEL: &str = "managed-by";
-
-/// Bytes of punctuation that the audit record adds around each changed entry's name, path and parent.
-const AUDIT_PUNCTUATION_BYTES: usize = 4;
-
 /// A planned change to one entry.
 #[derive(Debug)]
-pub enum Step {
+pub enum EntryWrite {
     /// Create an entry.
     Create(Box<CreateEntryRequest>),
     /// Update the listed fields of an entry.
-    Update(Box<UpdateEntryRequest>, Vec<Change>),
+    Update(Box<UpdateEntryRequest>, Vec<FieldChange>),
     /// Delete an entry.
     Delete(DeleteEntryRequest),
 }
 
-impl Step {
+impl EntryWrite {
     /// Returns a step that deletes the entry only if its etag is unchanged.
     pub fn delete(Entry { name, etag, .. }: Entry) -> Self {
         Self::Delete(DeleteEntryRequest { name, etag, ..Default::default() })
@@ -46,7 +40,7 @@ impl Step {
 
 /// A field that an update changes.
 #[derive(Serialize, PartialEq, Eq, Debug)]
-pub struct Change {
+pub struct FieldChange {
     /// The field's name.
     pub field: &'static str,
     /// The current value.
@@ -59,13 +53,13 @@ pub struct Change {
 pub async fn validate_and_apply(
     client: &Client,
     namespace: &NamespaceName,
-    steps: &[Step],
+    steps: &[EntryWrite],
     dry_run: bool,
 ) -> Result<(), Failure> {
     let batches = batches(namespace, steps);
     if batches.len() > 1 {
         // The server validates each batch separately, so check the quota for all batches together.
-        let new_count = steps.iter().filter(|step| matches!(step, Step::Create(_))).count();
+        let new_count = steps.iter().filter(|step| matches!(step, EntryWrite::Create(_))).count();
         check_quota(client, new_count, namespace).await?;
         let (changes, batches) = (steps.len(), batches.len());
         note(&format!("note: {changes} changes are split into {batches} batches; each batch is atomic"));
@@ -126,43 +120,37 @@ async fn check_quota(client: &Client, new_count: usize, name: &NamespaceName) ->
 ///
 /// The cluster limits the size of a batch as encoded in the Raft log. This function measures the protobuf encoding,
 /// which is larger, so a batch never exceeds that limit.
-fn batches(namespace: &NamespaceName, steps: &[Step]) -> Vec<BatchWriteEntriesRequest> {
-    let empty = || BatchWriteEntriesRequest { parent: format!("namespaces/{namespace}"), ..Default::default() };
-    let (mut requests, mut batch, mut count, mut bytes, mut audit_bytes) = (Vec::new(), empty(), 0, 0, 0);
-    for step in steps {
-        // The batch's audit record lists the name, path and parent of each change.
-        let path_and_parent_len =
-            |entry: Option<&Entry>| entry.map_or(0, |entry| entry.path.len() + entry.parent_agent.len());
-        let (length, step_audit_bytes) = match step {
-            Step::Create(request) => {
-                (request.encoded_len(), request.entry_id.len() + path_and_parent_len(request.entry.as_ref()))
-            }
-            Step::Update(request, _) => {
-                let name = request.entry.as_ref().map_or(0, |entry| short_name(&entry.name).len());
-                (request.encoded_len(), name + path_and_parent_len(request.entry.as_ref()))
-            }
-            Step::Delete(request) => (request.encoded_len(), short_name(&request.name).len()),
-        };
-        let step_audit_bytes = step_audit_bytes + AUDIT_PUNCTUATION_BYTES;
-        let fits =
-            bytes + length <= ENTRY_BATCH_BYTES_MAX && audit_bytes + step_audit_bytes <= ENTRY_BATCH_AUDIT_BYTES_MAX;
-        if count == ENTRY_BATCH_MAX || (count > 0 && !fits) {
-            requests.push(std::mem::replace(&mut batch, empty()));
-            (count, bytes, audit_bytes) = (0, 0, 0);
+fn batches(namespace: &NamespaceName, mut steps: &[EntryWrite]) -> Vec<BatchWriteEntriesRequest> {
+    let listed = |name: &str, entry: Option<&Entry>| {
+        short_name(name).len() + entry.map_or(0, |entry| entry.path.len() + entry.parent_agent.len())
+    };
+    let sizes = |step: &EntryWrite| match step {
+        EntryWrite::Create(request) => (request.encoded_len(), listed(&request.entry_id, request.entry.as_ref())),
+        EntryWrite::Update(request, _) => {
+            (request.encoded_len(), request.entry.as_ref().map_or(0, |entry| listed(&entry.name, Some(entry))))
         }
-        match step {
-            Step::Create(request) => batch.creates.push((**request).clone()),
-            Step::Update(request, _) => batch.updates.push((**request).clone()),
-            Step::Delete(request) => batch.deletes.push(request.clone()),
+        EntryWrite::Delete(request) => (request.encoded_len(), listed(&request.name, None)),
+    };
+    let mut requests = Vec::new();
+    while let Some((first, rest)) = steps.split_at_checked(manifest::entry_batch_len(steps.iter().map(sizes))) {
+        let mut batch = BatchWriteEntriesRequest { parent: format!("namespaces/{namespace}"), ..Default::default() };
+        for step in first {
+            match step {
+                EntryWrite::Create(request) => batch.creates.push((**request).clone()),
+                EntryWrite::Update(request, _) => batch.updates.push((**request).clone()),
+                EntryWrite::Delete(request) => batch.deletes.push(request.clone()),
+            }
         }
-        (count, bytes, audit_bytes) = (count + 1, bytes + length, audit_bytes + step_audit_bytes);
+        requests.push(batch);
+        steps = rest;
     }
-    requests.extend((count > 0).then_some(batch));
     requests
 }
 
 #[cfg(test)]
 mod tests {
+    use types::limits::{ENTRY_BATCH_BYTES_MAX, ENTRY_BATCH_MAX};
+
     use super::*;
 
     #[test]
@@ -171,7 +159,7 @@ mod tests {
             let entry = || Some(Entry { selectors: vec!["a".repeat(length)], ..Entry::default() });
             let create =
                 |number| CreateEntryRequest { entry_id: format!("n{number}"), entry: entry(), ..Default::default() };
-            let steps: Vec<_> = (0..count).map(|number| Step::Create(Box::new(create(number)))).collect();
+            let steps: Vec<_> = (0..count).map(|number| EntryWrite::Create(Box::new(create(number)))).collect();
             batches(&"pay".parse().expect("valid name"), &steps)
                 .iter()
                 .map(|batch| batch.creates.len())

@@ -174,6 +174,7 @@ mod tests {
             "reason": "",
             "sequence": 7,
             "parent": "",
+            "revoked_token_count": 0,
         }]);
         assert_eq!(vec![revocation].to_json().expect("JSON"), expected);
     }

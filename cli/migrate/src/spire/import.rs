@@ -13,7 +13,7 @@ use chancery_client::proto::cluster::v1::{
 use chancery_client::{Client, Error};
 use cli_common::entries::import::{ItemView, destination, import};
 use cli_common::entries::spire::{self, Destination, LIVE_OWNER, MappedEntry, Mapping, SpireEntry};
-use cli_common::entries::{OWNER_LABEL, Step, validate_and_apply};
+use cli_common::entries::{EntryWrite, OWNER_LABEL, validate_and_apply};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{now, short_name};
 use cli_common::lists::{fetch_entries_of, fetch_namespaces, fetch_relationships};
@@ -534,7 +534,7 @@ impl<'a> Import<'a> {
                     Item::new("entry", &entry.spiffe_id, Action::Delete, "SPIRE has deleted, moved or narrowed it");
                 item.target.clone_from(&entry.name);
                 if is_withdrawn && self.options.prunes {
-                    steps.push(Step::delete(entry));
+                    steps.push(EntryWrite::delete(entry));
                 } else {
                     let fix = if is_withdrawn {
                         "pass `--prune`"

@@ -23,7 +23,7 @@ impl OperatorKey {
     pub fn spki_der(&self) -> Vec<u8> {
         match self {
             Self::File(signer) => signer.spki_der(),
-            Self::SshAgent(key) => crypto::sign::spki_from_point(key.point()),
+            Self::SshAgent(key) => crypto::sign::p256_spki(key.point()),
         }
     }
 

@@ -73,7 +73,7 @@ impl Identity {
     pub fn from_ssh_agent(key: SshAgentKey, common_name: &str, now: Time) -> Result<Self, TlsIdentityError> {
         let (not_before, not_after) = (now.before(BACKDATE), now.after(VALIDITY));
         let der = ca::certificate_for_key(key.point(), &P256Signer::generate(), common_name, not_before, not_after)?;
-        let spki = ca::spki_hash(&crypto::sign::spki_from_point(key.point()));
+        let spki = ca::spki_hash(&crypto::sign::p256_spki(key.point()));
         let certified_key = build_certified_key(Arc::new(HandshakeKey::SshAgent(key)), spki, vec![der])?;
         Ok(Self { certified_key, spki, is_in_ssh_agent: true })
     }

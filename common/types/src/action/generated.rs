@@ -117,7 +117,7 @@ actions! {
     SetApprovalRules = "ApprovalService"."SetApprovalRules", Mutate, Approval;
     GetApprovalRules = "ApprovalService"."GetApprovalRules", Read, Exempt;
     IssueJwtSvid = "SvidService"."IssueJwtSvid", Use, Grant;
-    TaintAuthority = "AuthorityService"."TaintAuthority", Mutate, Exempt;
+    TaintAuthority = "AuthorityService"."TaintAuthority", Mutate, Approval;
     RotateAuthorities = "AuthorityService"."RotateAuthorities", Mutate, Approval;
     GetApiTls = "AuthorityService"."GetApiTls", Read, Exempt;
     PrepareApiRoot = "AuthorityService"."PrepareApiRoot", Mutate, Approval;
@@ -138,7 +138,7 @@ actions! {
     ListRelationships = "FederationService"."ListRelationships", Read, Exempt;
     LearnBundle = "FederationService"."LearnBundle", Mutate, Approval;
     IssueCertificate = "SvidService"."IssueCertificate", Use, Grant;
-    DeleteAgent = "AgentService"."DeleteAgent", Mutate, Exempt;
+    DeleteAgent = "AgentService"."DeleteAgent", Mutate, Approval;
     GetInclusionProof = "AuditService"."GetInclusionProof", Read, Exempt;
     LearnKeys = "AgentService"."LearnKeys", Mutate, Approval;
     BatchWriteEntries = "EntryService"."BatchWriteEntries", Mutate, Delegable;

@@ -452,7 +452,7 @@ service! {
     Approvals in cluster, from approvals;
     /// Checks a list of steps in order on a copy of the state, and changes nothing. Fails if the caller is not authorized
     /// for one of them. It works with and without approval rules.
-    read validate_plan(ValidatePlanRequest) -> ValidatePlanResponse;
+    local validate_plan(ValidatePlanRequest) -> ValidatePlanResponse;
     /// Requests approval for a list of steps without executing them. If the caller has already requested the same steps
     /// and that approval is not void, returns it.
     mutate create(CreateApprovalRequest) -> Approval;

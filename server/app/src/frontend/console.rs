@@ -60,13 +60,8 @@ pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) ->
 
 /// Serves only the console, without TLS, until the port closes. Its connections count toward the API port's limit.
 pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) {
-    super::plain::serve(
-        listener,
-        &node.limiters.api,
-        node,
-        audited_router(node, new_console(node, Listener::Loopback)),
-    )
-    .await;
+    let routes = audited_router(node, new_console(node, Listener::Loopback));
+    super::plain::serve(listener, &node.limiters.api, &node.started, &node.drain, routes).await;
 }
 
 fn new_console(node: &Arc<Node>, listener: Listener) -> Console {

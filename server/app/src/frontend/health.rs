@@ -1,7 +1,6 @@
 //! The `/healthz`, `/readyz` and `/metrics` endpoints. They use plain HTTP on loopback, are read-only and expose no
 //! secrets.
 
-use std::io;
 use std::sync::Arc;
 
 use axum::Router;
@@ -14,22 +13,19 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::frontend::LimitedListener;
 use crate::gauges;
 
-/// Serves the endpoints until `stop` is canceled.
-///
-/// # Errors
-/// Fails if the listener fails.
-pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) -> io::Result<()> {
-    let listener = LimitedListener { listener, limiter: node.limiters.health.clone() };
+/// Serves the endpoints until the port closes. They answer at once, even while the node is starting.
+pub(crate) async fn serve(listener: TcpListener, node: &Arc<Node>) {
     let scrapes = Arc::new(Mutex::new(()));
     let routes = Router::new()
         .route("/healthz", get(liveness))
         .route("/readyz", get(readiness))
         .route("/metrics", get(move |Shared(node): Shared<Arc<Node>>| metrics(node, Arc::clone(&scrapes))))
-        .with_state(node);
-    axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled_owned()).await
+        .with_state(Arc::clone(node));
+    let started = CancellationToken::new();
+    started.cancel();
+    super::plain::serve(listener, &node.limiters.health, &started, &node.drain, routes).await;
 }
 
 /// Liveness probe. Succeeds whenever the process can respond.

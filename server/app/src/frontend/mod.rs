@@ -30,7 +30,6 @@ use types::FrontEnd;
 use self::grpc::Router;
 pub(crate) use self::listener::bind;
 use self::listener::{ApiStream, incoming};
-pub(crate) use self::plain::LimitedListener;
 
 /// The ports that share their certificates, connection limit and memory budget.
 pub(crate) struct ApiListeners {

@@ -1,7 +1,6 @@
 //! The listeners without TLS: the health port, the `[pki]` port, the console's loopback port and the admin socket.
 
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,18 +8,26 @@ use std::sync::Arc;
 use axum::extract::ConnectInfo;
 use daemon::{ConnectionLimiter, LimitedStream, Source};
 use futures::Stream;
-use kernel::node::Node;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use kernel::node::drain::Drain;
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::http::serve_http1;
 use super::listener::{accept_until, wait_for_start};
 
-/// Serves `routes` over HTTP/1.1 until the port closes and the requests in flight have finished.
-pub(super) async fn serve(listener: TcpListener, limiter: &ConnectionLimiter, node: &Node, routes: axum::Router) {
+/// Serves `routes` over HTTP/1.1 until the port closes and the requests in flight have finished. Connections first
+/// wait for `started`.
+pub(super) async fn serve(
+    listener: TcpListener,
+    limiter: &ConnectionLimiter,
+    started: &CancellationToken,
+    drain: &Arc<Drain>,
+    routes: axum::Router,
+) {
     let connections = TaskTracker::new();
-    accept_until(&node.drain.closing, listener, limiter, |tcp, source| {
-        let (started, routes, drain) = (node.started.clone(), routes.clone(), Arc::clone(&node.drain));
+    accept_until(&drain.closing, listener, limiter, |tcp, source| {
+        let (started, routes, drain) = (started.clone(), routes.clone(), Arc::clone(drain));
         connections.spawn(async move {
             wait_for_start(&started).await;
             serve_http1(tcp, ConnectInfo(source), routes, drain).await;
@@ -29,25 +36,6 @@ pub(super) async fn serve(listener: TcpListener, limiter: &ConnectionLimiter, no
     .await;
     connections.close();
     connections.wait().await;
-}
-
-/// A TCP listener with a connection limit, for axum.
-pub(crate) struct LimitedListener {
-    pub(crate) listener: TcpListener,
-    pub(crate) limiter: ConnectionLimiter,
-}
-
-impl axum::serve::Listener for LimitedListener {
-    type Io = LimitedStream<TcpStream>;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Self::Io, SocketAddr) {
-        self.limiter.accept_tcp(&self.listener).await
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
 }
 
 /// Binds the admin socket with mode 0600 and yields its connections.

@@ -30,5 +30,5 @@ pub(crate) async fn serve(listener: TcpListener, node: &Arc<Node>) -> io::Result
 
 /// Serves only `/pki/`, without TLS, until the port closes. Its connections count toward the web port's limit.
 pub(crate) async fn serve_pki(listener: TcpListener, node: &Arc<Node>) {
-    plain::serve(listener, &node.limiters.web, node, ca_service::http::pki::router(node)).await;
+    plain::serve(listener, &node.limiters.web, &node.started, &node.drain, ca_service::http::pki::router(node)).await;
 }

@@ -67,7 +67,7 @@ async fn access_is_listed_with_its_grounds_and_only_to_those_who_may_read_them()
     scim.must("ScimService.PutScimGroup", &group).await;
     let group = json!({"groupId": "pay", "members": ["identityProviders/corp/groups/Pay"]});
     admin.must("GroupService.CreateGroup", &group).await;
-    admin.enroll_agent("edge", &["default"]).await;
+    admin.enroll_agent("edge", &["namespaces/default"]).await;
     admin.create_entry("api").await;
     let tenant = admin.enroll_operator("tenant").await;
     for name in ["olga", "fred", "susan", "rita"] {
@@ -111,6 +111,10 @@ async fn access_is_listed_with_its_grounds_and_only_to_those_who_may_read_them()
     let lines = review(&tenant, who).await;
     check(&lines, &of_namespace, &["role admin", "carol", "groups/Pay", "rita", "agents/", "suspended"]);
     check(&lines, &[("groups/pay allowed", "role key-decrypter")], &[]);
+    for hidden in ["operators/root", "users/corp/carol"] {
+        let request = json!({"parent": "namespaces/pay", "principal": hidden, "action": "Decrypt"});
+        assert_eq!(review(&tenant, request).await, [""; 0], "its role is cluster-wide, or that of its group");
+    }
     let everywhere = json!({"parent": "cluster", "principal": API});
     assert!(tenant.call("EvaluationService.ListAccess", &everywhere).await.is_err());
 

@@ -105,7 +105,7 @@ async fn one_change_ends_every_credential_of_an_identity() {
     admin.must("IdentityProviderService.SetIdentityProvider", &json!({"identityProvider": settings})).await;
     let audience = text(&admin.must("TokenService.GetLoginOptions", &json!({})).await["audience"]).to_owned();
     let (anonymous, agent) =
-        (admin.with_identity(&Identity::anonymous()), admin.enroll_agent("edge", &["default"]).await);
+        (admin.with_identity(&Identity::anonymous()), admin.enroll_agent("edge", &["namespaces/default"]).await);
     let world = World { cluster, admin, anonymous, agent, provider, audience };
 
     let mut identities = Vec::new();

@@ -401,7 +401,7 @@ async fn under_approval_rules_only_delegated_roles_use_keys_and_work_alone() {
     admin.must("ApprovalService.SetApprovalRules", &json!({"rules": {"requiredApprovals": 1}})).await;
 
     // Using a key needs a role besides `admin`, and a policy that forbids admins still applies.
-    let decrypt = json!({"name": CARDS, "ciphertext": ciphertext});
+    let decrypt = json!({"parent": NAMESPACE, "ciphertext": ciphertext});
     let Refusal { reason, message, .. } = refusal(&admin, "CryptoService.Decrypt", &decrypt).await;
     assert!(reason == Reason::PermissionDenied && message.contains("`admin` does not allow Decrypt"), "{message}");
     alice.must("CryptoService.Decrypt", &decrypt).await;
@@ -431,6 +431,22 @@ async fn under_approval_rules_only_delegated_roles_use_keys_and_work_alone() {
         let reason = client.call(rpc, &request).await.err().map(|refusal| refusal.reason);
         assert_eq!(reason, needs_approval.then_some(Reason::ApprovalRequired), "{rpc} {request}");
     }
+
+    // Only an admin can request a token, and the unknown field in this request is not stored.
+    let token = json!({"steps": [{"action": "TokenService.CreateAccessToken", "request": "+AcB"}]});
+    assert_eq!(refusal(&tenant, "ApprovalService.CreateApproval", &token).await.reason, Reason::InvalidArgument);
+    let stored = alice.must("ApprovalService.CreateApproval", &token).await;
+    assert_eq!(stored["steps"][0]["request"].as_str().unwrap_or_default(), "", "{stored}");
+
+    // Only admins see a request about a canary.
+    refusal(&admin, "DetectionService.CreateCanary", &json!({"key": PAYROLL})).await;
+    let list = async |client: &JsonClient| client.must("ApprovalService.ListApprovals", &json!({})).await;
+    let listed = list(&alice).await;
+    let canary = listed["approvals"].as_array().and_then(|all| all.last()).expect("is listed");
+    assert_eq!(canary["action"], "DetectionService.CreateCanary");
+    assert!(!list(&ci).await.to_string().contains("Canary"));
+    let name = json!({"name": canary["name"]});
+    assert_eq!(refusal(&ci, "ApprovalService.GetApproval", &name).await.reason, Reason::NotFound);
     cluster.stop_all().await;
 }
 

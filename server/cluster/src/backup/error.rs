@@ -48,7 +48,7 @@ pub enum BackupError {
     #[error("cannot use the backup: {0}")]
     UnsupportedVersion(#[from] state::UnsupportedVersion),
     /// The data directory is not empty.
-    #[error("`{}` is not empty: restore the backup into a directory that is empty or does not exist", path.display())]
+    #[error("`{}` is not empty: move it aside first, or restore the backup into another directory", path.display())]
     NotEmpty {
         /// The data directory.
         path: PathBuf,

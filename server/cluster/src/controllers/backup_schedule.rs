@@ -42,9 +42,16 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     }
     let work = async {
         loop {
+            let epoch = unsealed.state().time_epoch();
             let pause = reconcile(&node, &unsealed).await;
-            let written = unsealed.local::<Backups>().written.notified();
-            drop(tokio::time::timeout(pause.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), written).await);
+            // A reset of cluster time can leave the newest backup in the future.
+            for _ in 0..pause.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX).as_secs() {
+                let written = unsealed.local::<Backups>().written.notified();
+                let is_written = tokio::time::timeout(Duration::from_secs(1), written).await.is_ok();
+                if is_written || unsealed.state().time_epoch() != epoch {
+                    break;
+                }
+            }
         }
     };
     unsealed.stop.run_until_cancelled(work).await;
@@ -109,11 +116,13 @@ async fn reconcile(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Duration {
     let has_segment = |sequence: u64| segments.binary_search(&sequence).is_ok();
     // A backup that is ahead of the state is forged, or this node is behind.
     let (state, count, keep) = (unsealed.state(), backups.len(), node.config.backup.keep);
-    let mut manifests = backups.into_iter().map(|(_, manifest)| manifest);
-    let newest = manifests.find(|manifest| manifest.position() <= (state.generation().get(), state.index()));
+    let position = (state.generation().get(), state.index());
     drop(state);
+    let mut manifests = backups.iter().map(|(_, manifest)| manifest).filter(|manifest| manifest.position() <= position);
+    let mut times = manifests.clone().map(|manifest| Time(manifest.created_time_ms));
+    node.metrics.health.set_last_backup(times.find(|at| at.since(unsealed.now()).to_std() < CLOCK_DIFFERENCE_MAX));
+    let newest = manifests.next().cloned();
     let created = newest.as_ref().map(|manifest| Time(manifest.created_time_ms));
-    node.metrics.health.set_last_backup(created);
     let remaining = time_until_due(created, node.config.backup.interval, unsealed.now());
     if !unsealed.is_leader() {
         node.local::<BackupMetrics>().failing.set(0);

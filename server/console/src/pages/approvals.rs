@@ -55,8 +55,8 @@ pub(crate) async fn show(context: Context) -> Response {
     let change = change_parts(&context, &approval).await.unwrap_or_else(|| {
         vec![Part::notice(Tone::Bad, "Do not approve it", "This node cannot show the whole request.")]
     });
-    let text = "An admin other than the requester approves by signing with their own key, which the console does not \
-                have. This command signs only the change with this hash. The requester then repeats the change.";
+    let text = "An admin approves by signing with their own key, which the console does not have. This command signs \
+                only the change with this hash. Once the request has all its approvals, repeat the change.";
     let command = format!("chancery auth approval approve {id} --change {}", hex::encode(&approval.change_sha256));
     let approve = vec![Part::Text(text.to_owned()), Part::Command(command)];
     // Only an admin's enrolled key, or a token that was created with it, may delete a request.

@@ -1,6 +1,7 @@
 //! A failed API call, and how pages explain it.
 
 use http::StatusCode;
+use types::action::Oversight;
 use types::{Action, Cause, Reason, Refusal, Role};
 
 use super::access::roles_with;
@@ -48,7 +49,9 @@ impl Failure {
     /// Returns what happened and what to do next.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let message = format!("{}.", capitalize(&self.refusal.message));
-        let roles = roles_with(self.action).map(Role::as_str);
+        // Under approval rules, `admin` does not allow using keys.
+        let needs_grant = self.action.oversight() == Oversight::Grant;
+        let roles = roles_with(self.action).filter(|role| !needs_grant || *role != Role::Admin).map(Role::as_str);
         let permission = format!(
             "If you lack the permission {}, these roles include it: {}.",
             self.action.name(),

@@ -14,7 +14,7 @@ pub(crate) const PATH: &str = "/console/policies/access";
 
 /// The page for the key or the principal in the query.
 pub(crate) async fn show(context: Context) -> Response {
-    let (key, principal) = (context.param("key"), context.param("principal"));
+    let (key, principal) = (context.param("resource"), context.param("principal"));
     let mut page = Page::detail(POLICIES, "Review access", "Through all roles, groups and policies, in every API.");
     if key.is_empty() {
         let field = Field::search("principal", "Operator, user or SPIFFE ID", principal).required();
@@ -38,7 +38,7 @@ pub(crate) async fn section(context: &Context, namespace: &str, key: &str, princ
         return None;
     }
     let scope = if context.access.allows(Action::ListAccess, "") { "" } else { namespace };
-    let all = Link::new("Review access", url(PATH, &[("ns", scope), ("key", key), ("principal", principal)]));
+    let all = Link::new("Review access", url(PATH, &[("ns", scope), ("resource", key), ("principal", principal)]));
     Some(Section::new(title(key), parts(context, request(key, principal, scope), false).await).links([all]))
 }
 

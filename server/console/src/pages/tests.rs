@@ -178,7 +178,7 @@ async fn every_page_renders_and_get_changes_nothing() {
         "/console/certificates/pay/4a/revoke?reason=superseded",
         "/console/policies/explain",
         "/console/policies/access?principal=operators/a",
-        "/console/policies/access?key=namespaces/pay/keys/cards",
+        "/console/policies/access?resource=namespaces/pay/keys/cards",
         "/console/approvals/4",
         "/console/approvals/4/delete",
         "/console/findings/4?verdict=benign",
@@ -287,6 +287,17 @@ async fn overview_shows_external_authorities_only_if_there_are_any() {
     let external = ExternalAuthorities { etag: "r1".to_owned(), sync_stopped: true, ..Default::default() };
     admin.reply(Action::GetExternalAuthorities, &external);
     assert!(admin.get("/console/").await.html.contains("The sync has stopped"));
+}
+
+#[tokio::test]
+async fn overview_lists_all_renewals_in_one_notice() {
+    let admin = Browser::with_role("admin", "cluster");
+    let expiry_warnings = vec!["run `renew a`".to_owned(), format!("run `{HOSTILE}`")];
+    let status = proto::cluster::v1::ClusterStatus { expiry_warnings, ..Default::default() };
+    admin.reply(Action::GetClusterStatus, &status);
+    let html = admin.get("/console/").await.html;
+    assert_eq!(html.matches("Renewal is due").count(), 1);
+    assert!(html.contains("<li>Run <code>renew a</code>.</li>") && !html.contains(HOSTILE), "{html}");
 }
 
 #[tokio::test]

@@ -38,8 +38,9 @@ struct DamageFile {
 
 impl Damage {
     /// What to do about any damage.
-    pub const REPAIR: &'static str = "replace the node with `chancery cluster replace`, or run `chancery backup \
-                                      restore` if no node is intact (docs/runbooks/README.md#chancerynodedamaged)";
+    pub const REPAIR: &'static str = "replace the node with `chancery cluster replace`, or if no node is intact, move \
+                                      its data directory aside and run `chancery backup restore` \
+                                      (docs/runbooks/README.md#chancerynodedamaged)";
 
     /// Describes a `problem` with `paths`, which are relative to the data directory.
     #[must_use]

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use state::{ClusterCommand, Command};
+use types::Time;
 use types::limits::CLOCK_SKEW_WARNING;
 
 use crate::node::Node;
@@ -17,10 +18,12 @@ const WARNING_DELAY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct ClockSkewCheck {
     next_warning: Option<Instant>,
+    /// The end of the last jump that was logged.
+    logged_jump: Option<Time>,
 }
 
 impl ClockSkewCheck {
-    /// Updates the metric, and logs an error once a minute while the skew is too large.
+    /// Updates the metric, and logs an error once a minute while the skew is too large. Logs each jump once.
     pub async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
         // After downtime, cluster time is stale until the nodes have reported.
         let (_, steady) = unsealed.clocks_to_report();
@@ -31,6 +34,16 @@ impl ClockSkewCheck {
         } else if *self.next_warning.get_or_insert_with(|| Instant::now() + WARNING_DELAY) <= Instant::now() {
             self.next_warning = Some(Instant::now() + WARNING_INTERVAL);
             tracing::error!(skew_ms, "this node's clock differs from cluster time: see `chancery cluster status`");
+        }
+        if let Some(jump) = unsealed.state().unconfirmed_clock_jump()
+            && self.logged_jump.replace(jump.to) != Some(jump.to)
+        {
+            tracing::warn!(
+                "cluster time jumped from {} to {}: if that is right, run `chancery cluster confirm-time`; otherwise \
+                 correct the clocks, and run `chancery cluster reset-time`",
+                jump.from,
+                jump.to
+            );
         }
         if unsealed.is_leader() && unsealed.state().due_time_step() {
             match unsealed.propose_as_leader(Command::Cluster(ClusterCommand::FollowClocks)).await {

@@ -61,8 +61,7 @@ pub fn with_issuer<T>(
 
 /// Returns the SPKI hash that identifies an authority's JWT signing key on its node's disk.
 pub fn jwt_key_hash(authority: &Authority) -> SpkiHash {
-    let point = authority.jwt_key.as_slice().try_into();
-    ca::spki_hash(&point.map(crypto::sign::spki_from_point).unwrap_or_default())
+    ca::spki_hash(&crypto::sign::p256_spki(&authority.jwt_key))
 }
 
 /// Logs that an active authority's private key is not on this node's disk, and returns the error for the caller.

@@ -325,7 +325,13 @@ impl Node {
         // audit error is the more useful one to report.
         unsealed.check_audit_writable()?;
         unsealed.lease.check(ClockReading::now())?;
-        self.certificates.check_verifiable(&unsealed.state(), unsealed.now())
+        let state = unsealed.state();
+        self.certificates.check_verifiable(&state, unsealed.now()).map_err(|refusal| match state.clock_offset() {
+            Some(offset) => {
+                Refusal::new(refusal.reason, format!("{}; {}", node_clock::majority_problem(offset), refusal.message))
+            }
+            None => refusal,
+        })
     }
 
     /// Checks that this node has not been removed, according to its local state.

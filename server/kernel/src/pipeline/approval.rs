@@ -37,36 +37,27 @@ pub fn request_approval<'a>(
     request: Vec<u8>,
     refusal: Refusal,
 ) -> BoxFuture<'a, Refusal> {
-    Box::pin(create_approval(node, unsealed, caller, action, request, refusal))
-}
-
-async fn create_approval(
-    node: &Arc<Node>,
-    unsealed: &UnsealedNode,
-    caller: &Caller,
-    action: Action,
-    request: Vec<u8>,
-    refusal: Refusal,
-) -> Refusal {
-    if matches!(refusal.cause(), Some(Cause::ApprovalPending(_))) {
-        return refusal;
-    }
-    let scope = AuditScope::new(node, Action::CreateApproval);
-    let steps = vec![wire::Step { action: action.as_str().to_owned(), request }];
-    let mut message = CreateApprovalRequest { steps, ..Default::default() };
-    ensure_request_id(&mut message.request_id);
-    let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller, ElectionWait::default()).await;
-    let result = result.and_then(Response::decode::<wire::Approval>);
-    scope.record_metrics(&result);
-    let approval = match result {
-        Ok(approval) => approval.message,
-        Err(error) => {
-            let text = format!("{}; the approval could not be created: {}", refusal.message, error.message);
-            return Refusal::new(Reason::ApprovalRequired, text);
+    Box::pin(async move {
+        if matches!(refusal.cause(), Some(Cause::ApprovalPending(_))) {
+            return refusal;
         }
-    };
-    let status = |id| awaiting_signatures(id, approval.signatures.len(), approval.required_approvals);
-    parse_name(&approval.name).map_or(refusal, status)
+        let scope = AuditScope::new(node, Action::CreateApproval);
+        let steps = vec![wire::Step { action: action.as_str().to_owned(), request }];
+        let mut message = CreateApprovalRequest { steps, ..Default::default() };
+        ensure_request_id(&mut message.request_id);
+        let result = execute_on_leader(node, unsealed, &scope, &erase(message), caller, ElectionWait::default()).await;
+        let result = result.and_then(Response::decode::<wire::Approval>);
+        scope.record_metrics(&result);
+        let approval = match result {
+            Ok(approval) => approval.message,
+            Err(error) => {
+                let text = format!("{}; the approval could not be created: {}", refusal.message, error.message);
+                return Refusal::new(Reason::ApprovalRequired, text);
+            }
+        };
+        let status = |id| awaiting_signatures(id, approval.signatures.len(), approval.required_approvals);
+        parse_name(&approval.name).map_or(refusal, status)
+    })
 }
 
 /// Like [`request_approval`], for a key operation, which does not go through the leader. Returns `refused` unchanged
@@ -99,6 +90,7 @@ pub async fn consume_approval<F: 'static, M: Mutation<F>>(
     execute_for_caller(node, unsealed, erase(message), caller).await.map(drop)
 }
 
+/// This is not generic, so it is compiled once for all key operations.
 fn execute_for_caller<'a>(
     node: &'a Arc<Node>,
     unsealed: &'a UnsealedNode,
@@ -154,9 +146,11 @@ impl Mutation<()> for wire::CreateApprovalRequest {
             return Err(Refusal::invalid("`steps` must have exactly one item, unless `plan` is set").into());
         };
         // The request may be redacted, so it can be authorized but not executed.
-        let (message, target) = validator.decode(step, false)?;
+        let (mut message, target) = validator.decode(step, false)?;
         validator.authorize(&message, &target).await?;
-        let steps = vec![ApprovalStep { action: message.action(), request: step.request.clone(), target: None }];
+        // Store only what a real call can match. No client could show an unknown field.
+        message.request_id().clear();
+        let steps = vec![ApprovalStep { action: message.action(), request: message.encode(), target: None }];
         Ok(Prepared::new(CheckedSteps { steps, replaces: Vec::new() }))
     }
 

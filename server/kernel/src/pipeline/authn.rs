@@ -2,7 +2,8 @@
 //! (docs/spec/authentication.md).
 //!
 //! A certificate identifies an operator or agent with an enrolled key, or a workload with an SVID. Node keys are
-//! accepted only on the peer port. Unknown, revoked and expired credentials all produce the same error.
+//! accepted only on the peer port. Unknown, revoked and expired credentials all produce the same error, except that an
+//! operator, which has proved that it holds its key, is told that the key has expired.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -309,8 +310,8 @@ impl Credentials {
 /// Authenticates a request.
 ///
 /// # Errors
-/// Returns [`Reason::CredentialRejected`], with the same message for every cause. Returns [`Reason::NodeNotReady`]
-/// instead if the credential has expired only by a clock that differs from cluster time.
+/// Returns [`Reason::CredentialRejected`], which names no cause but the expiry of an operator's key. Returns
+/// [`Reason::NodeNotReady`] instead if the credential has expired only by a clock that differs from cluster time.
 pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
     check_unexpired(state, |now| authenticate_at(state, credentials, now))
 }
@@ -350,7 +351,8 @@ fn authenticate_at(state: &StateView, credentials: &Credentials, now: Time) -> R
         Ok(principal) if state.is_quarantined_by_response(&principal) => return Err(rejected()),
         Ok(principal) => return Ok(Caller::for_key(principal, spki, credentials)),
         Err(CredentialError::Unknown) => {}
-        Err(CredentialError::Revoked | CredentialError::Expired) => return Err(rejected()),
+        Err(CredentialError::Expired) => return Err(operator_expired(state, &spki, now).unwrap_or_else(rejected)),
+        Err(CredentialError::Revoked) => return Err(rejected()),
     }
     let svid = verified_svid(state, credentials, now)
         .filter(|svid| svid_rejection(state, svid).is_none())
@@ -419,6 +421,18 @@ fn rejected() -> Refusal {
         Reason::CredentialRejected,
         "the credential is unknown, revoked or expired: use an enrolled key (CHANCERY_CREDENTIALS) or a current SVID",
     )
+}
+
+/// Returns the error for an expired key, if it is an operator's. The last admin has no other way to learn the cause.
+fn operator_expired(state: &State, spki: &SpkiHash, now: Time) -> Option<Refusal> {
+    let Principal::Operator(name) = state.spki_holder(spki)? else { return None };
+    let message = format!(
+        "the credential of operator `{name}` expired at {}, and cluster time is {now}: if that time is wrong, correct \
+         the nodes' clocks, and run `chancery cluster reset-time --data-dir DIR` on a node's host; otherwise ask an \
+         admin to enroll the key again, or if none is left, run `chancery auth operator recover` there",
+        state.operator(name)?.expires
+    );
+    Some(Refusal::new(Reason::CredentialRejected, message))
 }
 
 fn bearer_rejected() -> Refusal {

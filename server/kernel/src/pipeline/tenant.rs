@@ -27,7 +27,7 @@ impl Caller {
     }
 
     /// Returns whether the caller holds the admin role at cluster time, itself or through a group.
-    pub(super) fn is_admin(&self, state: &State) -> bool {
+    pub fn is_admin(&self, state: &State) -> bool {
         matches!(self.principal, Principal::Operator(_) | Principal::User(_))
             && state.holds_admin(&self.principal, &self.authentication.external_groups, state.time())
     }

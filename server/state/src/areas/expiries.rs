@@ -1,5 +1,5 @@
-//! Lists the credentials and certificates that a person must renew. The cluster's status, the console, the log and the
-//! expiry metric all use this list.
+//! Lists the credentials and certificates that a person must renew. The cluster's status, the console and the expiry
+//! metric all use this list.
 //!
 //! An item stays in the list after it has expired, until it is renewed, replaced or deleted. One that normally renews
 //! itself is listed only once that is overdue.
@@ -10,7 +10,7 @@ use ca::TrustSource;
 use ca::federation::parse_bundle;
 use ca::keys::last_expiry;
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
-use types::{Action, Millis, Time};
+use types::{Action, Millis, Time, TokenId};
 
 use crate::model::AccessTokenKind;
 use crate::store::State;
@@ -19,6 +19,8 @@ use crate::store::State;
 const NAMED_MAX: usize = 5;
 /// A bundle that is fetched from an endpoint is overdue once its last root has this long left.
 const FETCHED_BUNDLE_WARNING: Millis = Millis::from_hours(3);
+/// A secret ID with at most this lifetime only starts a program, and needs no renewal while its login lasts.
+const BOOTSTRAP_TTL_MAX: Millis = Millis::from_hours(1);
 
 types::named_enum! {
     /// What expires. The names are the `kind` label of the expiry metric.
@@ -63,13 +65,15 @@ pub struct Expiry {
     pub name: String,
     /// When the warning starts.
     pub warn_from: Time,
+    /// Its ID, if it is a token or a secret ID.
+    pub token: Option<TokenId>,
 }
 
 impl Expiry {
     /// Returns an item whose warning starts [`CREDENTIAL_EXPIRY_WARNING`] before `at`.
     #[must_use]
     pub const fn new(kind: ExpiryKind, name: String, at: Time) -> Self {
-        Self { kind, at, name, warn_from: at.before(CREDENTIAL_EXPIRY_WARNING) }
+        Self { kind, at, name, warn_from: at.before(CREDENTIAL_EXPIRY_WARNING), token: None }
     }
 
     /// Returns whether the item needs attention at `now`.
@@ -78,38 +82,50 @@ impl Expiry {
         self.warn_from <= now
     }
 
-    /// Returns the warnings for the items that are due. An item is only counted unless the reader `may` call the action
-    /// that lists it, and it is among the first of its kind.
+    /// Returns the warnings for the items that are due, expired ones first. An item is only counted unless the reader
+    /// `may` call the action that lists it, and it is among the first of its kind.
     pub fn warnings(mut items: Vec<Self>, now: Time, may: impl Fn(Action) -> bool) -> Vec<String> {
         items.retain(|item| item.is_due(now));
         items.sort();
-        let mut warnings = Vec::new();
+        let (mut shown, mut counts) = (Vec::new(), Vec::new());
         for of_kind in items.chunk_by(|first, second| first.kind == second.kind) {
             let Some(kind) = of_kind.first().map(|item| item.kind) else { continue };
             let named = if may(kind.list_action()) { NAMED_MAX } else { 0 };
-            warnings.extend(of_kind.iter().take(named).map(|item| item.warning(now)));
+            shown.extend(of_kind.iter().take(named));
             if let omitted @ 1.. = of_kind.len().saturating_sub(named) {
-                warnings.push(format!("other items of the kind `{kind}` that expire soon or have expired: {omitted}"));
+                counts.push(format!("other items of the kind `{kind}` that expire soon or have expired: {omitted}"));
             }
         }
-        warnings
+        shown.sort_by_key(|item| item.at > now);
+        shown.into_iter().map(|item| item.warning(now)).chain(counts).collect()
     }
 
     fn warning(&self, now: Time) -> String {
         let (name, is_expired) = (&self.name, self.at <= now);
-        let replace = |command: &str| format!("replace it with `chancery auth {command}`, or revoke it");
+        let replace = |command: &str| {
+            let holder = name.rsplit('/').next().unwrap_or_default();
+            let id = self.token.map(|id| id.to_string()).unwrap_or_default();
+            format!("run `chancery auth {command} {holder}`, or if it is unused, `chancery auth token revoke {id}`")
+        };
         let (subject, fix) = match self.kind {
             ExpiryKind::LastAdmin if is_expired => (
                 "the last break-glass admin's credential".to_owned(),
-                "run `chancery auth operator recover` on a node's host".to_owned(),
+                "run `chancery auth operator recover NAME --data-dir DIR` on a node's host".to_owned(),
             ),
             ExpiryKind::LastAdmin => (
                 "the last break-glass admin's credential".to_owned(),
                 "renew it, or only the holders of a seal can restore admin access".to_owned(),
             ),
             ExpiryKind::Operator => {
-                let verb = if is_expired { "enroll" } else { "renew" };
-                let fix = format!("run `chancery auth operator {verb} {name}`, or revoke the operator");
+                let renew = if is_expired {
+                    format!(
+                        "have it run `chancery auth operator key create > {name}.pub`, then run `chancery auth \
+                         operator enroll {name} --public-key-file {name}.pub`"
+                    )
+                } else {
+                    format!("run `chancery auth operator renew {name}`")
+                };
+                let fix = format!("{renew}, or if it is unused, `chancery auth operator revoke {name}`");
                 (format!("the credential of operator `{name}`"), fix)
             }
             ExpiryKind::Agent => {
@@ -210,7 +226,7 @@ impl State {
         add(ExpiryKind::ApiRoot, &"", api_root.filter(|at| *at < ca::API_ROOT_NOT_AFTER));
         items.extend(self.certificate_issuers().filter_map(|(name, row)| {
             let (at, warn_from) = (row.active_chain()?.not_after(), self.certificate_issuer_renewal_time(name)?);
-            Some(Expiry { kind: ExpiryKind::CertificateIssuer, at, name: name.to_string(), warn_from })
+            Some(Expiry { kind: ExpiryKind::CertificateIssuer, at, name: name.to_string(), warn_from, token: None })
         }));
         items
     }
@@ -219,8 +235,8 @@ impl State {
     /// once its holder gets another of its kind during the warning. One from before that may serve another program.
     fn token_expiries(&self, now: Time) -> Vec<Expiry> {
         let mut by_holder = BTreeMap::<_, Vec<_>>::new();
-        for (_, row) in self.access_token_table().iter().filter(|(_, row)| row.is_kept_after_expiry()) {
-            by_holder.entry((row.grant.kind(), &row.grant.principal)).or_default().push(row);
+        for (id, row) in self.access_token_table().iter().filter(|(_, row)| row.is_kept_after_expiry()) {
+            by_holder.entry((row.grant.kind(), &row.grant.principal)).or_default().push((*id, row));
         }
         let mut items = Vec::new();
         for ((kind, holder), rows) in by_holder {
@@ -229,14 +245,17 @@ impl State {
                 AccessTokenKind::SecretId => ExpiryKind::SecretId,
                 _ => ExpiryKind::FixedToken,
             };
-            let newest = rows.iter().map(|row| row.created).max().unwrap_or(Time::EPOCH);
-            for row in rows {
+            let newest = rows.iter().map(|(_, row)| row.created).max().unwrap_or(Time::EPOCH);
+            for (id, row) in rows {
                 // Vault's clients renew a periodic token long before the last tenth of its period.
                 let lead = row.period().map_or(CREDENTIAL_EXPIRY_WARNING, |period| Millis(period.0 / 10));
                 let (at, warn_from) = (row.expires(), row.expires().before(lead.min(CREDENTIAL_EXPIRY_WARNING)));
                 let is_replaced = row.created < newest && warn_from <= newest;
-                if !is_replaced && (row.period().is_none() || warn_from <= now) {
-                    items.push(Expiry { kind, at, name: holder.to_string(), warn_from });
+                let has_served = at.since(row.created) <= BOOTSTRAP_TTL_MAX
+                    && kind == ExpiryKind::SecretId
+                    && self.has_active_children(id, now);
+                if !is_replaced && !has_served && (row.period().is_none() || warn_from <= now) {
+                    items.push(Expiry { kind, at, name: holder.to_string(), warn_from, token: Some(id) });
                 }
             }
         }

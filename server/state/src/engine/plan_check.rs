@@ -27,8 +27,7 @@ impl PlanCheck {
     #[must_use]
     pub fn new(state: &State, step_count: usize, leader_time: Time) -> Self {
         let candidates = state.approval_table().iter().filter(|(_, row)| {
-            row.step_count.saturating_sub(row.completed) as usize == step_count
-                && is_pending(row, state.time(), leader_time)
+            row.step_count.saturating_sub(row.completed) as usize == step_count && is_pending(state, row, leader_time)
         });
         let (matches, last_real) = (candidates.map(|(id, _)| (*id, false)).collect(), Revision(state.index()));
         Self { state: state.clone(), steps: Vec::new(), requires_approval: false, matches, last_real }

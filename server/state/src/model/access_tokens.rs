@@ -99,7 +99,7 @@ pub enum TokenOrigin {
         /// Whether an admin supplied the secret, and so could supply it again.
         is_imported: bool,
     },
-    /// The secret ID with this ID. The login ends with it.
+    /// The secret ID with this ID. The login outlasts its expiry, but not its revocation.
     SecretIdLogin(TokenId),
     /// An identity provider's JWT that a login role accepted. The login outlasts it.
     JwtLogin {

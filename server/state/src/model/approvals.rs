@@ -96,8 +96,8 @@ pub struct PendingChange {
     pub kind: RequesterKind,
     /// Cluster time of the request.
     pub requested_at: Time,
-    /// The leader's clock at the time of the request. Expiry is also checked against the leader's clock, which keeps
-    /// running while cluster time is stalled.
+    /// The leader's clock at the time of the request, or most wall clocks if they were ahead. Expiry is also checked
+    /// against those clocks, which keep running while cluster time is stalled.
     pub leader_time: Time,
     /// The approvers' signatures.
     pub signatures: BTreeMap<OperatorName, Signature>,

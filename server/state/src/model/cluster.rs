@@ -159,6 +159,9 @@ pub struct Progress {
     /// The last time that cluster time jumped forward to the wall clocks, less what a reset has undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_jump: Option<ClockJump>,
+    /// The jumps that a reset may have to undo, newest first, less what earlier resets have undone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_jumps: Vec<ClockJump>,
     /// Set while a majority of the voters' wall clocks differs from cluster time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_disagreement: Option<ClockDisagreement>,

@@ -173,8 +173,12 @@ pub struct Namespace {
     pub created: Time,
     /// Whether the namespace is active, scheduled for destruction, or destroyed.
     pub lifecycle: NamespaceLifecycle,
-    /// Last change to the namespace's settings or role bindings.
+    /// Last change to the namespace's settings, role bindings or policies.
     pub revision: Revision,
+    /// Last change to its settings or lifecycle, if that is known. Etags and plans use it, because a tenant cannot
+    /// change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_revision: Option<Revision>,
     /// Path prefixes that were removed but not released yet, each with the time of its removal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed_path_prefixes: BTreeMap<String, Time>,
@@ -200,6 +204,7 @@ impl Namespace {
             created,
             lifecycle: NamespaceLifecycle::Active,
             revision,
+            settings_revision: Some(revision),
             removed_path_prefixes: BTreeMap::new(),
             previous_keks: Vec::new(),
         }

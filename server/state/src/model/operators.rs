@@ -105,6 +105,9 @@ pub struct Recovery {
     pub seal_proof: SealProof,
     /// The marked admin that enrolled this operator or made it an admin. `None` if it was recovered directly.
     pub marked_by: Option<OperatorName>,
+    /// How many admins were added or revived after a direct recovery, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admins_added: Option<u32>,
     /// The entry that set the mark.
     pub revision: Revision,
 }

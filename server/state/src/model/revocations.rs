@@ -40,7 +40,7 @@ pub struct SvidRevocation {
     pub since: Time,
     /// When all affected SVIDs will have expired. `None` for a quarantine, which lasts until it is released.
     pub expires: Option<Time>,
-    /// The principal that made the change.
+    /// The principal that quarantined or revoked. A release keeps it.
     pub actor: Principal,
     /// Whether `actor` was an admin at the time. Only an admin can release such a quarantine.
     pub by_admin: bool,

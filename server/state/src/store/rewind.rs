@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use types::limits::CLOCK_JUMP_DOUBT_PERIOD;
-use types::{Millis, Time};
+use types::{Millis, SpkiHash, Time};
 
 use super::table::{Row, StoredKey, Table};
+use crate::model::ClockJump;
 
 /// A row, or a part of one, whose times can be corrected.
 pub(crate) trait Dated {
@@ -23,6 +24,10 @@ pub(crate) struct Correction {
     pub(crate) since: Time,
     /// How far cluster time was ahead.
     pub(crate) by: Millis,
+    /// The jumps that may have caused the error. Any of them may also have been real downtime.
+    pub(crate) suspects: Vec<ClockJump>,
+    /// The keys of the break-glass admins.
+    pub(crate) admins: Vec<SpkiHash>,
 }
 
 impl Correction {
@@ -41,9 +46,22 @@ impl Correction {
         wrong.before(self.by).min(self.now)
     }
 
-    /// Moves a deadline as far as the event that set it.
+    /// Returns how far cluster time was ahead when it showed `at`, if the earliest suspects caused the error.
+    pub(crate) fn largest_error(&self, at: Time) -> Millis {
+        let earlier = self.suspects.iter().filter(|jump| jump.to <= at);
+        Millis(earlier.map(|jump| jump.length().0).fold(0, u64::saturating_add)).min(self.by)
+    }
+
+    /// Moves a deadline as far as the event that set it may have been wrong.
     pub(crate) fn deadline(&self, deadline: Time, set_at: Time) -> Time {
-        if deadline == Time::NEVER { deadline } else { deadline.before(set_at.since(self.event(set_at))) }
+        let error = set_at.since(self.event(set_at)).max(self.largest_error(set_at));
+        if deadline == Time::NEVER { deadline } else { deadline.before(error) }
+    }
+
+    /// Like [`Self::deadline`], but a mere suspicion leaves the credential's holder `grace` in which to renew it.
+    pub(crate) fn deadline_with_grace(&self, deadline: Time, set_at: Time, grace: Millis) -> Time {
+        let latest = deadline.before(set_at.since(self.event(set_at)));
+        self.deadline(deadline, set_at).max(latest.min(self.now.after(grace)))
     }
 
     /// Returns the rows of a table that the correction changes, with their new values.

@@ -20,7 +20,9 @@ use types::{
     Time, TokenId,
 };
 
-use crate::common::{Cluster, join_token, new_generation, node_info, proposal, refusal_reason, request_id, root};
+use crate::common::{
+    Cluster, join_token, new_generation, node_info, node_report, proposal, refusal_reason, request_id, root,
+};
 use crate::policies::apply_policies;
 use crate::roles::{binding, create_group, update_group};
 
@@ -63,7 +65,7 @@ impl ApprovalFixture {
     }
 
     /// Executes `command` as the first operator, with as many signatures as the rules require.
-    fn execute_approved(&mut self, command: impl Into<Command>) -> Result<Reply, Refusal> {
+    pub(crate) fn execute_approved(&mut self, command: impl Into<Command>) -> Result<Reply, Refusal> {
         let (command, required): (Command, _) = (command.into(), self.cluster.state.required_approvals());
         if required == 0 {
             return self.cluster.execute(command);
@@ -191,6 +193,26 @@ fn two_approvals_authorize_one_change_once() {
         "approval was consumed"
     );
     fixture.cluster.state.check().expect("valid");
+}
+
+/// In a paused virtual machine, only the wall clock advances.
+#[test]
+fn wall_clocks_that_are_ahead_end_approvals_but_allow_new_ones() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let (time, epoch) = (fixture.cluster.state.time(), fixture.cluster.state.time_epoch());
+    let pause_after_approval = |fixture: &mut ApprovalFixture, clock: Time| {
+        let approval_id = fixture.request_approval(DESTROY, b"default");
+        fixture.approve("alice", approval_id).expect("approves");
+        let (steady, report) = (Some(state::SteadyTime { time, epoch }), node_report(types::NodeId(1), clock));
+        fixture.cluster.send_report(state::NodeReport { steady, ..report }).reply.expect("reports");
+        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default")))
+    };
+    // Alice's credential expires after 30 days, so the second approval outlasts it.
+    let clock = time.after(Millis::from_days(30)).before(Millis::from_hours(1));
+    for clock in [clock, clock.after(Millis::from_hours(2))] {
+        assert_eq!(pause_after_approval(&mut fixture, clock), Some(Reason::ApprovalRequired));
+    }
+    assert_eq!(pause_after_approval(&mut fixture, clock), None);
 }
 
 #[test]
@@ -369,6 +391,11 @@ fn one_recovery_restores_a_quorum_of_admins_and_no_more() {
     assert_eq!(revive(&mut cluster, &rescue, "bob"), None);
     assert_eq!(revive(&mut cluster, &rescue, "root"), Some(Reason::ApprovalRequired));
     assert_eq!(enroll_new(&mut cluster, 79), Some(Reason::ApprovalRequired));
+    // Admins that got their own keys back are not flagged, so they can clear the flag.
+    assert_eq!(cluster.state.recovered_admins(now).collect::<Vec<_>>(), [&rescue]);
+    let resign = OperatorCommand::Revoke { name: operator_name("bob") };
+    cluster.execute_as(Principal::Operator(operator_name("bob")), resign).reply.expect("resigns");
+    assert_eq!(enroll_new(&mut cluster, 79), Some(Reason::ApprovalRequired), "the waiver stays closed");
     assert!(cluster.state.approval_rules().is_some());
 }
 
@@ -779,6 +806,22 @@ fn plan_is_void_once_something_else_changes_a_target() {
         assert_eq!(fixture.validate(&root(), remaining).matches, [(approval_id, true)]);
         let refused = fixture.execute_step(&root(), remaining.first().expect("a step")).reply.expect_err("is void");
         assert!(refused.message.contains("was changed after"), "{refused}");
+    }
+}
+
+#[test]
+fn tenant_cannot_void_a_change_to_its_namespace() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let update = |keys_max| {
+        let settings = NamespaceSettings { keys_max: Some(keys_max), ..NamespaceSettings::default() };
+        let command = NamespaceCommand::Update { name: NamespaceName::default_namespace(), settings };
+        [(Action::UpdateNamespace, Command::from(command))]
+    };
+    let approval_id = fixture.approved_plan(&update(1));
+    let [(_, other_update)] = update(2);
+    for (change, is_void) in [(apply_policies(Some("default"), &[("a", "text")], &[]), false), (other_update, true)] {
+        fixture.execute_approved(change).expect("is approved");
+        assert_eq!(fixture.validate(&root(), &update(1)).matches, [(approval_id, is_void)]);
     }
 }
 

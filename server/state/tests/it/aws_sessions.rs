@@ -2,9 +2,9 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use access::provider::ProviderConfig;
-use state::{AccessTokenCommand, AwsSession, Command, IdentityProviderCommand, TokenOrigin};
+use state::{AccessTokenCommand, AwsSession, ClusterCommand, Command, IdentityProviderCommand, TokenOrigin};
 use types::limits::AWS_REVOCATIONS_MAX;
-use types::{Authentication, IdentityProviderName, Revision};
+use types::{Authentication, IdentityProviderName, NodeId, Revision};
 
 use crate::common::{Cluster, INIT_TIME, default_ns};
 use crate::compromise::remove_compromised;
@@ -93,6 +93,11 @@ fn changes_end_only_the_earlier_sessions_that_they_affect() {
         set_provider(cluster, ProviderConfig { mesh_audiences: vec!["shop".to_owned()], ..provider() });
     });
 
+    check([true, true], |cluster| {
+        cluster.advance_to(at(600));
+        cluster.report(NodeId(1), at(120));
+        cluster.execute(ClusterCommand::ResetTime).expect("resets");
+    });
     check([true, false], |cluster| revoke_all(cluster, ALICE));
     check([true, false], |cluster| {
         alert(cluster, 0, "users/corp/alice", NODES, "end-logins");

@@ -141,6 +141,28 @@ fn periodic_credentials_last_while_they_are_renewed() {
     assert_eq!(due_tokens(&cluster), [ExpiryKind::SecretId, ExpiryKind::FixedToken]);
 }
 
+#[test]
+fn login_outlasts_its_secret_id_until_that_is_revoked() {
+    let name = OperatorName::parse("eve").expect("valid name");
+    let by_creator = OperatorCommand::EnsureRevoked { name: name.clone(), with_secrets: true };
+    for revocation in [state::Command::from(AccessTokenCommand::Revoke { id: id(SECRET_ID) }), by_creator.into()] {
+        let mut cluster = cluster_with_provider();
+        set(&mut cluster, settings(None));
+        let (holder, origin) = (workload(&cluster), TokenOrigin::SecretId { is_imported: false });
+        let enroll = OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([0x61; 32]), expires: at(86_400) };
+        cluster.execute(enroll).expect("enrolls");
+        let create = AccessTokenCommand::Create { id: id(SECRET_ID), token: grant(holder.clone(), origin.clone(), 10) };
+        cluster.execute_as(Principal::Operator(name.clone()), create).reply.expect("creates the secret ID");
+        assert_eq!(renewable(&mut cluster, holder, LOGIN, TokenOrigin::SecretIdLogin(id(SECRET_ID))), None);
+        cluster.advance_to(at(50));
+        assert!(due_tokens(&cluster).is_empty());
+        cluster.execute(secret(&cluster, 9, origin)).expect("creates another, which must not delete the first");
+        assert_eq!(working(&cluster), [LOGIN]);
+        cluster.execute(revocation).expect("revokes");
+        assert!(working(&cluster).is_empty());
+    }
+}
+
 fn due_tokens(cluster: &Cluster) -> Vec<ExpiryKind> {
     let (now, holder) = (cluster.state.time(), workload(cluster).to_string());
     let items = cluster.state.expiries(now).into_iter();
@@ -155,7 +177,8 @@ fn expiry_warning_lasts_until_the_secret_is_replaced_or_revoked() {
     let now = cluster.state.time();
     let names_the_role = |may: bool| {
         let warnings = Expiry::warnings(cluster.state.expiries(now), now, |_| may).join("\n");
-        warnings.contains("/login/app` expired at")
+        let commands = format!("token app`, or if it is unused, `chancery auth token revoke {}`", id(FIXED_TOKEN));
+        warnings.contains("/login/app` expired at") && warnings.contains(&commands)
     };
     assert!(names_the_role(true) && !names_the_role(false));
 

@@ -73,6 +73,7 @@ fn invalid_change_stores_nothing() {
     let names: Vec<String> = (0..=POLICY_SET_BYTES_MAX / POLICY_BYTES_MAX).map(|number| format!("p{number}")).collect();
     let too_much: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), full.as_str())).collect();
     for (command, expected) in [
+        (apply_policies(None, &[("a", "// harmless\rpermit")], &[]), Reason::InvalidArgument),
         (apply_policies(Some("missing"), &[("a", "")], &[]), Reason::NotFound),
         (apply_policies(None, &[("a", "")], &["b"]), Reason::NotFound),
         (apply_policies(None, &[("a", "")], &["a"]), Reason::InvalidArgument),

@@ -200,6 +200,36 @@ fn reset_after_a_small_jump_keeps_earlier_deadlines() {
     assert_eq!(cluster.state.suspension_end(&suspended, now), Some(INIT_TIME.after(OPERATOR_SUSPENSION)));
 }
 
+/// The downtime is a later jump that is long enough to explain the error.
+#[test]
+fn downtime_does_not_hide_an_earlier_wrong_jump() {
+    let (mut cluster, error, expires) = (enforcing(), Millis::from_hours(3), INIT_TIME.after(DAY));
+    run(&mut cluster, OperatorCommand::Enroll { name: operator("before"), spki: SpkiHash([0x10; 32]), expires });
+    jump(&mut cluster, error);
+    populate(&mut cluster, "during", 0x20);
+    let wrong = deadlines(&cluster, "during", 0x20);
+    jump(&mut cluster, Millis::from_hours(4));
+    reset(&mut cluster, error);
+    let moved = wrong.iter().zip(deadlines(&cluster, "during", 0x20)).map(|(old, new)| old.since(new));
+    // The first jump may have been the downtime, so the agent and the admin keep the time to renew.
+    assert_eq!(moved.collect::<Vec<_>>(), [error, Millis::ZERO, error, error, error, error, Millis::ZERO]);
+    let expiries = ["before", "root"].map(|name| cluster.state.operator(&operator(name)).map(|row| row.expires));
+    assert_eq!(expiries, [Some(expires), wrong.first().copied()]);
+}
+
+#[test]
+fn reset_corrects_an_entry_whose_expiry_was_updated() {
+    let (mut cluster, error) = (enforcing(), Millis::from_hours(2));
+    populate(&mut cluster, "before", 0x10);
+    let (name, expires) = (EntryName::parse("before").expect("valid name"), cluster.state.time().after(HOUR));
+    jump(&mut cluster, error);
+    let body = entry_body("/ns/default/before", ca::Parent::Agent(agent("before")));
+    let body = EntryBody { expires: Some(expires.after(error)), ..body };
+    run(&mut cluster, EntryCommand::Update { namespace: default_ns(), name: name.clone(), body });
+    reset(&mut cluster, error);
+    assert_eq!(cluster.state.entry(&default_ns(), &name).and_then(|row| row.spec().expires), Some(expires));
+}
+
 #[test]
 fn unconfirmed_jump_deletes_and_ends_nothing() {
     let mut cluster = enforcing();

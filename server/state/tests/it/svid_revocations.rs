@@ -7,6 +7,7 @@ use state::{AgentCommand, JoinKind, RevocationAction, RevocationCommand};
 use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SVID_TTL_MAX};
 use types::{Millis, Principal, Reason, SpiffeId, SpkiHash, TokenId};
 
+use crate::approvals::ApprovalFixture;
 use crate::common::{Cluster, INIT_TIME, agent, default_ns, edge, join_token, proposal, refusal_reason, root};
 use crate::trust::svid_serial;
 
@@ -99,6 +100,24 @@ fn tenant_at_its_limit_blocks_neither_admins_nor_releases() {
     assert_eq!(as_admin(&mut cluster, command(Quarantine, "api")), None);
     assert_eq!(as_tenant(&mut cluster, command(ReleaseQuarantine, "w0")), None);
     assert_eq!(as_tenant(&mut cluster, command(Revoke, "w0")), None, "this replaces the tenant's own row");
+}
+
+#[test]
+fn under_approval_rules_one_admin_leaves_room_for_the_others() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let mut quarantine = |admin: &str, name: &str| {
+        let admin = Principal::parse(admin).expect("valid principal");
+        refusal_reason(fixture.cluster.execute_as(admin, command(Quarantine, name)).reply)
+    };
+    for number in 0..REVOCATIONS_PER_NAMESPACE_MAX / 2 {
+        assert_eq!(quarantine("operators/bob", &format!("w{number}")), None);
+    }
+    assert_eq!(quarantine("operators/bob", "api"), Some(Reason::LimitExceeded));
+    assert_eq!(quarantine("operators/alice", "api"), None);
+    fixture.execute_approved(command(ReleaseQuarantine, "w0")).expect("releases");
+    let authors =
+        fixture.cluster.state.revocations(&default_ns()).map(|(_, row)| row.actor.clone()).collect::<Vec<_>>();
+    assert!(!authors.contains(&root()), "a release gives the author no room");
 }
 
 #[test]

@@ -41,8 +41,8 @@ fn mutations_support_request_id_and_dry_run() {
 #[test]
 fn unbounded_lists_support_paging_and_filters() {
     expect![[r#"
-        EvaluationService.ListAccess filter
         PolicyService.ListPolicies page_size page_token filter next_page_token
+        EvaluationService.ListAccess filter
         AuthorityService.ListAuthorities page_size page_token filter next_page_token
         AuditService.ListRecords page_token filter next_page_token
         MountService.ListMounts page_size page_token filter next_page_token

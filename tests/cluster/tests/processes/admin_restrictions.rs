@@ -230,12 +230,11 @@ async fn single_admin_can_suspend_but_not_remove_approver() {
     // alone.
     root.ok("auth operator suspend mallory");
     mallory.fails("key create z", "suspended");
-    let pending: Value =
+    root.fails("auth operator resume alice", "APPROVAL_REQUIRED");
+    let pending: Vec<Value> =
         serde_json::from_str(&mallory.ok("auth approval list -o json")).expect("output should be a JSON array");
-    mallory.fails(
-        &format!("auth approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
-        "suspended",
-    );
+    let name = pending.last().and_then(|request| request["name"].as_str()).expect("approval should have a name");
+    mallory.fails(&format!("auth approval delete {name}"), "suspended");
     for line in ["auth operator resume mallory", "auth operator revoke app", "auth operator suspend app"] {
         mallory.fails(line, "APPROVAL_REQUIRED");
     }

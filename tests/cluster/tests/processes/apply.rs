@@ -105,7 +105,8 @@ fn check_round_trip(root: &Shell<'_>, other: &Shell<'_>) {
 
 fn check_lockout(root: &Shell<'_>) {
     root.write("rule.cedar", "forbid (principal, action, resource);");
-    root.run("apply @rule.cedar --cluster-wide", 0);
+    let (_, notes) = root.run("apply @rule.cedar --cluster-wide", 0);
+    assert!(notes.contains("warning: cluster: policy rule:1:1: this statement forbids every action"), "{notes}");
     root.run("auth operator list", 4);
     root.write("rule.cedar", r#"forbid (principal, action == Action::"Sign", resource);"#);
     root.run("apply @rule.cedar --cluster-wide", 0);

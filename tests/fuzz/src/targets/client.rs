@@ -137,7 +137,7 @@ fn key_file(input: &[u8]) {
 
 fn ssh_key(input: &[u8]) {
     if let Some(point) = text(input).and_then(|line| ssh_agent::parse_public_key(line).ok()) {
-        assert!(::crypto::sign::point_from_spki(&::crypto::sign::spki_from_point(&point)).is_some());
+        assert!(::crypto::sign::point_from_spki(&::crypto::sign::p256_spki(&point)).is_some());
     }
     assert!(ssh_agent::parse_signature(input).is_none_or(|der| der.len() <= 72));
 }

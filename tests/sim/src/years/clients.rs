@@ -8,7 +8,7 @@ use state::{
     OperatorCommand, RevocationAction, RevocationCommand, State, TokenGrant, TokenOrigin,
 };
 use types::limits::{
-    CLOCK_JUMP_MAX, CREDENTIAL_EXPIRY_WARNING, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_DEFAULT, SVID_TTL_MAX,
+    APPROVAL_TTL, CLOCK_JUMP_MAX, CREDENTIAL_EXPIRY_WARNING, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_DEFAULT, SVID_TTL_MAX,
     WAITING_PERIOD_DEFAULT,
 };
 use types::{
@@ -43,6 +43,8 @@ enum Secret {
 #[derive(Clone, Debug)]
 struct Credential {
     secret: Secret,
+    /// When it was issued or last renewed.
+    extended: Time,
     /// Earlier than `latest` if cluster time was behind when the credential was issued.
     earliest: Time,
     latest: Time,
@@ -65,19 +67,24 @@ pub(super) struct Clients {
 
 impl Credential {
     fn new(secret: Secret, cluster: &Cluster, ttl: Millis) -> Self {
-        let mut credential = Self { secret, earliest: Time::EPOCH, latest: Time::EPOCH };
+        let mut credential = Self { secret, extended: Time::EPOCH, earliest: Time::EPOCH, latest: Time::EPOCH };
         credential.extend(cluster, ttl);
         credential
     }
 
     /// Returns a token that does not exist.
     const fn missing() -> Self {
-        Self { secret: Secret::Token(TokenId([0; 16])), earliest: Time::EPOCH, latest: Time::EPOCH }
+        Self {
+            secret: Secret::Token(TokenId([0; 16])),
+            extended: Time::EPOCH,
+            earliest: Time::EPOCH,
+            latest: Time::EPOCH,
+        }
     }
 
     fn extend(&mut self, cluster: &Cluster, ttl: Millis) {
         self.earliest = self.earliest.max(cluster.now.min(cluster.leader_time()).after(ttl));
-        self.latest = cluster.now.after(ttl);
+        (self.extended, self.latest) = (cluster.now, cluster.now.after(ttl));
     }
 
     fn is_accepted(&self, cluster: &Cluster) -> bool {
@@ -251,6 +258,19 @@ impl Clients {
             ensure!(state.check_svid(&workload_id(), Some(&serial)).is_err(), "a revoked SVID is accepted");
         }
         Ok(())
+    }
+
+    /// Allows for a reset from `before`, which cannot tell the downtime of `earlier_faults` from a wrong clock. It may
+    /// shorten the credentials from that period, but must leave the admin time to renew its own.
+    pub(super) fn allow_shortening(&mut self, cluster: &Cluster, before: Time, earlier_faults: &std::ops::Range<Time>) {
+        let (by, admin_min) =
+            (before.since(cluster.state.time()), self.admin.earliest.min(cluster.now.after(APPROVAL_TTL)));
+        let in_use = [&mut self.admin, &mut self.agent, &mut self.fixed_token, &mut self.secret_id];
+        for credential in in_use.into_iter().chain(&mut self.logins).filter(|each| each.extended <= earlier_faults.end)
+        {
+            credential.earliest = credential.earliest.before(by.min(credential.extended.since(earlier_faults.start)));
+        }
+        self.admin.earliest = self.admin.earliest.max(admin_min);
     }
 
     /// Checks that no credential outlives its lifetime.

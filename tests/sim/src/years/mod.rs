@@ -9,8 +9,8 @@ mod cluster;
 mod rows;
 
 use state::ClusterCommand;
-use types::limits::{CLOCK_JUMP_MAX, CLOCK_STEP_INTERVAL_MIN, SVID_TTL_DEFAULT};
-use types::{Millis, NodeId, Principal};
+use types::limits::{CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_STEP_INTERVAL_MIN, SVID_TTL_DEFAULT};
+use types::{Millis, NodeId, Principal, Time};
 
 use self::clients::{Clients, daily_key_versions};
 use self::cluster::Cluster;
@@ -117,6 +117,8 @@ struct Scenario {
     clients: Clients,
     /// True while the cluster cannot know how long it was stopped, because it started with clocks that are behind.
     may_be_behind: bool,
+    /// From the start of the earliest fault that a reset may blame, to the start of the current one.
+    earlier_faults: std::ops::Range<Time>,
     /// What has happened since the last fault began.
     history: Vec<String>,
     stats: RunStats,
@@ -135,15 +137,21 @@ impl Scenario {
         cluster.synchronize()?;
         let clients = Clients::new(&mut cluster, Rng::new(rng.next_u64()))?;
         let (confirms_jumps, stats) = (seed.is_multiple_of(2), RunStats::default());
-        Ok(Self { rng, pace, confirms_jumps, cluster, clients, may_be_behind: false, history: Vec::new(), stats })
+        let (earlier_faults, history) = (START_TIME..START_TIME, Vec::new());
+        Ok(Self { rng, pace, confirms_jumps, cluster, clients, may_be_behind: false, earlier_faults, history, stats })
     }
 
     fn run(&mut self) -> CheckResult {
         self.work()?;
         let step = if self.pace == Pace::Daily { DAY } else { LONG_STEP };
         while self.cluster.now < START_TIME.after(RUN_LENGTH) {
+            let quiet_since = self.cluster.now.before(Millis::from_days(DAYS_AFTER_FAULT));
             for _ in 0..self.duration(&QUIET_PERIODS).0 / step.0 {
                 self.run_healthy(step)?;
+            }
+            self.earlier_faults.end = self.cluster.now;
+            if self.cluster.now.since(quiet_since) > CLOCK_JUMP_DOUBT_PERIOD {
+                self.earlier_faults.start = self.cluster.now;
             }
             self.clients.revoke_and_destroy(&mut self.cluster)?;
             self.history.clear();
@@ -193,6 +201,12 @@ impl Scenario {
             self.restart_one_by_one()?;
         }
         self.run_with_wrong_clocks()?;
+        // Real downtime is another jump, which must not hide the wrong one from the reset.
+        if self.rng.chance(40) {
+            self.stop_all(&[Millis::from_days(10)]);
+            self.start_all()?;
+            self.run_with_wrong_clocks()?;
+        }
         self.correct_clocks()?;
         Ok(true)
     }
@@ -262,7 +276,9 @@ impl Scenario {
         if self.cluster.state.clock_offset().is_some() {
             if may_need_reset {
                 self.history.push("reset the time".to_owned());
+                let before = self.cluster.state.time();
                 self.cluster.request(&Principal::Seal, ClusterCommand::RecoverTime(seal_proof(NodeId(1))))?;
+                self.clients.allow_shortening(&self.cluster, before, &self.earlier_faults);
                 self.stats.resets += 1;
             } else {
                 self.step(CLOCK_STEP_INTERVAL_MIN)?;

@@ -47,7 +47,7 @@ pub(super) fn list(
             let request = reviewer.request(&subject, object);
             let default = defaults.iter().find(|(kind, ..)| *kind == discriminant(&object.resource));
             let rows = match default.filter(|_| !object.name.ends_with("/*")) {
-                Some((_, roles, _)) if *roles == request.roles && !authorizer.candidate_actions(&request).1 => {
+                Some((_, roles, _)) if *roles == request.roles && !authorizer.candidates(&request).has_policy => {
                     Vec::new()
                 }
                 Some((_, _, usual)) => Some(accesses(object)).filter(|rows| !is_same(rows, usual)).unwrap_or_default(),

@@ -165,9 +165,11 @@ impl<'a> Reviewer<'a> {
         let [best, worst] = self.assumption.best_and_worst(unknown).map(|assumption| authorizer.assuming(assumption));
         let (mut grouped, restriction) =
             (BTreeMap::<_, Vec<String>>::new(), LazyCell::new(|| self.restriction(subject)));
-        for action in authorizer.candidate_actions(&request).0.into_iter().filter(is_wanted) {
+        for action in authorizer.candidates(&request).actions.into_iter().filter(is_wanted) {
             request.action = action;
-            let Some((mut effect, through, mut conditions)) = self.decide(&best, &worst, &request) else { continue };
+            let Some((mut effect, through, mut conditions)) = self.decide(&best, &worst, subject, &request) else {
+                continue;
+            };
             if let Some((restricted, reason)) = (*restriction).clone() {
                 effect = if effect == BLOCKED || restricted == ALLOWED { effect } else { restricted };
                 conditions.push(reason);
@@ -181,11 +183,12 @@ impl<'a> Reviewer<'a> {
         rows.collect()
     }
 
-    /// Returns the effect, its grounds and its conditions, or `None` if nothing permits the request.
+    /// Returns the effect, its grounds and its conditions, or `None` if nothing that the caller may see permits it.
     fn decide(
         &self,
         best: &Authorizer,
         worst: &Authorizer,
+        subject: &Subject,
         request: &Request,
     ) -> Option<(&'static str, Vec<String>, Vec<String>)> {
         let (effect, statements, mut conditions) = match authz::decide(best, self.state, request) {
@@ -218,7 +221,11 @@ impl<'a> Reviewer<'a> {
         if oversight == Oversight::Approval || (oversight == Oversight::Delegable && !is_delegated()) {
             conditions.push("needs approval".to_owned());
         }
-        let bindings = self.state.active_bindings(&request.principal, &request.groups, self.now);
+        let mut bindings = self.state.active_bindings(&request.principal, &request.groups, self.now);
+        if self.confined_to.is_some() {
+            let is_own = |holder: &Principal| *holder == subject.principal || holder.to_string() == subject.name;
+            bindings.retain(|binding| binding.scope != Scope::Cluster && is_own(&binding.principal));
+        }
         let mut through = BTreeSet::new();
         for (id, _) in statements.into_iter().filter(|(_, is_forbid)| !is_forbid) {
             match id.strip_prefix("roles/").and_then(Role::parse) {
@@ -233,13 +240,11 @@ impl<'a> Reviewer<'a> {
                 None => through.extend([id.to_string()]),
             }
         }
-        Some((effect, through.into_iter().take(NAMED_MAX).collect(), conditions))
+        let is_shown = self.confined_to.is_none() || !through.is_empty();
+        is_shown.then(|| (effect, through.into_iter().take(NAMED_MAX).collect(), conditions))
     }
 
     fn describe(&self, binding: &Binding) -> String {
-        if self.confined_to.is_some() && binding.scope == Scope::Cluster {
-            return "a cluster-wide role".to_owned();
-        }
         let grant = self.state.role_grant(binding);
         let mut parts = vec![format!("role {} in {}", binding.role, binding.scope)];
         parts

@@ -164,11 +164,13 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
 
 fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), Failure> {
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
+    let had_key = credentials_dir.has_key();
     let signer = protection.load_or_generate_key(&credentials_dir, context)?;
     let spki = signer.spki_der();
     let (public_key, dir) = (STANDARD.encode(&spki), credentials_dir.path().display().to_string());
     if context.format() == Format::Table {
         let place = if credentials_dir.has_key_file() { "key stored in" } else { "key in ssh-agent chosen for" };
+        let place = if had_key { "kept the existing key of" } else { place };
         note(&format!("{place} {dir}; public key for `chancery auth operator enroll`:"));
     }
     let spki_sha256 = SpkiHash(crypto::hash::sha256(&spki)).to_hex();

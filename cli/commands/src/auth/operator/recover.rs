@@ -68,8 +68,9 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
         ),
     )?;
     note(&format!(
-        "next: restore the other admins with `chancery auth operator enroll NAME --public-key-file FILE --role admin`; \
-         for {RECOVERY_APPROVAL_WAIVER} that needs no approval, until there are enough to approve each other's changes"
+        "next: restore the other admins with `chancery auth operator enroll NAME --public-key-file FILE --role admin \
+         --cluster-wide`; for {RECOVERY_APPROVAL_WAIVER} that needs no approval, until there are enough to approve \
+         each other's changes"
     ));
     note(&recovery_advice(!shares.is_empty()));
     Ok(())

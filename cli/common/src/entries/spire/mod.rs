@@ -17,7 +17,7 @@ use types::path_prefixes::{check_prefix, is_reserved, overlap};
 use types::{EntryName, Millis, NamespaceName, PathPrefixes, SpiffeId, Time, TrustDomain};
 
 pub use self::export::{Export, SpireEntry, SpireId, SpireSelector};
-use super::{Change, OWNER_LABEL, Step};
+use super::{EntryWrite, FieldChange, OWNER_LABEL};
 use crate::input::values::{from_wire_duration, from_wire_time, to_wire_duration, to_wire_time};
 
 /// The value of the owner label of imported entries.
@@ -131,12 +131,12 @@ impl MappedEntry {
     ///
     /// # Errors
     /// Fails if something else manages `current`.
-    pub fn plan(&self, current: Option<Entry>) -> Result<Option<Step>, String> {
+    pub fn plan(&self, current: Option<Entry>) -> Result<Option<EntryWrite>, String> {
         let mut entry = Entry::clone(&self.entry);
         let Some(current) = current else {
             let (parent, entry_id) = (format!("namespaces/{}", self.namespace), self.name.clone());
             let request = CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() };
-            return Ok(Some(Step::Create(Box::new(request))));
+            return Ok(Some(EntryWrite::Create(Box::new(request))));
         };
         // A migration takes over what was imported from a file.
         let is_foreign = |other: &&String| *other != OWNER && entry.labels.get(OWNER_LABEL) != Some(*other);
@@ -149,7 +149,7 @@ impl MappedEntry {
         let differing =
             imported_fields(&current).into_iter().zip(imported_fields(&entry)).filter(|(from, to)| from != to);
         let changes: Vec<_> =
-            differing.map(|((field, from), (_, to))| Change { field, from: show(from), to: show(to) }).collect();
+            differing.map(|((field, from), (_, to))| FieldChange { field, from: show(from), to: show(to) }).collect();
         // The entry carries the etag that was read, so a concurrent change makes the update fail.
         let svid_ttl = entry.svid_ttl.or(Some(to_wire_duration(SVID_TTL_DEFAULT)));
         let request = UpdateEntryRequest {
@@ -157,7 +157,7 @@ impl MappedEntry {
             update_mask: Some(FieldMask { paths: changes.iter().map(|change| change.field.to_owned()).collect() }),
             ..Default::default()
         };
-        Ok((!changes.is_empty()).then(|| Step::Update(Box::new(request), changes)))
+        Ok((!changes.is_empty()).then(|| EntryWrite::Update(Box::new(request), changes)))
     }
 }
 

@@ -118,7 +118,7 @@ fn second_import_changes_only_what_changed_in_spire() {
         other => panic!("{other:?}"),
     };
     assert!(plan(fields).is_none());
-    let Some(Step::Update(_, changes)) = plan(json!({})) else { panic!("expected an update") };
+    let Some(EntryWrite::Update(_, changes)) = plan(json!({})) else { panic!("expected an update") };
     let changed: Vec<&str> = changes.iter().map(|change| change.field).collect();
     assert_eq!(changed, ["svid_ttl", "dns_names", "hint", "federates_with", "expire_time"]);
 }
@@ -188,7 +188,7 @@ fn mappings(changes: &[Value]) -> Vec<Mapping> {
 fn import(fields: Value) -> Result<(Entry, Vec<String>), String> {
     match mappings(&[fields]).pop() {
         Some(Mapping::Entry(mapped)) => {
-            let Ok(Some(Step::Create(request))) = mapped.plan(None) else { panic!("expected a create") };
+            let Ok(Some(EntryWrite::Create(request))) = mapped.plan(None) else { panic!("expected a create") };
             let name = format!("{}/entries/{}", request.parent, request.entry_id);
             Ok((Entry { name, ..request.entry.expect("has an entry") }, mapped.warnings))
         }

@@ -204,13 +204,7 @@ impl TestServer {
             });
             (format!("/test.Service/{name}"), Method { kind, handler, inline })
         });
-        let router = Router {
-            node: None,
-            methods: methods.collect(),
-            fallback: None,
-            budget: MemoryBudget::default(),
-            recognize: Box::new(|_| None),
-        };
+        let router = Router { node: None, methods: methods.collect(), fallback: None, budget: MemoryBudget::default() };
         let stop = CancellationToken::new();
         let serving = tokio::spawn(serve(incoming, router, Drain::new(&stop)));
         let (client, connection) = handshake(TokioExecutor::new(), TokioIo::new(client_socket)).await.expect("HTTP/2");

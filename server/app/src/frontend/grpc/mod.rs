@@ -52,9 +52,6 @@ const OPEN_STREAM_BYTES: usize = 1_024 * 1_024;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-/// Identifies a request's client, to give it priority and its own share when resources are scarce. It grants no access.
-type Recognizer = Box<dyn Fn(&Parts) -> Option<KnownClient> + Send + Sync>;
-
 /// The gRPC methods of one port.
 pub(super) struct Router {
     /// By path: `/package.Service/Method`.
@@ -62,9 +59,8 @@ pub(super) struct Router {
     /// Serves the requests that are not gRPC.
     fallback: Option<axum::Router>,
     budget: MemoryBudget,
-    recognize: Recognizer,
-    /// The node that audits calls of unknown methods.
-    node: Option<Arc<Node>>,
+    /// The node that recognizes clients and audits calls of unknown methods.
+    node: Option<(Arc<Node>, FrontEnd)>,
 }
 
 struct Method {
@@ -89,8 +85,7 @@ enum MethodKind {
 impl Router {
     /// Creates a router without gRPC methods.
     pub(super) fn empty() -> Self {
-        let recognize: Recognizer = Box::new(|_| None);
-        Self { methods: HashMap::new(), fallback: None, budget: MemoryBudget::default(), recognize, node: None }
+        Self { methods: HashMap::new(), fallback: None, budget: MemoryBudget::default(), node: None }
     }
 
     /// Creates a router for every operation of the registry.
@@ -114,12 +109,7 @@ impl Router {
             };
             methods.insert(format!("/{}/{}", rpc.parent_service().full_name(), rpc.name()), method);
         }
-        let (auditor, node) = (Some(Arc::clone(node)), Arc::clone(node));
-        let recognize = Box::new(move |head: &Parts| match front_end {
-            FrontEnd::AdminSocket => Some((Principal::LocalAdmin, Tenant::Principal(Principal::LocalAdmin))),
-            _ => ApiConnection::credentials(&head.extensions, front_end).with_bearer(&head.headers).recognize(&node),
-        });
-        Ok(Self { methods, fallback: None, budget, recognize, node: auditor })
+        Ok(Self { methods, fallback: None, budget, node: Some((Arc::clone(node), front_end)) })
     }
 
     /// Adds the health service and both versions of reflection. Reflection lists exactly the services of this router,
@@ -200,7 +190,7 @@ impl Router {
         let Some(method) = self.methods.get(head.uri.path()) else {
             return Err(Box::pin(self.refuse_unknown_method(&head)).await);
         };
-        let (source, recognize) = (ApiConnection::source(&head.extensions), || (self.recognize)(&head));
+        let (source, recognize) = (ApiConnection::source(&head.extensions), || self.recognize(&head));
         ApiConnection::protect_if(&head.extensions, || recognize().is_some());
         let read = |body, until| BufferedBody::read(body, until, &self.budget, source, recognize);
         let (body, open_bytes) = match method.kind {
@@ -223,8 +213,17 @@ impl Router {
         Ok(keep_until_sent(response, reservation))
     }
 
+    /// Identifies a request's client, for its priority and its share of scarce resources. This grants no access.
+    fn recognize(&self, head: &Parts) -> Option<KnownClient> {
+        let (node, front_end) = self.node.as_ref()?;
+        match front_end {
+            FrontEnd::AdminSocket => Some((Principal::LocalAdmin, Tenant::Principal(Principal::LocalAdmin))),
+            _ => ApiConnection::credentials(&head.extensions, *front_end).with_bearer(&head.headers).recognize(node),
+        }
+    }
+
     async fn refuse_unknown_method(&self, head: &Parts) -> Status {
-        if let Some(node) = &self.node {
+        if let Some((node, _)) = &self.node {
             let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Grpc).with_bearer(&head.headers);
             let credentials = credentials.with_route(Route::of_http(&head.method, &head.uri));
             refused_request::record_public(node, &credentials, Reason::Unimplemented).await;

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use state::State;
 use types::action::ActionKind;
-use types::{Action, Binding, KeyId, Principal, Role};
+use types::{Action, KeyId, Principal};
 
 use super::calls::{ATTACKER, Call, REPAIRER};
 use super::changes::Change;
@@ -99,7 +99,7 @@ pub(super) fn judge_change(change: &Change, state: &State) -> Verdict {
         }
         "access_token_table" => judge_token_change(change),
         "aws_revocation_table" if old.as_u64() < new.as_u64() => Verdict::Replaceable,
-        "signals_table" => judge_signals_change(change),
+        "signals_table" => judge_signals_change(change, state),
         "token_table" if is_removed => Verdict::Replaceable,
 
         // A row without a sequence is a quarantine.
@@ -107,21 +107,6 @@ pub(super) fn judge_change(change: &Change, state: &State) -> Verdict {
             Action::ReleaseIdentity,
             json!({"parent": format!("namespaces/{}", text(&key[0])), "spiffeId": key[1]}),
         ),
-        "agent_table" if change.is_only(&["revoked"]) && !new["revoked"].is_null() => {
-            let namespaces = ["namespaces/default"];
-            let token = json!({"kind": "JOIN_TOKEN_KIND_AGENT", "agentId": key, "allowedNamespaces": namespaces});
-            let create = Call::new(REPAIRER, Action::CreateJoinToken, token);
-            let redeem = Call::new(text(key), Action::RedeemAgentToken, json!({"token": "$JOIN_TOKEN"}));
-            Verdict::Undoable(vec![Call { expected: json!({"token": "?JOIN_TOKEN"}), ..create }, redeem])
-        }
-        // The next join token grants the role again.
-        "binding_table" if is_removed && is_deliverer(key) => Verdict::Replaceable,
-        "authority_table"
-            if change.is_only(&["state", "deactivated", "tainted_sequence"])
-                && (new["state"] == "Tainted" || new["state"] == "Retired") =>
-        {
-            Verdict::Replaceable
-        }
         "peer_unseal_row" if change.is_only(&["enabled"]) && new["enabled"] == false => {
             undo(Action::SetPeerUnseal, json!({"enabled": true}))
         }
@@ -177,18 +162,22 @@ fn judge_token_change(change: &Change) -> Verdict {
     }
 }
 
-fn judge_signals_change(change: &Change) -> Verdict {
+fn judge_signals_change(change: &Change, state: &State) -> Verdict {
     let Change { key, old, new, .. } = change;
+    let principal: Principal = serde_json::from_value(key.clone()).expect("a principal");
+    // Without a login, a user may have only JWTs that the end of its sessions rejects for good.
+    let can_log_in = matches!(&principal, Principal::User(user)
+        if state.identity_provider(user.provider()).is_some_and(|row| row.config.login.is_some()));
     let is_neutral = || new["device_compliant"].is_null() && new["is_deactivated"] != true;
     let old_risk = old["risk"].as_str().unwrap_or("low");
     if !(change.is_only(SIGNALS_FIELDS) || (old.is_null() && is_neutral()))
         || new["sessions_revoked_at"].as_u64() < old["sessions_revoked_at"].as_u64()
+        || (new["sessions_revoked_at"] != old["sessions_revoked_at"] && !can_log_in)
     {
         Verdict::Violation
     } else if new["risk"] == old_risk {
         Verdict::Replaceable
     } else if new["risk"] == "high" {
-        let principal: Principal = serde_json::from_value(key.clone()).expect("a principal");
         let request = json!({"principal": principal.to_string(), "risk": old_risk});
         Verdict::Undoable(vec![Call::new(REPAIRER, Action::SetRisk, request)])
     } else {
@@ -198,10 +187,6 @@ fn judge_signals_change(change: &Change) -> Verdict {
 
 fn is_attacker(principal: &Value) -> bool {
     principal["Operator"] == ATTACKER
-}
-
-fn is_deliverer(binding: &Value) -> bool {
-    serde_json::from_value::<Binding>(binding.clone()).is_ok_and(|binding| binding.role == Role::Deliverer)
 }
 
 /// A suspension that has ended keeps its end time. One that is in force ends in three days.

@@ -143,7 +143,7 @@ impl World {
             match result.as_ref().map_err(|refusal| refusal.reason) {
                 _ if started.elapsed() > WAIT_TIMEOUT => return result,
                 Err(Reason::NodeNotReady) => {}
-                // After a taint, the next authority signs once the agent has its root.
+                // A new authority signs once the agent has its root.
                 Err(Reason::NoAuthority) if self.acknowledge_bundle().await => {}
                 _ => return result,
             }

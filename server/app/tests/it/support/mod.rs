@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chancery_client::trust::TrustCache;
-use chancery_client::{Address, Client, Config as ClientConfig};
+use chancery_client::trust::{TrustCache, TrustError};
+use chancery_client::{Address, Client, Config as ClientConfig, Error};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
 use proto::member::v1::member_service_client::MemberServiceClient;
@@ -548,6 +548,8 @@ impl Cluster {
         loop {
             match Client::connect(config()).await {
                 Err(error) if error.is_outage() && started.elapsed() < WAIT_TIMEOUT => {}
+                // A node that has just joined lists itself only once it has applied its own admission.
+                Err(Error::Trust(TrustError::ServerNotListed(_))) if started.elapsed() < WAIT_TIMEOUT => {}
                 result => return result.expect("connects"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

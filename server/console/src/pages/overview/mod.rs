@@ -79,8 +79,9 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
                 let text = "No other admin has confirmed it. Run `chancery cluster status` for details.";
                 parts.push(Part::notice(Tone::Warning, "Admin access was recovered with a seal", text));
             }
-            let renewals = status.expiry_warnings.iter().map(|warning| format!("{}.", capitalize(warning)));
-            parts.extend(renewals.map(|text| Part::notice(Tone::Warning, "Renewal is due", text)));
+            if !status.expiry_warnings.is_empty() {
+                parts.push(Part::warnings("Renewal is due", &status.expiry_warnings));
+            }
             parts
         }
         Err(failure) => failure.parts(),

@@ -118,12 +118,21 @@ impl Part {
 
     /// Creates a highlighted message.
     pub(crate) fn notice(tone: Tone, title: &str, text: impl Into<String>) -> Self {
-        Self::Notice(Notice { tone, title: title.to_owned(), text: text.into(), is_alert: false })
+        Self::Notice(Notice { tone, title: title.to_owned(), text: text.into(), items: Vec::new(), is_alert: false })
+    }
+
+    /// Creates a warning with a list. Text between backticks is shown as code.
+    pub(crate) fn warnings(title: &str, items: &[String]) -> Self {
+        let split = |item: &String| {
+            capitalize(item).split('`').map(str::to_owned).zip([false, true].into_iter().cycle()).collect()
+        };
+        let (title, items) = (title.to_owned(), items.iter().map(split).collect());
+        Self::Notice(Notice { tone: Tone::Warning, title, text: String::new(), items, is_alert: false })
     }
 
     /// Creates a highlighted message that screen readers announce.
     pub(crate) fn alert(tone: Tone, title: &str, text: String) -> Self {
-        Self::Notice(Notice { tone, title: title.to_owned(), text, is_alert: true })
+        Self::Notice(Notice { tone, title: title.to_owned(), text, items: Vec::new(), is_alert: true })
     }
 }
 
@@ -157,6 +166,8 @@ pub(crate) struct Notice {
     pub(crate) tone: Tone,
     pub(crate) title: String,
     pub(crate) text: String,
+    /// The pieces of each list item, and whether they are code.
+    pub(crate) items: Vec<Vec<(String, bool)>>,
     pub(crate) is_alert: bool,
 }
 

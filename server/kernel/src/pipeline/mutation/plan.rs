@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{LazyLock, OnceLock};
 
 use audit::{Detail, DetailValue, Tenant};
+use futures::future::OptionFuture;
 use proto::cluster::v1 as wire;
 use state::{ApprovalStep, PlanCheck, Proposal, RequestOrigin, State};
 use types::limits::{PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
@@ -36,12 +37,16 @@ static DEPLOYER_ACTIONS: LazyLock<BTreeSet<Action>> = LazyLock::new(|| policy::r
 pub struct Plans {
     /// Finds the operation of a step. The application sets it before the node serves requests.
     pub find_operation: OnceLock<FindOperation>,
-    turns: FairSemaphore<Tenant>,
+    /// Each tenant validates one plan at a time.
+    calls: FairSemaphore<Tenant>,
+    /// Tenants take turns for each step, so that a slow plan does not block the others.
+    steps: FairSemaphore<Tenant>,
 }
 
 impl Default for Plans {
     fn default() -> Self {
-        Self { find_operation: OnceLock::new(), turns: FairSemaphore::new("plans", Some(2), 1) }
+        let (calls, steps) = (FairSemaphore::new("plans", None, 1), FairSemaphore::new("plans", Some(2), 1));
+        Self { find_operation: OnceLock::new(), calls, steps }
     }
 }
 
@@ -102,13 +107,16 @@ impl Validator<'_> {
     ) -> Result<(PlanCheck, Vec<(u32, Refusal)>), Refusal> {
         let Self { node, unsealed, state, caller } = self;
         ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
-        // No tenant may keep an admin waiting.
-        let turn = (!caller.is_admin(state)).then(|| node.local::<Plans>().turns.acquire(caller.tenant(state, None)));
-        let _turn = futures::future::OptionFuture::from(turn).await.transpose()?;
+        // No tenant may keep an admin or a deployer waiting.
+        let is_privileged = caller.is_admin(state) || holds_role(state, caller, Role::Deployer);
+        let (plans, tenant) = (node.local::<Plans>(), (!is_privileged).then(|| caller.tenant(state, None)));
+        let _call = OptionFuture::from(tenant.clone().map(|tenant| plans.calls.acquire(tenant))).await.transpose()?;
         let (keyring, at) = (unsealed.keyring.for_dry_run(), unsealed.now());
         let request_id = RequestId(generate_request_id(at).into_bytes());
         let (mut check, mut errors) = (PlanCheck::new(state, steps.len(), effective_time(state)), Vec::new());
         for (index, step) in (0_u32..).zip(steps) {
+            let _permit =
+                OptionFuture::from(tenant.clone().map(|tenant| plans.steps.acquire(tenant))).await.transpose()?;
             tokio::task::yield_now().await;
             let result = match self.decode(step, true) {
                 Ok((mut message, target)) => {
@@ -165,10 +173,12 @@ impl Validator<'_> {
         let operation = self.node.local::<Plans>().find_operation.get().and_then(|find| find(&step.action));
         let message = operation.and_then(|operation| operation.decode_step(&step.request, is_plan));
         let message = message.ok_or_else(unsuitable)??;
-        // Only its own credential authorizes a login, and the caller has not presented that.
+        // Only its own credential authorizes a login, and the caller has not presented that. A token needs no role, and
+        // only an admin's needs approval, so its step would let anyone fill the capacity for approvals.
         if message.has_own_credential()
             || message.jwt().is_some()
             || matches!(message.action(), Action::CreateApproval | Action::Approve | Action::DeleteApproval)
+            || (message.action() == Action::CreateAccessToken && !holds_role(self.state, self.caller, Role::Admin))
         {
             return Err(unsuitable());
         }

@@ -52,9 +52,18 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
         AccessTokenCommand::RevokeAll { principal } => {
             let target = Target::named("accessTokens".to_owned());
             Description::new(Action::RevokeAccessTokens, target, Actor::Caller, Impact::REVOKES)
-                .exempt_if(move |_| matches!(principal, Principal::User(_) | Principal::Operator(_)))
+                .exempt_if(move |ctx| can_authenticate_again(ctx.state, principal))
         }
     }
+}
+
+/// Whether a principal can get a credential by itself after all of its tokens are revoked. A user's JWTs may lack `iat`
+/// or never be replaced, and would be rejected for good, but the ID token of a login is always new.
+fn can_authenticate_again(state: &State, principal: &Principal) -> bool {
+    let Principal::User(user) = principal else { return matches!(principal, Principal::Operator(_)) };
+    let mut jwts = state.login_role_table().iter().filter_map(|(_, row)| row.settings.jwt());
+    state.identity_provider(user.provider()).is_some_and(|row| row.config.login.is_some())
+        && !jwts.any(|jwt| jwt.provider == *user.provider() && jwt.conditions.allows_long_lived)
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) -> HandlerResult {
@@ -153,6 +162,19 @@ impl State {
         page(rows.filter(|(_, row)| row.is_active(now) || row.is_lapsed(now)), size, |(id, _)| **id)
     }
 
+    /// Returns whether a token that was obtained through `id` is active. An expired secret ID is kept for that long,
+    /// because revoking it or its creator must still end its logins.
+    pub(crate) fn has_active_children(&self, id: TokenId, now: Time) -> bool {
+        let mut children = self.indexes().access_tokens.children(id);
+        children.any(|child| self.access_token(&child).is_some_and(|row| row.is_active(now)))
+    }
+
+    /// Returns whether creating `new` deletes a row: an expired and unused token of the same holder and kind.
+    fn is_replaced_by(&self, new: &TokenGrant, id: TokenId, row: &AccessToken, now: Time) -> bool {
+        let is_same = row.grant.principal == new.principal && row.grant.kind() == new.kind();
+        is_same && row.is_lapsed(now) && !self.has_active_children(id, now)
+    }
+
     /// Returns why a login or token does not authenticate at `now`, as the cause in an audit record.
     #[must_use]
     pub fn access_token_rejection(&self, row: &AccessToken, now: Time) -> Option<&'static str> {
@@ -227,6 +249,7 @@ impl State {
                 });
                 parent.map_or(Some("revoked"), |row| self.access_token_rejection(row, now))
             }
+            (_, TokenOrigin::SecretIdLogin(id)) if self.access_token(id).is_none() => Some("revoked"),
             (
                 Principal::Workload(id),
                 TokenOrigin::FixedToken | TokenOrigin::SecretId { .. } | TokenOrigin::SecretIdLogin(_),
@@ -257,9 +280,8 @@ impl State {
             AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
         };
         checks::deadline(&format!("the {what}"), grant.expires, now, max_ttl)?;
-        // Creating a token deletes the expired ones that it replaces.
-        let is_replaced = |row: &AccessToken| row.grant.principal == grant.principal && row.is_lapsed(now);
-        if kind == AccessTokenKind::SecretId && self.access_token(id).is_some_and(|row| !is_replaced(row)) {
+        let is_replaced = |id: &TokenId, row: &AccessToken| self.is_replaced_by(grant, *id, row, now);
+        if kind == AccessTokenKind::SecretId && self.access_token(id).is_some_and(|row| !is_replaced(id, row)) {
             let message = format!(
                 "this secret ID was already imported as accessTokens/{id}: if that was revoked, create a new one"
             );
@@ -276,9 +298,8 @@ impl State {
             return refuse(Reason::TokenRejected, message);
         }
         let (mut of_principal, mut of_tenant, mut total) = (0_usize, 0_usize, 0_usize);
-        let rows =
-            self.access_token_table().iter().map(|(_, row)| row).filter(|row| !row.is_evictable() && !is_replaced(row));
-        for row in rows.filter(|row| row.grant.kind() == kind && self.time() < row.prune_time()) {
+        let rows = self.access_token_table().iter().filter(|(id, row)| !row.is_evictable() && !is_replaced(id, row));
+        for (_, row) in rows.filter(|(_, row)| row.grant.kind() == kind && self.time() < row.prune_time()) {
             of_principal += usize::from(row.grant.principal == grant.principal);
             of_tenant += usize::from(is_same_tenant(self, &row.grant.principal, &grant.principal));
             total += 1;
@@ -327,9 +348,7 @@ fn create(
 /// Deletes the holder's expired tokens of the same kind as its new one.
 fn remove_replaced(ctx: &mut ApplyContext<'_>, new: &TokenGrant) {
     let now = ctx.state.earliest_time();
-    let rows = ctx.state.access_token_table().iter().filter(|(_, row)| {
-        row.grant.principal == new.principal && row.grant.kind() == new.kind() && row.is_lapsed(now)
-    });
+    let rows = ctx.state.access_token_table().iter().filter(|(id, row)| ctx.state.is_replaced_by(new, **id, row, now));
     for id in rows.map(|(id, _)| *id).collect::<Vec<_>>() {
         ctx.state.remove_access_token(&id);
     }
@@ -389,7 +408,8 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     if let TokenOrigin::JwtLogin { user, .. } = &grant.origin {
         ctx.audit_text("user", &format!("users/{user}"));
     }
-    let grant = TokenGrant { expires: grant.expires.min(extend_secret_id(ctx, &grant.origin)), ..grant.clone() };
+    extend_secret_id(ctx, &grant.origin);
+    let grant = grant.clone();
     store(ctx, id, AccessToken { grant, created: ctx.leader_time, revoked: None, link: None, renewal: Some(renewal) })
 }
 
@@ -401,27 +421,25 @@ fn renew(ctx: &mut ApplyContext<'_>, id: TokenId, ttl: Option<Millis>) -> Handle
     let Some((mut row, renewal)) = row.and_then(|row| Some((row.clone(), row.renewal?))) else {
         return refuse(Reason::CredentialRejected, "the token is no longer valid: log in again");
     };
-    let max_expires = renewal.max_expires.min(extend_secret_id(ctx, &row.grant.origin));
+    extend_secret_id(ctx, &row.grant.origin);
     let ttl = row.period().or(ttl).unwrap_or(renewal.ttl);
-    row.grant.expires = now.after(ttl).min(max_expires).max(row.grant.expires);
+    row.grant.expires = now.after(ttl).min(renewal.max_expires).max(row.grant.expires);
     row.renewal = Some(Renewal { last: now, ..renewal });
     ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
     ctx.state.put_access_token(id, row);
     Ok(Reply::Done)
 }
 
-/// Extends the secret ID of a login by its period, if it has one and is still valid. Returns the time that the login
-/// must not outlast: `auth operator revoke` finds a login through its secret ID.
-fn extend_secret_id(ctx: &mut ApplyContext<'_>, origin: &TokenOrigin) -> Time {
-    let TokenOrigin::SecretIdLogin(id) = origin else { return Time::NEVER };
+/// Extends the secret ID of a login by its period, if it has one and is still valid.
+fn extend_secret_id(ctx: &mut ApplyContext<'_>, origin: &TokenOrigin) {
+    let TokenOrigin::SecretIdLogin(id) = origin else { return };
     let now = ctx.leader_time;
-    let Some(mut row) = ctx.state.access_token(id).cloned() else { return now };
-    let Some(renewal) = row.renewal.filter(|_| row.is_active(now)) else { return row.expires() };
+    let Some(mut row) = ctx.state.access_token(id).cloned() else { return };
+    let Some(renewal) = row.renewal.filter(|_| row.is_active(now)) else { return };
     let expires = row.grant.expires.max(now.after(renewal.ttl));
     (row.grant.expires, row.renewal) = (expires, Some(Renewal { last: now, ..renewal }));
     ctx.audit_text("secret_id_expires", &expires.to_rfc3339());
     ctx.state.put_access_token(*id, row);
-    expires
 }
 
 fn check_own(ctx: &ApplyContext<'_>, grant: &TokenGrant) -> Result<(), Refusal> {

@@ -96,7 +96,7 @@ impl State {
         leader_time: Time,
     ) -> Page<(Revision, &PendingChange), Revision> {
         let from = after.map_or(Revision::NONE, |after| Revision(after.0.saturating_add(1)));
-        let pending = self.approval_table().range(from..).filter(|(_, row)| is_pending(row, self.time(), leader_time));
+        let pending = self.approval_table().range(from..).filter(|(_, row)| is_pending(self, row, leader_time));
         page(pending.map(|(approval_id, row)| (*approval_id, row)), size, |(approval_id, _)| *approval_id)
     }
 
@@ -116,7 +116,7 @@ impl State {
     pub fn requester_counts(&self, row: &PendingChange, leader_time: Time) -> bool {
         row.kind == RequesterKind::Approver
             && matches!(&row.requester, Principal::Operator(name) if self.is_admin(name))
-            && self.check_credential(&row.requester, leader_time).is_ok()
+            && self.check_credential(&row.requester, leader_time.max(self.latest_time())).is_ok()
     }
 
     /// Returns the number of signatures that an approval needs in all.
@@ -138,10 +138,11 @@ impl State {
         row: &'a PendingChange,
         leader_time: Time,
     ) -> impl Iterator<Item = (&'a OperatorName, &'a Signature)> {
+        let latest = leader_time.max(self.latest_time());
         row.signatures.iter().filter(move |(name, signature)| {
             let key_matches =
                 self.operator(name).is_some_and(|operator| operator.spki == ca::spki_hash(&signature.spki));
-            let credential = self.check_credential(&Principal::Operator((*name).clone()), leader_time);
+            let credential = self.check_credential(&Principal::Operator((*name).clone()), latest);
             key_matches && credential.is_ok() && self.is_admin(name)
         })
     }
@@ -177,7 +178,7 @@ impl State {
         self.approval_table().iter().map(|(approval_id, row)| (*approval_id, row)).filter(move |(_, row)| {
             row.next_hash == request_hash
                 && (row.requester == *actor || (row.is_plan && is_deployer))
-                && is_pending(row, self.time(), leader_time)
+                && is_pending(self, row, leader_time)
         })
     }
 
@@ -256,7 +257,7 @@ fn create_request(
     ctx.audit_text("change_sha256", &hex(&change_hash));
     let (actor, table) = (ctx.actor, ctx.state.approval_table());
     let is_replaced = |id: &Revision, row: &PendingChange| row.requester == *actor && replaces.contains(id);
-    let pending = table.iter().filter(|(id, row)| is_pending(row, ctx.now, ctx.leader_time) && !is_replaced(id, row));
+    let pending = table.iter().filter(|(id, row)| is_pending(ctx.state, row, ctx.leader_time) && !is_replaced(id, row));
     let (own, same_kind): (Vec<_>, Vec<_>) = (
         pending.clone().filter(|(_, row)| row.requester == *actor).collect(),
         pending.filter(|(_, row)| row.kind == kind).collect(),
@@ -287,7 +288,7 @@ fn create_request(
         requester: actor.clone(),
         kind,
         requested_at: ctx.now,
-        leader_time: ctx.leader_time,
+        leader_time: ctx.leader_time.max(ctx.state.latest_time()),
         signatures: BTreeMap::new(),
     };
     for (index, step) in (0..).zip(steps) {
@@ -423,14 +424,13 @@ fn audit_steps(ctx: &mut ApplyContext<'_>, approval_id: Revision, step_count: u3
 }
 
 fn find_pending(ctx: &ApplyContext<'_>, approval_id: Revision) -> Result<PendingChange, Refusal> {
-    let row = ctx.state.approval(approval_id).filter(|row| is_pending(row, ctx.now, ctx.leader_time)).cloned();
+    let row = ctx.state.approval(approval_id).filter(|row| is_pending(ctx.state, row, ctx.leader_time)).cloned();
     row.ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &approval_id.0))
 }
 
 /// Whether a request can still be approved and executed. It is valid for `APPROVAL_TTL` by both cluster time and the
-/// leader's clock. It is not valid before its creation time, which can happen after cluster time is reset.
-pub(crate) fn is_pending(row: &PendingChange, now: Time, leader_time: Time) -> bool {
-    row.requested_at <= now
-        && now < row.requested_at.after(APPROVAL_TTL)
-        && leader_time.since(row.leader_time) < APPROVAL_TTL
+/// latest time that it could be. It is not valid before its creation time, which can happen after a reset.
+pub(crate) fn is_pending(state: &State, row: &PendingChange, leader_time: Time) -> bool {
+    (row.requested_at..State::approval_expiry(row)).contains(&state.time())
+        && leader_time.max(state.latest_time()).since(row.leader_time) < APPROVAL_TTL
 }

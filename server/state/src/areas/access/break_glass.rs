@@ -2,7 +2,7 @@
 //! (`docs/spec/seal.md`).
 //!
 //! A recovered admin is marked, and so is every admin that a marked admin creates. Marked admins cannot clear a mark,
-//! and cannot create or take over an unmarked admin. Only an admin that does not derive from the recovery can therefore
+//! and cannot create or take over an unmarked admin. Only a key that was an admin's without the recovery can therefore
 //! clear it. Users and members of groups cannot remove a mark, because the server lets only break-glass admins create
 //! or change a break-glass admin.
 
@@ -77,8 +77,8 @@ pub(crate) fn recover(
         Operator { spki, enrolled: now, renewed: None, expires, revoked: None, suspended_until: None, revision },
     );
     ctx.state.put_binding(binding, RoleGrant { at: now, expires: None, revision, budget: None });
-    ctx.state
-        .put_recovery(name.clone(), Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, revision });
+    let mark = Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, admins_added: None, revision };
+    ctx.state.put_recovery(name.clone(), mark);
     ctx.bump_global_revision();
     ctx.push_effect(Effect::OperatorRecovered { name: name.clone(), seal_proof: seal_proof.clone() });
     ctx.audit_text_change("spki_sha256", "", &spki.to_hex());
@@ -89,26 +89,27 @@ pub(crate) fn recover(
 
 /// Returns whether the actor may add an admin without approval, because a seal has just recovered it, and the admins
 /// that were added since are too few to approve each other's changes. The seal's holders could add the same admins by
-/// repeating the recovery. Older admins do not count, because their keys may be lost.
+/// repeating the recovery. Older admins do not count, because their keys may be lost. An added admin counts even after
+/// it has expired or was revoked, so that the waiver does not reopen.
 pub(super) fn is_restoring_quorum(ctx: &ApprovalContext<'_>) -> bool {
     let (state, Principal::Operator(actor)) = (ctx.state, ctx.actor) else { return false };
     let Some(mark) = state.recovery(actor).filter(|mark| mark.marked_by.is_none()) else { return false };
-    let is_added = |name: &&OperatorName| {
-        let revisions = [state.operator(name).map(|row| row.revision), state.recovery(name).map(|row| row.revision)];
-        *name != actor && revisions.into_iter().flatten().any(|revision| revision > mark.revision)
-    };
-    ctx.leader_time < mark.at.after(RECOVERY_APPROVAL_WAIVER)
-        && state.active_admins(ctx.leader_time).filter(is_added).count() <= state.required_approvals() as usize
+    ctx.leader_time.max(state.latest_time()) < mark.at.after(RECOVERY_APPROVAL_WAIVER)
+        && mark.admins_added.unwrap_or(0) <= state.required_approvals()
 }
 
-/// Updates the mark after an operator was enrolled or re-enrolled. `was_valid` is true if the operator was already
+/// Updates the marks after an operator was enrolled or re-enrolled. `was_valid` is true if the operator was already
 /// valid with the same key.
-pub(crate) fn on_enrolled(ctx: &mut ApplyContext<'_>, name: &OperatorName, was_valid: bool) {
+pub(crate) fn on_enrolled(ctx: &mut ApplyContext<'_>, name: &OperatorName, was_valid: bool, is_same_key: bool) {
+    // An expired operator keeps its roles, so re-enrolling it can create an admin.
+    let adds_admin = !was_valid && ctx.state.bindings_of(&Principal::Operator(name.clone())).any(is_admin_binding);
+    if adds_admin {
+        count_added_admin(ctx.state);
+    }
     let Principal::Operator(_) = ctx.actor else { return };
     if actor_mark(ctx).is_none() {
         ctx.state.remove_recovery(name);
-    } else if !was_valid && ctx.state.bindings_of(&Principal::Operator(name.clone())).any(is_admin_binding) {
-        // An expired operator keeps its roles, so re-enrolling it can create an admin.
+    } else if adds_admin && !is_same_key {
         inherit_mark(ctx, name);
     }
 }
@@ -118,7 +119,17 @@ pub(crate) fn on_role_granted(ctx: &mut ApplyContext<'_>, binding: &Binding) {
     if let Principal::Operator(name) = &binding.principal
         && is_admin_binding(binding)
     {
+        count_added_admin(ctx.state);
         inherit_mark(ctx, name);
+    }
+}
+
+/// Counts a new admin toward the waiver of each directly recovered admin.
+fn count_added_admin(state: &mut State) {
+    let direct = state.recovery_table().iter().filter(|(_, mark)| mark.marked_by.is_none());
+    for (name, mark) in direct.map(|(name, mark)| (name.clone(), mark.clone())).collect::<Vec<_>>() {
+        let admins_added = Some(mark.admins_added.unwrap_or(0).saturating_add(1));
+        state.put_recovery(name, Recovery { admins_added, ..mark });
     }
 }
 
@@ -133,7 +144,8 @@ fn inherit_mark(ctx: &mut ApplyContext<'_>, name: &OperatorName) {
         return;
     }
     ctx.audit_text("recovery_granted_by", marked_by.as_str());
-    let row = Recovery { at: ctx.now, seal_proof, marked_by: Some(marked_by), revision: ctx.revision };
+    let row =
+        Recovery { at: ctx.now, seal_proof, marked_by: Some(marked_by), admins_added: None, revision: ctx.revision };
     ctx.state.put_recovery(name.clone(), row);
 }
 

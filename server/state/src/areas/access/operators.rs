@@ -106,8 +106,9 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
         Some(_) => {}
     }
     // Re-enrolling a valid operator with the same key grants no new access.
-    let was_valid = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > ctx.now);
-    let suspended_until = old.as_ref().filter(|old| old.spki == spki).and_then(|old| old.suspended_until);
+    let same_key = old.as_ref().filter(|old| old.spki == spki);
+    let was_valid = same_key.is_some_and(|old| old.revoked.is_none() && old.expires > ctx.now);
+    let (is_same_key, suspended_until) = (same_key.is_some(), same_key.and_then(|old| old.suspended_until));
     let old_values = old.as_ref().map(values).unwrap_or_default();
     if let Some(old) = old.filter(|old| old.spki != spki) {
         ctx.state.put_revoked_spki(old.spki, principal.clone());
@@ -129,7 +130,7 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
     };
     ctx.audit_changes(&old_values, &values(&row));
     ctx.state.put_operator(name.clone(), row);
-    break_glass::on_enrolled(ctx, name, was_valid);
+    break_glass::on_enrolled(ctx, name, was_valid, is_same_key);
     ctx.bump_global_revision();
     Ok(Reply::Done)
 }

@@ -127,6 +127,11 @@ impl State {
             let message = format!("policy `{name}` is larger than {POLICY_BYTES_MAX} bytes: split it into several");
             return refuse(Reason::LimitExceeded, message);
         }
+        // In Cedar it ends a comment, which a reviewer may not see.
+        if let Some((name, _)) = set.iter().find(|(_, text)| text.replace("\r\n", "").contains('\r')) {
+            let message = format!("policy `{name}` has a carriage return without a line feed: remove it");
+            return refuse(Reason::InvalidArgument, message);
+        }
         let kept = old.iter().filter(|(name, _)| !set.contains_key(*name) && !delete.contains(*name));
         let (files, bytes) = usage(kept.map(|(_, row)| &row.text).chain(set.values()));
         if files > POLICY_SET_FILES_MAX || bytes > POLICY_SET_BYTES_MAX {

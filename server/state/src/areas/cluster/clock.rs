@@ -7,11 +7,15 @@ use types::limits::{
 };
 use types::{Millis, NodeId, Reason, Refusal, Revision, Time};
 
-use super::rewind::{Rewind, rewind};
+use super::rewind::rewind;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::keys::destruction;
 use crate::model::{ClockDisagreement, ClockJump, ClockOffset, PendingClockJump, Reply, Report, SealProof};
 use crate::store::State;
+use crate::store::rewind::Correction;
+
+/// How many earlier jumps are remembered when cluster time jumps again.
+const EARLIER_JUMPS_MAX: usize = 31;
 
 impl State {
     /// Returns the log entry that last set cluster time to the wall clocks. Steady clocks start again from there.
@@ -202,16 +206,31 @@ fn record_jump(state: &mut State, to: Time) {
     let (jump, doubtful) = (ClockJump { from: state.time(), to }, state.doubtful_length());
     // The clocks may be wrong, and nobody could cancel a destruction during the jump, so it does not count as waiting.
     destruction::reschedule_all(state, |scheduled, _| scheduled.due = scheduled.due.after(jump.length()));
+    let earlier = recent_jumps(state).take(EARLIER_JUMPS_MAX);
+    let jumps = std::iter::once(jump).chain(earlier).collect();
     let progress = state.progress_mut();
     progress.last_jump = Some(jump);
     if jump.length() > CLOCK_JUMP_MAX {
         progress.unconfirmed_jump = Some(ClockJump { from: jump.from.before(doubtful), to });
+        progress.recent_jumps = jumps;
     }
 }
 
+/// Returns the jumps since which the cluster has run for less than `CLOCK_JUMP_DOUBT_PERIOD`, newest first.
+fn recent_jumps(state: &State) -> impl Iterator<Item = ClockJump> {
+    let mut time = state.time();
+    state.progress().recent_jumps.iter().copied().take_while(move |jump| {
+        let age = time.since(jump.to);
+        time = time.before(jump.length());
+        age < CLOCK_JUMP_DOUBT_PERIOD
+    })
+}
+
 /// Records that cluster time is about to move back to `to`, and returns which rows need repair.
-fn undo_jump(state: &mut State, to: Time) -> Rewind {
-    let by = state.time().since(to);
+fn undo_jump(state: &mut State, to: Time) -> Correction {
+    let (by, mut jumps) = (state.time().since(to), recent_jumps(state).collect::<Vec<_>>());
+    let admins = state.operator_table().iter().filter(|(name, _)| state.is_admin(name));
+    let admins = admins.map(|(_, row)| row.spki).collect();
     let progress = state.progress_mut();
     let cause = progress.last_jump.into_iter().chain(progress.unconfirmed_jump).find(|jump| jump.covers(by));
     // What is left of a step still delays the next one. Otherwise clocks could gain time by alternating.
@@ -228,7 +247,18 @@ fn undo_jump(state: &mut State, to: Time) -> Rewind {
         to,
         agreed_for: Millis::ZERO,
     });
-    Rewind { since: cause.map_or(to.after(Millis(1)), |jump| jump.to), by }
+    let since = cause.map_or(to.after(Millis(1)), |jump| jump.to);
+    let suspects = if by > CLOCK_JUMP_MAX { jumps.clone() } else { Vec::new() };
+    let correction = Correction { now: to, since, by, suspects, admins };
+    // The earliest jumps take the blame, so that no later reset shortens a credential for the same jump.
+    let mut left = by.0;
+    for jump in jumps.iter_mut().rev() {
+        let (length, end) = (jump.length().0, correction.event(jump.to));
+        *jump = ClockJump { from: end.before(Millis(length.saturating_sub(left))), to: end };
+        left = left.saturating_sub(length);
+    }
+    progress.recent_jumps = jumps;
+    correction
 }
 
 /// Returns how a majority of the voters' wall clocks differs from cluster time. A voter that is offline has no say.

@@ -56,9 +56,12 @@ impl State {
     }
 }
 
-/// Returns the SCIM tokens, login secrets and ACME keys that are neither revoked nor expired at `now`.
+/// Returns the SCIM tokens, login secrets and ACME keys that are valid at `now`, or whose logins are.
 pub(super) fn live_secrets(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
-    let tokens = state.access_token_table().iter().filter(move |(_, row)| row.is_active(now));
+    let tokens = state
+        .access_token_table()
+        .iter()
+        .filter(move |(id, row)| row.is_active(now) || state.has_active_children(**id, now));
     let keys = state.acme_key_table().iter().filter(move |(_, row)| now < row.settings.expires);
     tokens
         .filter_map(|(id, row)| AccessItem::of_token(*id, row.grant.kind()))

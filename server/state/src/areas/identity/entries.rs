@@ -276,7 +276,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         if body.expires != old.spec().expires {
             check_expiry(ctx.now, body.expires)?;
         }
-        (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.revision)?)
+        (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?)
     };
     if entry_bytes(&entry) > entry_bytes(&old) {
         ctx.state.check_memory(namespace)?;

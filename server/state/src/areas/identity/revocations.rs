@@ -61,14 +61,12 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
         }
     };
     remove_expired(ctx, namespace);
-    let (since, actor, revision) = (ctx.now, ctx.actor.clone(), ctx.revision);
-    let by_admin = match action {
-        // Admins and entry-admins have separate limits on revocations. A released quarantine keeps counting against the
-        // same limit as before.
-        RevocationAction::ReleaseQuarantine => {
-            ctx.state.revocations(namespace).any(|(existing, row)| existing == target && row.by_admin)
-        }
-        RevocationAction::Quarantine | RevocationAction::Revoke => is_by_admin(ctx, command),
+    let (since, revision) = (ctx.now, ctx.revision);
+    let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target);
+    let (actor, by_admin) = match (action, existing) {
+        // A released quarantine keeps counting against the limits of its author.
+        (RevocationAction::ReleaseQuarantine, Some((_, row))) => (row.actor.clone(), row.by_admin),
+        _ => (ctx.actor.clone(), is_by_admin(ctx, command)),
     };
     let row = SvidRevocation { max_sequence, since, expires, actor, by_admin, reason: reason.clone(), revision };
     ctx.state.put_revocation((namespace.clone(), target.clone()), row);
@@ -204,10 +202,13 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
         let message = format!("the template can have at most {SPIFFE_ID_BYTES_MAX} bytes: use shorter variable names");
         return refuse(Reason::LimitExceeded, message);
     }
-    // Admins have a limit of their own, so that an entry-admin cannot use it up.
+    // Admins have a limit of their own, so that an entry-admin cannot use it up. Under approval rules an admin's rows
+    // count twice against itself, so that it gets only half of what the other admins leave.
+    let is_shared = is_admin && *action == RevocationAction::Quarantine && ctx.state.approval_rules().is_some();
     let is_full = || {
-        ctx.state.revocations(namespace).filter(|(_, row)| row.by_admin == is_admin).count()
-            >= REVOCATIONS_PER_NAMESPACE_MAX
+        let rows = ctx.state.revocations(namespace).filter(|(_, row)| row.by_admin == is_admin);
+        let weights = rows.map(|(_, row)| 1 + usize::from(is_shared && row.actor == *ctx.actor));
+        weights.sum::<usize>() >= REVOCATIONS_PER_NAMESPACE_MAX
     };
     match (action, target) {
         (RevocationAction::Quarantine, RevocationTarget::Serial(_)) => {
@@ -237,7 +238,8 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
             && is_full() =>
         {
             let message = format!(
-                "a namespace can have at most {REVOCATIONS_PER_NAMESPACE_MAX} quarantines and revocations: release some first"
+                "a namespace can have at most {REVOCATIONS_PER_NAMESPACE_MAX} quarantines and revocations, of which \
+                 one admin gets a share under approval rules: cover more identities with one template"
             );
             refuse(Reason::LimitExceeded, message)
         }

@@ -7,6 +7,7 @@ use kms::key::ChangeStamp;
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX};
 use types::{Cause, KeyId, Millis, NamespaceName, Reason, Refusal, ResourceKind, Scope, Time};
 
+use super::put;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::data_subjects::holds;
@@ -129,10 +130,6 @@ impl State {
             }
         }
     }
-}
-
-fn put(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace) {
-    ctx.state.put_namespace(name.clone(), Namespace { revision: ctx.revision, ..row });
 }
 
 fn find_namespace(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<Namespace, Refusal> {

@@ -90,9 +90,9 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings:
     ctx.state.check_not_destroyed(name)?;
     check_settings(settings)?;
     let old_values = values(&row.settings);
-    let row = Namespace { settings: settings.clone(), revision: ctx.revision, ..row.clone() };
+    let row = Namespace { settings: settings.clone(), ..row.clone() };
     let removed_path_prefixes = path_prefixes::change(ctx, name, &settings.path_prefixes)?;
-    ctx.state.put_namespace(name.clone(), Namespace { removed_path_prefixes, ..row });
+    put(ctx, name, Namespace { removed_path_prefixes, ..row });
     ctx.audit_changes(&old_values, &values(settings));
     Ok(Reply::Done)
 }
@@ -126,21 +126,25 @@ pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal
 
 /// Releases a namespace from restore quarantine.
 pub(crate) fn release(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
-    if !ctx.state.namespace_table().contains(name) {
-        return Err(Refusal::not_found(ResourceKind::Namespace, name));
-    }
+    let row = ctx.state.namespace(name).cloned().ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, name))?;
     let Some(Quarantine { reason, since, .. }) = ctx.state.quarantine(name).cloned() else {
         return refuse(Reason::PreconditionFailed, format!("namespace `{name}` is not in restore quarantine"));
     };
     ctx.state.remove_quarantine(name);
-    ctx.bump_namespace_revision(name);
+    put(ctx, name, row);
     ctx.audit_text("quarantined_since", &since.to_rfc3339());
     ctx.audit_text("quarantine_reason", reason.as_str());
     Ok(Reply::Done)
 }
 
+/// Stores a change to a namespace's settings or lifecycle.
+fn put(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace) {
+    let revision = ctx.revision;
+    ctx.state.put_namespace(name.clone(), Namespace { revision, settings_revision: Some(revision), ..row });
+}
+
 fn target(name: &NamespaceName) -> Target<'_> {
-    Target::namespace(name).with_revision(move |state| state.namespace(name).map(|row| row.revision))
+    Target::namespace(name).with_revision(move |state| state.namespace(name)?.settings_revision)
 }
 
 /// Returns a namespace's settings for its audit records.

@@ -9,7 +9,7 @@ use super::ErrorTranscript;
 use crate::support::{Cluster, ClusterSpec, Operator, create_key, expect_refusal, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_revoked_and_expired_credentials_fail_identically() {
+async fn only_an_expired_operator_learns_why_it_is_rejected() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let root = cluster.client().await;
     let key = create_key(&root, "orders").await;
@@ -28,8 +28,13 @@ async fn foreign_revoked_and_expired_credentials_fail_identically() {
         expired.cluster().who_am_i(cluster::WhoAmIRequest {}).await.is_err()
     })
     .await;
+    let (reason, text) = expect_refusal(expired.cluster().who_am_i(cluster::WhoAmIRequest {}).await);
+    assert_eq!(reason, Reason::CredentialRejected);
+    for part in ["operator `expired` expired at 2", "cluster time is 2", "cluster reset-time", "operator recover"] {
+        assert!(text.contains(part), "{text}");
+    }
     let mut errors = Vec::new();
-    for client in [&foreign, &revoked, &expired] {
+    for client in [&foreign, &revoked] {
         let get = kms::GetKeyRequest { name: key.clone() };
         let encrypt = kms::EncryptRequest { name: key.clone(), plaintext: b"x".to_vec(), ..Default::default() };
         let rotate = kms::RotateKeyRequest { name: key.clone(), ..Default::default() };

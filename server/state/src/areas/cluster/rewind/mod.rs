@@ -5,24 +5,17 @@ mod rows;
 
 use ca::{Authority, Step};
 use types::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
-use types::{Millis, Time};
 
+use crate::areas::access::aws_sessions;
 use crate::areas::context::ApplyContext;
 use crate::store::rewind::Correction;
 
-/// Describes the wrong time that a reset has just ended.
-pub(crate) struct Rewind {
-    /// An event that is dated at or after this time was dated by the wrong time.
-    pub(crate) since: Time,
-    /// How far cluster time was ahead.
-    pub(crate) by: Millis,
-}
-
 /// Repairs everything that was dated by the wrong time. `ctx.now` must already be the right time.
-pub(crate) fn rewind(ctx: &mut ApplyContext<'_>, rewind: &Rewind) {
-    let correction = Correction { now: ctx.now, since: rewind.since, by: rewind.by };
-    withdraw_authorities(ctx, &correction);
-    let rows = ctx.state.correct_times(&correction);
+pub(crate) fn rewind(ctx: &mut ApplyContext<'_>, correction: &Correction) {
+    withdraw_authorities(ctx, correction);
+    // These credentials are not stored, so their expiry cannot be corrected.
+    aws_sessions::revoke_all(ctx);
+    let rows = ctx.state.correct_times(correction);
     ctx.audit_count("rows_corrected", rows);
     if let Some((ttl, until)) = &mut ctx.state.progress_mut().previous_svid_ttl {
         *until = correction.now.after(*ttl).min(*until);

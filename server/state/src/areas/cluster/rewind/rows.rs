@@ -7,7 +7,8 @@
 use kms::{ScheduledDestruction, VersionState};
 use types::detection::{Chart, Evidence, Window};
 use types::limits::{
-    ACME_ORDER_TTL, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_MAX, NODE_LEASE_MAX, OPERATOR_SUSPENSION, SVID_TTL_MAX,
+    ACME_ORDER_TTL, APPROVAL_TTL, AUTHORITY_LIFETIME, ENROLLMENT_TTL_MAX, JOIN_TOKEN_TTL_MAX, NODE_LEASE_MAX,
+    OPERATOR_SUSPENSION, SVID_TTL_MAX,
 };
 use types::{Authentication, Millis, PostureReport, Principal, Revision, Time};
 
@@ -93,7 +94,6 @@ events! {
     Mount: created;
     Node: admitted;
     PeerUnseal: grants, last_transfers;
-    PendingChange: requested_at, leader_time, signatures;
     PolicyDocument: updated;
     PolicySet: documents;
     PostureReport: reported_at;
@@ -115,7 +115,9 @@ events! {
 
 impl Dated for Operator {
     fn correct(&mut self, correction: &Correction) {
-        let expires = correction.deadline(self.expires, self.renewed.unwrap_or(self.enrolled));
+        let set_at = self.renewed.unwrap_or(self.enrolled);
+        let grace = if correction.admins.contains(&self.spki) { APPROVAL_TTL } else { Millis::ZERO };
+        let expires = correction.deadline_with_grace(self.expires, set_at, grace);
         self.expires = bounded(correction, expires, ENROLLMENT_TTL_MAX);
         self.renewed.correct(correction);
         // A suspension does not record its time.
@@ -127,7 +129,8 @@ impl Dated for Operator {
 
 impl Dated for Agent {
     fn correct(&mut self, correction: &Correction) {
-        self.expires = bounded(correction, correction.deadline(self.expires, self.last_seen), ENROLLMENT_TTL_MAX);
+        let expires = correction.deadline_with_grace(self.expires, self.last_seen, AUTHORITY_LIFETIME);
+        self.expires = bounded(correction, expires, ENROLLMENT_TTL_MAX);
         self.enrolled.correct(correction);
         self.last_seen.correct(correction);
         self.revoked = self.revoked.min(Some(correction.now));
@@ -137,10 +140,9 @@ impl Dated for Agent {
 impl Dated for Token {
     fn correct(&mut self, correction: &Correction) {
         // A join token is easily replaced, so it moves back if it may have been created under the wrong time.
-        if self.expires > correction.since {
-            self.expires = self.expires.before(correction.by);
-        }
-        self.expires = bounded(correction, self.expires, JOIN_TOKEN_TTL_MAX);
+        let error =
+            if self.expires > correction.since { correction.by } else { correction.largest_error(self.expires) };
+        self.expires = bounded(correction, self.expires.before(error), JOIN_TOKEN_TTL_MAX);
     }
 }
 
@@ -180,8 +182,16 @@ impl Dated for UnsealGrant {
 
 impl Dated for ca::Entry {
     fn correct(&mut self, correction: &Correction) {
-        let expires = self.spec().expires.map(|expires| correction.deadline(expires, self.created()));
-        self.set_times(correction.event(self.created()), expires);
+        self.correct_times(|at| correction.event(at), |expires, set_at| correction.deadline(expires, set_at));
+    }
+}
+
+impl Dated for PendingChange {
+    fn correct(&mut self, correction: &Correction) {
+        // The expiry is derived from this time.
+        self.requested_at = correction.deadline(self.requested_at, self.requested_at);
+        self.leader_time.correct(correction);
+        self.signatures.correct(correction);
     }
 }
 

@@ -9,13 +9,14 @@ use types::{Action, Binding, Principal, Role, Scope};
 use crate::policy_set::PolicySet;
 use crate::request::{Resource, Settings};
 
-/// Actions allowed to every caller with a valid credential. `ValidatePlan` authorizes each of its steps.
+/// Actions allowed to every caller with a valid credential. `ValidatePlan` and `ExecutePlan` authorize each step.
 pub const ANY_AUTHENTICATED: &[Action] = &[
     Action::GetBundle,
     Action::GetApiTls,
     Action::GetCrl,
     Action::WhoAmI,
     Action::ValidatePlan,
+    Action::ExecutePlan,
     Action::Logout,
     Action::RenewAccessToken,
     Action::RefusedRequest,

@@ -28,6 +28,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<_, cluster::ListApprovalsRequest>().http("GET /v1/approvals"),
     query::<_, cluster::GetApprovalRequest>().http("GET /v1/{name=approvals/*}"),
     mutation::<_, cluster::ApproveRequest>().http("POST /v1/{name=approvals/*}:approve"),
+    mutation::<_, cluster::ExecutePlanRequest>().http("POST /v1/{name=approvals/*}:execute"),
     mutation::<_, cluster::DeleteApprovalRequest>().http("DELETE /v1/{name=approvals/*}"),
     query::<_, cluster::GetApprovalRulesRequest>().http("GET /v1/approvalRules"),
     mutation::<_, cluster::SetApprovalRulesRequest>().http("PUT /v1/approvalRules body=rules"),

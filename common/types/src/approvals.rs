@@ -28,6 +28,22 @@ pub fn signed_bytes(cluster: ClusterId, approval: Revision, change: &[u8; 32]) -
     [DOMAIN_SEPARATOR, &cluster.0, &approval.0.to_be_bytes(), change].concat()
 }
 
+/// Returns whether the steps of a plan with these actions must take effect together, through `ExecutePlan`.
+///
+/// A part of a plan could give access that neither the state before it nor the state after it gives. The exception is a
+/// plan that only creates namespaces, keys and certificate issuers, because those change no access to anything else.
+pub fn is_atomic(mut actions: impl ExactSizeIterator<Item = Action>) -> bool {
+    const ADDITIVE: [Action; 3] = [Action::CreateNamespace, Action::CreateKey, Action::CreateCertificateIssuer];
+    actions.len() > 1 && actions.any(|action| !ADDITIVE.contains(&action))
+}
+
+/// Says in a refusal which step of a plan it is about. `index` counts from zero.
+#[must_use]
+pub fn at_step(index: u32, mut refusal: Refusal) -> Refusal {
+    refusal.message = format!("step {}: {}", index.saturating_add(1), refusal.message);
+    refusal
+}
+
 /// Returns the refusal of a request whose approval has only `given` of its `required` signatures.
 #[must_use]
 pub fn awaiting_signatures(approval: Revision, given: usize, required: u32) -> Refusal {

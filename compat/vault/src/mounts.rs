@@ -33,7 +33,8 @@ impl Mutation<VaultFeature> for wire::CreateMountRequest {
             _ => return Err(Refusal::invalid("`type` must be TRANSIT, or PKI with a `certificate_issuer`")),
         };
         let (path, namespace) = (trimmed(&mount.path).to_owned(), resource_name::namespace(&mount.namespace)?);
-        Ok(Command::Mount(MountCommand::Create { path, namespace, kind, settings: settings(mount)? }))
+        let id = Some(types::Revision(u64::from_be_bytes(crypto::entropy::array())));
+        Ok(Command::Mount(MountCommand::Create { id, path, namespace, kind, settings: settings(mount)? }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Mount, Refusal> {

@@ -163,6 +163,26 @@ pub struct ApproveRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
 }
+/// Request for `ApprovalService.ExecutePlan`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExecutePlanRequest {
+    /// Resource name of the approval: `approvals/{n}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `ApprovalService.ExecutePlan`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExecutePlanResponse {}
 /// Request for `ApprovalService.DeleteApproval`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -261,6 +281,10 @@ crate::rpc::method!(
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.ApprovalService/Approve", ApproveRequest, Approval
+);
+crate::rpc::method!(
+    Unary, "/chancery.cluster.v1.ApprovalService/ExecutePlan", ExecutePlanRequest,
+    ExecutePlanResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.cluster.v1.ApprovalService/DeleteApproval", DeleteApprovalRequest,

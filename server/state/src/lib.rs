@@ -87,7 +87,7 @@ pub use model::{
     UsageCommand, VERSION_NEWEST, VERSION_OLDEST,
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
-pub use model::{ApprovalStep, RequesterKind};
+pub use model::{ApprovalStep, PlannedCommand, RequesterKind};
 pub use model::{BudgetLease, LostRange};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use chancery_client::api::request_id;
 use chancery_client::proto::access::v1::ApplyPoliciesRequest;
-use chancery_client::proto::cluster::v1::{Approval, Step, StepError, ValidatePlanRequest, ValidatePlanResponse};
+use chancery_client::proto::cluster::v1::{
+    Approval, ExecutePlanRequest, Step, StepError, ValidatePlanRequest, ValidatePlanResponse,
+};
 use clap::Args;
 use cli_common::input::text_file::read_text;
 use cli_common::input::values::short_name;
@@ -21,6 +23,7 @@ use cli_common::{Context, Exit, Failure};
 use manifest::{Change, File, Manifest, Plan};
 use prost::Message as _;
 use serde_json::json;
+use types::approvals::is_atomic;
 use types::limits::{PLAN_BYTES_MAX, PLAN_STEPS_MAX};
 use types::{Action, PolicyName, Reason, Refusal, Scope};
 
@@ -93,7 +96,10 @@ pub(crate) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
         note("no further approval is needed; to apply the changes, repeat the command without `--request-only`");
         return report("planned", approval.as_ref());
     }
-    execute(&connection, &plan).await?;
+    match approval.as_ref().filter(|_| is_atomic(plan.steps.iter().map(|step| step.action))) {
+        Some(approval) => execute_together(&connection, &plan, approval).await?,
+        None => execute(&connection, &plan).await?,
+    }
     let under = approval.as_ref().map(|approval| format!(" under {}", approval.name)).unwrap_or_default();
     note(&format!("applied {}{under}", counted(plan.changes.len() as u64, "change")));
     report("applied", approval.as_ref())
@@ -159,6 +165,16 @@ async fn validate(connection: &Connection, plan: &Plan) -> Result<(Vec<Step>, Va
     let errors: Vec<String> = validated.errors.iter().map(describe).collect();
     let reason = Reason::parse(&first.reason).unwrap_or(Reason::Internal);
     Err(Failure::from_item_refusal(Refusal::new(reason, format!("nothing was changed:\n  {}", errors.join("\n  ")))))
+}
+
+/// Has the cluster execute all steps of an approval in one log entry.
+async fn execute_together(connection: &Connection, plan: &Plan, approval: &Approval) -> Result<(), Failure> {
+    let spinner = Spinner::start();
+    spinner.set_message(format!("applying {}", counted(plan.changes.len() as u64, "change")));
+    let request = ExecutePlanRequest { name: approval.name.clone(), ..Default::default() };
+    connection.client.approvals().execute_plan(request).await.map(drop).map_err(|error| {
+        Failure::from(error).map_text(|text| name_denied_step(plan, text).unwrap_or_else(|| text.to_owned()))
+    })
 }
 
 /// Sends the steps in order, and stops at the first failure.

@@ -291,6 +291,7 @@ actions! {
     GetBudgetSuggestion = "SecurityService"."GetBudgetSuggestion", Read, Exempt;
     RecoverTime = "SealService"."RecoverTime", Mutate, Exempt;
     ValidatePlan = "ApprovalService"."ValidatePlan", Read, Exempt;
+    ExecutePlan = "ApprovalService"."ExecutePlan", Mutate, Exempt;
     ListAccess = "EvaluationService"."ListAccess", Read, Exempt;
     RefusedRequest = "ClusterService"."RefusedRequest", Read, Exempt;
 }

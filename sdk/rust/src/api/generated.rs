@@ -458,6 +458,10 @@ service! {
     mutate create(CreateApprovalRequest) -> Approval;
     /// Adds the caller's signature to a pending approval. A requester that already counts cannot sign.
     mutate approve(ApproveRequest) -> Approval;
+    /// Executes all remaining steps of an approved plan in one log entry: either all take effect, or none does. The caller
+    /// must be its requester or a `deployer`, and be authorized for each step. This is the only way to execute a plan of
+    /// several steps, unless it only creates namespaces, keys and certificate issuers.
+    mutate execute_plan(ExecutePlanRequest) -> ExecutePlanResponse;
     /// Cancels a pending approval. The caller must be its requester or a break-glass admin.
     mutate delete(DeleteApprovalRequest) -> DeleteApprovalResponse;
     /// Returns a pending approval with its steps. A requester needs no role to read its own.

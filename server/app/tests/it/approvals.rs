@@ -258,10 +258,39 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     let encrypt = encrypt_request(&root.keys().create(key).await.expect("the second step").name);
     assert_eq!(root.approvals().list(wire::ListApprovalsRequest::default()).await.expect("lists").approvals, []);
 
-    // The key must be wrapped under the real namespace's key, and not under one that a dry run left in the cache.
+    // The requester sends only the step that gives access, without the one that takes it away.
+    let (principal, role, scope) = ("operators/stranger".into(), "key-user".into(), "cluster".into());
+    let binding = Some(wire::Binding { principal, role, scope, ..Default::default() });
+    let grant = wire::GrantRoleRequest { binding: binding.clone(), ..Default::default() };
+    let namespace = wire::CreateNamespaceRequest { namespace_id: "hr".into(), ..Default::default() };
+    let key = kms::CreateKeyRequest { parent: "namespaces/hr".into(), ..create_request("files") };
+    let steps = vec![
+        step(Action::GrantRole, &grant),
+        step(Action::CreateNamespace, &namespace),
+        step(Action::CreateKey, &key),
+        step(Action::RevokeRole, &wire::RevokeRoleRequest { binding, ..Default::default() }),
+    ];
+    let create = wire::CreateApprovalRequest { steps, plan: true, ..Default::default() };
+    let name = root.approvals().create(create).await.expect("requests").name;
+    let execute = wire::ExecutePlanRequest { name, request_id: request_id(), ..Default::default() };
+    let unsigned = root.approvals().execute_plan(execute.clone()).await.expect_err("has no signature");
+    approve(&alice, &signer).await;
+    let prefix = root.operators().grant_role(grant).await.expect_err("is only a part of the plan");
+    assert_eq!([unsigned.reason(), prefix.reason()], [Some(Reason::ApprovalRequired); 2]);
+    root.approvals().execute_plan(execute.clone()).await.expect("executes");
+    root.approvals().execute_plan(execute).await.expect("a retry gets the same result");
+    let search = audit::SearchRequest { resource: "namespaces/hr/keys/files".into(), ..Default::default() };
+    wait_until("the audit record of a step", async || {
+        let records = root.audit().search(search.clone()).await.map(|page| page.records).unwrap_or_default();
+        records.iter().any(|record| record.detail.get("approved_by").is_some_and(|names| names == "alice"))
+    })
+    .await;
+
+    // The keys must be wrapped under their real namespace's key, and not under one that a dry run left in the cache.
     cluster.stop(0).await;
     cluster.start(0).await;
     let root = cluster.client().await;
     wait_until("the key to work after a restart", async || root.crypto().encrypt(encrypt.clone()).await.is_ok()).await;
+    root.crypto().encrypt(encrypt_request("namespaces/hr/keys/files")).await.expect("encrypts");
     cluster.stop_all().await;
 }

@@ -352,7 +352,8 @@ impl<'a> Replay<'a> {
         let is_late = |entry: &Entry| self.options.until.is_some_and(|until| entry.proposal.at > until);
         let (applied, late) = new.split_at(new.iter().position(is_late).unwrap_or(new.len()));
         for entry in applied {
-            leaves.extend(state.apply(entry).record);
+            let outcome = state.apply(entry);
+            leaves.extend(outcome.step_records.into_iter().chain(outcome.record));
         }
         if late.is_empty() && state.protection().cut.is_none_or(|cut| cut.id != range.cut_id) {
             return Err(ObjectError::rejected("its entries do not end at its cut"));
@@ -386,7 +387,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn record_missing(&mut self, Entry { proposal, .. }: &Entry) {
+    fn record_missing(&mut self, Entry { index, proposal }: &Entry) {
+        proposal.steps().for_each(|proposal| self.record_missing(&Entry { index: *index, proposal }));
         let (command, report) = (&proposal.command, &mut self.report);
         report.is_exposed |= command.reports_compromise();
         let adds_key_material = command.adds_key_material();

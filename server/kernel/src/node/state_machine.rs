@@ -164,7 +164,7 @@ impl Machine for StateMachine {
                 ),
             }
         }
-        if let Some(leaf) = outcome.record {
+        for leaf in outcome.step_records.into_iter().chain(outcome.record) {
             // The send fails only during shutdown. Replay then recreates the leaf.
             let _ = self.leaves.send(leaf);
         }

@@ -1,14 +1,14 @@
-//! Creates approvals: for a plan, and on the caller's behalf when a request is refused for lack of one
-//! (`docs/spec/approvals.md`).
+//! Creates approvals: for a plan, and on the caller's behalf when a request is refused for lack of one. Executes
+//! approved plans (`docs/spec/approvals.md`).
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::CreateApprovalRequest;
-use state::{ApprovalCommand, ApprovalStep, Command, Reply, RequesterKind, State};
-use types::approvals::awaiting_signatures;
-use types::limits::PLAN_STEPS_MAX;
+use state::{ApprovalCommand, ApprovalStep, Command, PlannedCommand, Reply, RequesterKind, State};
+use types::approvals::{at_step, awaiting_signatures, is_atomic};
+use types::limits::{MESSAGE_BYTES_MAX, PLAN_STEPS_MAX};
 use types::{Action, Cause, Principal, Reason, Refusal, Revision, Role};
 
 use super::audit_scope::AuditScope;
@@ -16,16 +16,16 @@ use super::authn::{Caller, Credentials, authenticate};
 use super::context::{Response, ResponseFuture};
 use super::mutation::erased::{AnyMutation, erase};
 use super::mutation::execution::execute_on_leader;
-use super::mutation::plan::{self, Validator, at_step, holds_role};
+use super::mutation::plan::{self, Validator, holds_role};
 use super::mutation::{Mutation, MutationContext, Prepared, ensure_request_id};
 use super::query::trim;
 use super::target::Target;
 use crate::node::Node;
 use crate::node::election_wait::ElectionWait;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{ProposalError, UnsealedNode};
+use crate::node::unsealed::{ProposalError, UnsealedNode, effective_time};
 use crate::request_fields;
-use crate::wire::approval::{approval_response, parse_name};
+use crate::wire::approval::{approval_response, parse_name, step_to_wire};
 
 /// Creates an approval for a refused request, unless one exists. `request` is encoded as approvers sign it. Returns a
 /// refusal that reports the approval's status.
@@ -135,9 +135,16 @@ impl Mutation<()> for wire::CreateApprovalRequest {
         let state = unsealed.fresh_state().await?;
         let validator = Validator { node, unsealed, state: &state, caller };
         if self.plan {
-            let (check, errors) = validator.run(&self.steps).await?;
+            let (check, errors) = validator.run(&self.steps, None).await?;
             if let Some((index, refusal)) = errors.into_iter().next() {
                 return Err(at_step(index, refusal).into());
+            }
+            if is_atomic(check.steps.iter().map(|step| step.action))
+                && state::codec::encode(&check.commands).len() > MESSAGE_BYTES_MAX
+            {
+                let message = "these changes must take effect together, but are too large for one log entry: apply \
+                               fewer at a time, such as the new keys in a run of their own";
+                return Err(Refusal::new(Reason::LimitExceeded, message).into());
             }
             let replaces = check.matches.iter().filter(|(_, is_void)| *is_void).map(|(id, _)| *id).collect();
             return Ok(Prepared::new(CheckedSteps { steps: check.steps, replaces }));
@@ -172,5 +179,41 @@ impl Mutation<()> for wire::CreateApprovalRequest {
             Reply::Approval(id) => approval_response(context.state, *id),
             _ => Err(Refusal::new(Reason::Internal, "the request did not create an approval")),
         }
+    }
+}
+
+impl Mutation<()> for wire::ExecutePlanRequest {
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn prepare_for(
+        &self,
+        node: &Arc<Node>,
+        unsealed: &UnsealedNode,
+        caller: &Caller,
+    ) -> Result<Prepared, ProposalError> {
+        let (id, state) = (parse_name(&self.name)?, unsealed.fresh_state().await?);
+        let is_deployer = holds_role(&state, caller, Role::Deployer);
+        let completed = state.approved_plan(id, &caller.principal, is_deployer, effective_time(&state))?.completed;
+        let steps: Vec<wire::Step> = state.approval_steps(id).skip(completed as usize).map(step_to_wire).collect();
+        let validator = Validator { node, unsealed, state: &state, caller };
+        let (check, errors) = validator.run(&steps, (!self.validate_only).then_some(node)).await?;
+        match errors.into_iter().next() {
+            Some((index, refusal)) => Err(at_step(index, refusal).into()),
+            None => Ok(Prepared::new(check.commands)),
+        }
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let steps = context.prepared.get::<Vec<PlannedCommand>>().cloned();
+        let steps = steps.ok_or_else(|| Refusal::new(Reason::Internal, "the steps were not checked"))?;
+        Ok(Command::Approval(ApprovalCommand::Execute { approval: parse_name(&self.name)?, steps }))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ExecutePlanResponse, Refusal> {
+        Ok(wire::ExecutePlanResponse {})
     }
 }

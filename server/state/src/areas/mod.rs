@@ -38,8 +38,8 @@ mod values;
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
 use crate::model::{
-    AccessTokenCommand, AcmeCommand, ClusterCommand, Command, CompromiseCommand, Durability, JoinTokenCommand,
-    KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply, RootKeyCommand,
+    AccessTokenCommand, AcmeCommand, ApprovalCommand, ClusterCommand, Command, CompromiseCommand, Durability,
+    JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply, RootKeyCommand,
 };
 use types::Action;
 
@@ -101,6 +101,11 @@ impl Proposal {
                 Durability::Routine
             }
             _ if self.request.is_none() => Durability::Routine,
+            Command::Approval(ApprovalCommand::Execute { .. })
+                if self.steps().any(|step| step.durability() == Durability::Required) =>
+            {
+                Durability::Required
+            }
             // Admins need these to repair the cluster, and workloads to keep running, while nothing can be protected.
             Command::Cluster(_)
             | Command::Node(_)

@@ -26,12 +26,13 @@ pub(crate) fn describe(command: &MountCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &MountCommand) -> HandlerResult {
     let (path, old, new) = match command {
-        MountCommand::Create { path, namespace, kind, settings } => {
+        MountCommand::Create { id, path, namespace, kind, settings } => {
             check_new_path(ctx.state, path)?;
             ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found(ResourceKind::Namespace, namespace))?;
             ctx.state.check_not_closed(namespace)?;
-            let (id, namespace, kind, settings) = (ctx.revision, namespace.clone(), kind.clone(), settings.clone());
-            (path, None, Some(Mount { id, namespace, kind, settings, created: ctx.now, revision: id }))
+            let id = id.unwrap_or(ctx.revision);
+            let (namespace, kind, settings) = (namespace.clone(), kind.clone(), settings.clone());
+            (path, None, Some(Mount { id, namespace, kind, settings, created: ctx.now, revision: ctx.revision }))
         }
         MountCommand::Update { path, settings } => {
             let old = find(ctx.state, path)?;

@@ -9,8 +9,10 @@
 //! that the revisions it read are still current.
 
 use audit::{Detail, Event, LogName};
-use types::{Reason, Refusal};
+use types::approvals::at_step;
+use types::{Reason, Refusal, Revision};
 
+use super::approval_check::{Matches, check_not_void};
 use super::idempotency::Lookup;
 use super::versions::SupportedVersions;
 use super::{approval_check, idempotency, preconditions};
@@ -18,8 +20,8 @@ use crate::areas;
 use crate::areas::context::ApplyContext;
 use crate::areas::description::{Actor, Description};
 use crate::model::{
-    AuditLeaf, ClusterCommand, Command, Effect, Entry, NodeCommand, Outcome, PostureCommand, Proposal, Reply,
-    UsageCommand,
+    ApprovalCommand, AuditLeaf, ClusterCommand, Command, Effect, Entry, NodeCommand, Outcome, PlannedCommand,
+    PostureCommand, Proposal, Reply, UsageCommand,
 };
 use crate::store::State;
 
@@ -28,6 +30,7 @@ struct CommandResult {
     reply: Result<Reply, Refusal>,
     effects: Vec<Effect>,
     detail: Detail,
+    step_records: Vec<AuditLeaf>,
 }
 
 impl State {
@@ -42,14 +45,15 @@ impl State {
         if *index <= self.index() {
             // A repeated index is a bug in the caller and must not change the state twice.
             let message = format!("entry {index} was already applied: the state is at index {}", self.index());
-            return Outcome { reply: Err(Refusal::new(Reason::Internal, message)), record: None, effects: Vec::new() };
+            let reply = Err(Refusal::new(Reason::Internal, message));
+            return Outcome { reply, record: None, step_records: Vec::new(), effects: Vec::new() };
         }
         self.progress_mut().index = *index;
         let description = areas::describe(&proposal.command);
         let result = match idempotency::lookup(self, proposal) {
             Lookup::New => {
                 let before = self.time();
-                let result = self.execute(entry, &description, versions);
+                let result = self.execute(proposal, &description, versions);
                 if self.time() < before {
                     idempotency::rewind(self);
                 }
@@ -60,16 +64,21 @@ impl State {
                 reply: outcome,
                 effects: Vec::new(),
                 detail: Detail::new().count("repeats_entry", index),
+                step_records: Vec::new(),
             },
             Lookup::Refused(refusal) => CommandResult::refused(refusal),
         };
         let record = self.append_audit_record(proposal, &description, &result);
-        Outcome { reply: result.reply, record, effects: result.effects }
+        Outcome { reply: result.reply, record, step_records: result.step_records, effects: result.effects }
     }
 
     /// Checks and executes a proposal that is not a retry.
-    fn execute(&mut self, entry: &Entry, description: &Description<'_>, versions: &SupportedVersions) -> CommandResult {
-        let Entry { index, proposal } = entry;
+    fn execute(
+        &mut self,
+        proposal: &Proposal,
+        description: &Description<'_>,
+        versions: &SupportedVersions,
+    ) -> CommandResult {
         let checked = versions
             .check_command(self, &proposal.command)
             .and_then(|()| self.check_initialized(&proposal.command))
@@ -78,21 +87,66 @@ impl State {
         if let Err(refusal) = checked {
             return CommandResult::refused(refusal);
         }
+        let result = match &proposal.command {
+            Command::Approval(ApprovalCommand::Execute { approval, steps }) => {
+                self.execute_plan(proposal, *approval, steps)
+            }
+            _ => approval_check::check(self, proposal, description, self.time().max(proposal.at))
+                .map(|matches| self.run_handler(proposal, &matches)),
+        };
+        result.unwrap_or_else(CommandResult::refused)
+    }
+
+    /// Runs the steps of an approved plan on a copy of the state, each with an audit record of its own. The copy
+    /// replaces the state only if all of them succeed, so no reader ever sees a part of the plan.
+    fn execute_plan(
+        &mut self,
+        proposal: &Proposal,
+        approval: Revision,
+        steps: &[PlannedCommand],
+    ) -> Result<CommandResult, Refusal> {
+        let (leader_time, is_deployer) = (self.time().max(proposal.at), steps.iter().all(|step| step.is_deployer));
+        let row = self.approved_plan(approval, &proposal.actor, is_deployer, leader_time)?;
+        if row.step_count.saturating_sub(row.completed) as usize != steps.len() {
+            return Err(Refusal::new(Reason::Conflict, "another call has executed a step of the plan: try again"));
+        }
+        let matches = Matches::of_plan(self, (approval, row), &proposal.actor, leader_time);
+        let last_real = Revision(self.index().saturating_sub(1));
+        let (mut copy, mut effects, mut step_records) = (self.clone(), Vec::new(), Vec::new());
+        for (index, step) in (row.completed..).zip(proposal.steps()) {
+            let description = areas::describe(&step.command);
+            check_actor(&step, description.actor)?;
+            preconditions::check(self, &step, &description.target)?;
+            check_not_void(&copy, (approval, row), index, &step.command, last_real)?;
+            let result = copy.run_handler(&step, &matches);
+            step_records.extend(copy.append_audit_record(&step, &description, &result));
+            result.reply.map_err(|refusal| at_step(index, refusal))?;
+            effects.extend(result.effects);
+        }
+        let result = copy.run_handler(proposal, &matches);
+        *self = copy;
+        Ok(CommandResult { effects, step_records, ..result })
+    }
+
+    /// Runs a command's handler as a part of the current entry. If it succeeds, consumes the approvals.
+    fn run_handler(&mut self, proposal: &Proposal, matches: &Matches) -> CommandResult {
         let mut ctx = ApplyContext {
             now: self.time(),
             leader_time: self.time().max(proposal.at),
+            revision: Revision(self.index()),
             state: self,
             actor: &proposal.actor,
-            revision: types::Revision(*index),
             effects: Vec::new(),
             detail: Detail::new(),
         };
-        let reply = match approval_check::check(ctx.state, proposal, description, ctx.leader_time) {
-            Ok(matches) => areas::apply(&mut ctx, proposal).inspect(|_| approval_check::consume(&mut ctx, &matches)),
-            Err(refusal) => Err(refusal),
-        };
+        let reply = areas::apply(&mut ctx, proposal).inspect(|_| approval_check::consume(&mut ctx, matches));
         let ApplyContext { effects, detail, .. } = ctx;
-        CommandResult { effects: if reply.is_ok() { effects } else { Vec::new() }, reply, detail }
+        CommandResult {
+            effects: if reply.is_ok() { effects } else { Vec::new() },
+            reply,
+            detail,
+            step_records: Vec::new(),
+        }
     }
 
     /// Checks that `Init` is the first command, and that it is applied only once.
@@ -156,7 +210,7 @@ impl State {
 
 impl CommandResult {
     fn refused(refusal: Refusal) -> Self {
-        Self { reply: Err(refusal), effects: Vec::new(), detail: Detail::new() }
+        Self { reply: Err(refusal), effects: Vec::new(), detail: Detail::new(), step_records: Vec::new() }
     }
 }
 

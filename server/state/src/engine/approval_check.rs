@@ -19,6 +19,13 @@ pub(crate) struct Matches {
     approved: Option<(Revision, String)>,
 }
 
+impl Matches {
+    /// Returns what the audit records of a plan say about its approval. Nothing advances.
+    pub(super) fn of_plan(state: &State, (id, row): (Revision, &PendingChange), actor: &Principal, at: Time) -> Self {
+        Self { approvals: Vec::new(), approved: Some((id, approver_names(state, row, actor, at))) }
+    }
+}
+
 impl State {
     /// Checks a proposal's approvals in advance, so that the leader does not append an entry that would be refused.
     ///
@@ -98,8 +105,8 @@ pub(crate) fn consume(ctx: &mut ApplyContext<'_>, matches: &Matches) {
     }
 }
 
-/// Checks that `command`, the approval's step at `index`, still means what it meant when it was requested. The entries
-/// after `last_real` are the earlier steps of a dry run.
+/// Checks that `command`, the approval's step at `index`, still means what it meant when it was requested. Revisions
+/// after `last_real` are those of its earlier steps.
 pub(super) fn check_not_void(
     state: &State,
     (id, row): (Revision, &PendingChange),
@@ -107,7 +114,7 @@ pub(super) fn check_not_void(
     command: &Command,
     last_real: Revision,
 ) -> Result<(), Refusal> {
-    let is_own = |revision: Revision| revision > last_real || state.executed_step_table().contains(&(id, revision));
+    let is_own = |revision: Revision| revision > last_real;
     let is_target_unchanged = || match state.step_table().get(&(id, index)).and_then(|step| step.target) {
         Some(version) => target_version(state, command) == version,
         None => is_own(state.resource_revision(command)),

@@ -84,6 +84,9 @@ impl SupportedVersions {
         if let Command::Approval(ApprovalCommand::Request { steps, .. }) = command {
             steps.iter().try_for_each(|step| self.check_action(state, step.action))?;
         }
+        if let Command::Approval(ApprovalCommand::Execute { steps, .. }) = command {
+            steps.iter().try_for_each(|step| self.check_command(state, &step.command))?;
+        }
         check_reached(state, (self.command_version)(command))
     }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{Action, OperatorName, Principal, Revision, Time};
+use types::{Action, OperatorName, Preconditions, Principal, Revision, Time};
+
+use super::Command;
 
 /// A change to an approval request or the approval rules.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -41,6 +43,26 @@ pub enum ApprovalCommand {
         /// See [`ApprovalRules::required`]. Zero disables approvals.
         required: u32,
     },
+    /// Executes all remaining steps of an approved plan, or none of them.
+    Execute {
+        /// Index of the entry that requested the approval.
+        approval: Revision,
+        /// The steps, in order.
+        steps: Vec<PlannedCommand>,
+    },
+}
+
+/// A step of a plan, as the leader has authorized and built it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PlannedCommand {
+    /// The change.
+    pub command: Command,
+    /// The revisions that the step's authorization read, in the state before the plan.
+    pub preconditions: Preconditions,
+    /// See [`RequestOrigin::decision`](super::RequestOrigin::decision).
+    pub decision: audit::Detail,
+    /// See [`RequestOrigin::is_deployer`](super::RequestOrigin::is_deployer).
+    pub is_deployer: bool,
 }
 
 /// The approval rules. If this row is absent, no change needs approval.
@@ -80,8 +102,8 @@ pub struct ApprovalStep {
 pub struct PendingChange {
     /// Hash of [`types::approvals::plan_bytes`], which approvers sign.
     pub change_hash: [u8; 32],
-    /// Hash of the next step's [`types::approvals::change_bytes`].
-    pub next_hash: [u8; 32],
+    /// Hash of the next step's [`types::approvals::change_bytes`]. `None` if the steps must take effect together.
+    pub next_hash: Option<[u8; 32]>,
     /// Number of steps.
     pub step_count: u32,
     /// Number of steps that were executed.

@@ -73,6 +73,22 @@ impl Proposal {
     pub fn new(actor: Principal, at: Time, command: Command) -> Self {
         Self { actor, at, request: None, preconditions: None, origin: RequestOrigin::default(), command }
     }
+
+    /// Returns a proposal for each step if this one executes a plan, and otherwise nothing.
+    pub fn steps(&self) -> impl Iterator<Item = Self> {
+        let steps = match &self.command {
+            Command::Approval(ApprovalCommand::Execute { steps, .. }) => steps.as_slice(),
+            _ => &[],
+        };
+        steps.iter().map(move |step| Self {
+            actor: self.actor.clone(),
+            at: self.at,
+            request: self.request,
+            preconditions: Some(step.preconditions),
+            origin: RequestOrigin { decision: step.decision.clone(), ..self.origin.clone() },
+            command: step.command.clone(),
+        })
+    }
 }
 
 impl RequestOrigin {

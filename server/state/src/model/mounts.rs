@@ -8,6 +8,9 @@ use types::{CertificateIssuerName, Millis, NamespaceName, Revision, Time};
 pub enum MountCommand {
     /// Creates a mount.
     Create {
+        /// A random ID. Without one, the entry's index is the ID, which the steps of a plan would share.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<Revision>,
         /// The path, without slashes at its ends.
         path: String,
         /// The namespace whose keys or certificate profiles the mount serves.
@@ -34,7 +37,7 @@ pub enum MountCommand {
 /// A path of the Vault-compatible API.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mount {
-    /// The entry that created the mount. Keys refer to it by this, so a later mount at the same path starts empty.
+    /// A unique ID. Keys refer to the mount by this, so a later mount at the same path starts empty.
     pub id: Revision,
     /// The namespace whose keys or certificate profiles the mount serves.
     pub namespace: NamespaceName,

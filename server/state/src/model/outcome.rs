@@ -12,6 +12,8 @@ pub struct Outcome {
     /// The leaf to append to the cluster audit log, identical on every node. `None` for an accepted progress report,
     /// and for a proposal whose preconditions failed (it is authorized and proposed again).
     pub record: Option<AuditLeaf>,
+    /// If the entry executed a plan, the leaves of its steps. They precede `record` in the log.
+    pub step_records: Vec<AuditLeaf>,
     /// What the node must do besides storing the new state.
     pub effects: Vec<Effect>,
 }

@@ -273,8 +273,6 @@ tables! {
     76 unprotected_table: HotTable<MaterialId, UnprotectedMaterial>, plain(put_unprotected, remove_unprotected);
     /// Keyed by the approval and the index of the step.
     77 step_table: Table<(Revision, u32), crate::model::ApprovalStep>, plain(put_step, remove_step);
-    /// The index of each executed step, keyed by the approval and the entry that executed it.
-    78 executed_step_table: Table<(Revision, Revision), u32>, plain(put_executed_step, remove_executed_step);
 }
 
 const _: () = {

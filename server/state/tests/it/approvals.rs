@@ -743,6 +743,11 @@ impl ApprovalFixture {
         self.cluster.propose(proposal)
     }
 
+    fn execute_plan(&mut self, actor: &Principal, approval: Revision, steps: &[PlanStep]) -> state::Outcome {
+        let steps = self.validate(actor, steps).commands;
+        self.cluster.execute_as(actor.clone(), ApprovalCommand::Execute { approval, steps })
+    }
+
     fn validate(&self, actor: &Principal, steps: &[PlanStep]) -> PlanCheck {
         let mut check = PlanCheck::new(&self.cluster.state, steps.len(), self.cluster.state.time());
         for step in steps {
@@ -763,50 +768,56 @@ impl ApprovalFixture {
 }
 
 #[test]
-fn plan_executes_in_order_and_resumes_as_a_deployer() {
+fn plan_takes_effect_only_as_a_whole() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let (steps, ci, bob) = (plan(), workload("ci"), Principal::Operator(operator_name("bob")));
-    let [first, rest @ .., last] = &steps;
+    let [prefix @ .., _] = &steps;
     assert!(fixture.validate(&root(), &steps).requires_approval);
     let approval_id = fixture.approved_plan(&steps);
-    let refused = Some(Reason::ApprovalRequired);
-    assert_eq!(refusal_reason(fixture.execute_step(&root(), last).reply), refused, "out of order");
-    assert_eq!(refusal_reason(fixture.execute_step(&bob, first).reply), refused, "neither requester nor deployer");
-    fixture.execute_step(&root(), first).reply.expect("the first step");
+    let before = fixture.cluster.state.content_hash();
+    let [first, ..] = &steps;
+    assert_eq!(refusal_reason(fixture.execute_step(&root(), first).reply), Some(Reason::ApprovalRequired));
+    assert_eq!(refusal_reason(fixture.execute_plan(&root(), approval_id, prefix).reply), Some(Reason::Conflict));
+    let by_other = fixture.execute_plan(&bob, approval_id, &steps).reply;
+    assert_eq!(refusal_reason(by_other), Some(Reason::NotFound), "neither requester nor deployer");
+    assert_eq!(fixture.cluster.state.content_hash(), before);
 
-    let (_, remaining) = steps.split_at(1);
-    assert_eq!(fixture.validate(&ci, remaining).matches, [(approval_id, false)]);
-    assert_eq!(fixture.validate(&bob, remaining).matches, []);
-    assert_eq!(fixture.validate(&ci, rest).matches, [], "a part of the plan is another plan");
-    for step in remaining {
-        let outcome = fixture.execute_step(&ci, step);
-        outcome.reply.expect("the plan's own changes do not make it void");
-        let record = String::from_utf8(outcome.record.expect("is audited").bytes).expect("is JSON");
-        assert!(record.contains(&format!("approvals/{}", approval_id.0)) && record.contains("root alice"), "{record}");
+    assert_eq!(fixture.validate(&ci, &steps).matches, [(approval_id, false)]);
+    assert_eq!(fixture.validate(&bob, &steps).matches, []);
+    assert_eq!(fixture.validate(&ci, prefix).matches, [], "a part of the plan is another plan");
+    let outcome = fixture.execute_plan(&ci, approval_id, &steps);
+    outcome.reply.expect("the plan's own changes do not make it void");
+    assert_eq!(outcome.step_records.len(), steps.len());
+    for (leaf, (action, _)) in outcome.step_records.into_iter().zip(&steps) {
+        let record = String::from_utf8(leaf.bytes).expect("is JSON");
+        for expected in [action.as_str(), &format!("approvals/{}", approval_id.0), "root alice"] {
+            assert!(record.contains(expected), "{record}");
+        }
     }
     assert_eq!(fixture.cluster.state.approval(approval_id), None);
     assert_eq!(fixture.cluster.state.approval_steps(approval_id).count(), 0);
     fixture.cluster.state.check().expect("valid");
 }
 
+/// Otherwise a requester could make the step that restricts access fail, and keep what the earlier steps granted.
 #[test]
-fn plan_is_void_once_something_else_changes_a_target() {
-    let add_alice = (Action::UpdateGroup, update_group("sre", &["operators/alice"], &[]).into());
-    let set_policy = (Action::ApplyPolicies, apply_policies(None, &[("b", "text")], &[]));
-    // The group is written by the plan itself, and the policies are not.
-    for (other, void_step) in [(add_alice, 1), (set_policy, 3)] {
-        let (mut fixture, steps) = (ApprovalFixture::with_threshold(1), plan());
-        let approval_id = fixture.approved_plan(&steps);
-        let (done, remaining) = steps.split_at(void_step);
-        for step in done {
-            fixture.execute_step(&root(), step).reply.expect("is approved");
-        }
-        fixture.approved_plan(std::slice::from_ref(&other));
-        fixture.execute_step(&root(), &other).reply.expect("is approved");
-        assert_eq!(fixture.validate(&root(), remaining).matches, [(approval_id, true)]);
-        let refused = fixture.execute_step(&root(), remaining.first().expect("a step")).reply.expect_err("is void");
-        assert!(refused.message.contains("was changed after"), "{refused}");
-    }
+fn plan_whose_last_step_is_void_changes_nothing() {
+    let (mut fixture, steps) = (ApprovalFixture::with_threshold(1), plan());
+    let approval_id = fixture.approved_plan(&steps);
+    fixture.execute_approved(apply_policies(None, &[("b", "text")], &[])).expect("is approved");
+    assert_eq!(fixture.validate(&root(), &steps).matches, [(approval_id, true)]);
+    let before = fixture.cluster.state.content_hash();
+    let outcome = fixture.execute_plan(&root(), approval_id, &steps);
+    let refused = outcome.reply.expect_err("is void");
+    assert!(refused.message.contains("was changed after"), "{refused}");
+    assert_eq!((fixture.cluster.state.content_hash(), outcome.step_records.len()), (before, 0));
+}
+
+#[test]
+fn plan_waits_for_the_fence_if_a_step_does() {
+    let fixture = ApprovalFixture::with_threshold(1);
+    let steps = fixture.validate(&root(), &plan()).commands;
+    assert!(Command::from(ApprovalCommand::Execute { approval: Revision(1), steps }).requires_fence());
 }
 
 #[test]
@@ -823,21 +834,6 @@ fn tenant_cannot_void_a_change_to_its_namespace() {
         fixture.execute_approved(change).expect("is approved");
         assert_eq!(fixture.validate(&root(), &update(1)).matches, [(approval_id, is_void)]);
     }
-}
-
-#[test]
-fn steps_that_need_no_approval_and_shared_steps_advance_a_plan() {
-    let mut fixture = ApprovalFixture::with_threshold(1);
-    let [create, update, grant, _] = plan();
-    let suspend: PlanStep = (Action::SuspendOperator, OperatorCommand::Suspend { name: operator_name("bob") }.into());
-    let older = fixture.approved_plan(&[suspend.clone(), create.clone(), update]);
-    let steps = [suspend.clone(), create, suspend, grant];
-    let newer = fixture.approved_plan(&steps);
-    for step in &steps {
-        fixture.execute_step(&root(), step).reply.expect("is the next step");
-    }
-    let completed = |approval_id| fixture.cluster.state.approval(approval_id).map(|row| row.completed);
-    assert_eq!((completed(older), completed(newer)), (Some(2), None));
 }
 
 #[test]

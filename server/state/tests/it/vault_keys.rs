@@ -12,7 +12,7 @@ use crate::detection::{detail, record};
 
 fn mount(path: &str) -> MountCommand {
     let (kind, settings) = (MountKind::Transit, MountSettings::default());
-    MountCommand::Create { path: path.to_owned(), namespace: default_ns(), kind, settings }
+    MountCommand::Create { id: None, path: path.to_owned(), namespace: default_ns(), kind, settings }
 }
 
 fn with_mount() -> Cluster {

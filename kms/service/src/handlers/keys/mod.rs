@@ -104,11 +104,15 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        Ok(Mutation::<KmsFeature>::prepare_step(self, unsealed, &unsealed.state()).await?)
+    }
+
+    async fn prepare_step(&self, unsealed: &UnsealedNode, state: &State) -> Result<Prepared, Refusal> {
         match kms::parse_algorithm(self.algorithm) {
             Ok(algorithm) if algorithm.is_slow_to_generate() && !self.validate_only => {
-                validate_create(&unsealed.state(), self, algorithm)?;
+                validate_create(state, self, algorithm)?;
                 let namespace = resource_name::namespace(&self.parent)?;
-                into_prepared(generate_material(unsealed, Some(&namespace), algorithm).await.map(Some))
+                generate_material(unsealed, Some(&namespace), algorithm).await.map(Prepared::new)
             }
             // `command` rejects an unknown algorithm.
             Ok(_) | Err(_) => Ok(Prepared::default()),

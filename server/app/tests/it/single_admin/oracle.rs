@@ -82,7 +82,7 @@ pub(super) fn judge_change(change: &Change, state: &State) -> Verdict {
         // The creators follow the rows that they describe.
         "idempotency_table" | "horizon_table" | "creator_table" => Verdict::Harmless,
         // An approval does nothing by itself. The changes that its steps make are judged.
-        "approval_table" | "step_table" | "executed_step_table" => Verdict::Harmless,
+        "approval_table" | "step_table" => Verdict::Harmless,
         "key_table" | "version_table" | "usage_table" | "alias_table" => judge_key_change(change, state),
         "hold_table" if old.is_null() => {
             undo(Action::DeleteHold, json!({"name": format!("namespaces/{}/holds/{}", text(&key[0]), text(&key[1]))}))

@@ -146,8 +146,8 @@ async fn forward(
     let mut leader = unsealed.leader_client().map_err(ForwardError::OutcomeUnknown)?;
     let mut request = Request::new(credentials.forward(message.action(), message.encode()));
     // The leader validates every step of a plan.
-    let timeout =
-        if message.action() == Action::CreateApproval { limits::REQUEST_TIMEOUT } else { limits::CALL_TIMEOUT };
+    let has_steps = matches!(message.action(), Action::CreateApproval | Action::ExecutePlan);
+    let timeout = if has_steps { limits::REQUEST_TIMEOUT } else { limits::CALL_TIMEOUT };
     request.set_timeout(timeout.to_std());
     let _span = trace::forward(request.metadata_mut());
     let response = tokio::select! {

@@ -200,7 +200,7 @@ pub trait Mutation<F>:
     }
 
     /// Replaces [`Mutation::prepare`] when a plan is validated. `state` includes the plan's earlier steps, so nothing
-    /// derived from it may be cached. It must not generate slow keys, use the network or have side effects.
+    /// derived from it may be cached. A dry run must not generate slow keys, use the network or have side effects.
     fn prepare_step(
         &self,
         _unsealed: &UnsealedNode,

@@ -4,12 +4,13 @@
 //! keys must never see that copy, because later entries reuse its revisions and names.
 
 use std::collections::BTreeSet;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use audit::{Detail, DetailValue, Tenant};
 use futures::future::OptionFuture;
 use proto::cluster::v1 as wire;
 use state::{ApprovalStep, PlanCheck, Proposal, RequestOrigin, State};
+use types::approvals::at_step;
 use types::limits::{PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
 use types::{Action, Refusal, RequestId, Role};
 
@@ -19,7 +20,7 @@ use super::{MutationContext, generate_request_id};
 use crate::common::fair_semaphore::FairSemaphore;
 use crate::node::Node;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, effective_time, no_leader};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::Authorization;
 use crate::pipeline::operation::FindOperation;
@@ -31,6 +32,13 @@ use crate::wire::approval::to_wire;
 const BYTES_PER_ITEM: usize = 128;
 
 static DEPLOYER_ACTIONS: LazyLock<BTreeSet<Action>> = LazyLock::new(|| policy::roles::actions(Role::Deployer));
+
+/// What a plan of several steps can contain besides the actions of the `deployer` role. Other actions may return a
+/// secret, or need a log entry of their own.
+const OTHER_PLAN_ACTIONS: [Action; 3] = [Action::BatchWriteEntries, Action::DeleteHold, Action::SetRisk];
+
+/// The actions whose inputs depend on a plan's earlier steps, so that even their execution uses `prepare_step`.
+const PREPARED_ON_COPY: [Action; 2] = [Action::CreateKey, Action::ApplyPolicies];
 
 /// What a node needs to validate plans.
 #[derive(Debug)]
@@ -66,7 +74,7 @@ impl Query<()> for wire::ValidatePlanRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ValidatePlanResponse, Detail), Refusal> {
         let (state, now) = (&context.state, effective_time(&context.state));
         let validator = Validator { node: context.node, unsealed: context.unsealed, state, caller: context.caller };
-        let (check, errors) = validator.run(&self.steps).await?;
+        let (check, errors) = validator.run(&self.steps, None).await?;
         let matches = |void: bool| check.matches.iter().filter(move |(_, is_void)| *is_void == void).map(|(id, _)| *id);
         let approvals = matches(false).filter_map(|id| Some((id, state.approval(id)?)));
         let approval = approvals.min_by_key(|(_, row)| state.missing_signatures(row, now));
@@ -101,9 +109,12 @@ pub(in crate::pipeline) struct Validator<'a> {
 
 impl Validator<'_> {
     /// Dry-runs `steps`, and returns what it found and the errors by step. Fails as a whole if a step is denied.
+    ///
+    /// With `leader`, which is this node, the commands have real key material and can be proposed.
     pub(in crate::pipeline) async fn run(
         self,
         steps: &[wire::Step],
+        leader: Option<&Arc<Node>>,
     ) -> Result<(PlanCheck, Vec<(u32, Refusal)>), Refusal> {
         let Self { node, unsealed, state, caller } = self;
         ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
@@ -123,13 +134,21 @@ impl Validator<'_> {
                     let authorized = self.authorize(&message, &target).await;
                     let caller = authorized.map_err(|refusal| at_step(index, refusal))?;
                     let dry_run = async {
-                        // The steps after it would be counted under other rules than their approvers saw.
-                        if message.action() == Action::SetApprovalRules && index as usize + 1 < steps.len() {
-                            return Err(Refusal::invalid("the approval rules can change only in a plan's last step"));
-                        }
+                        let action = message.action();
+                        check_position(action, index, steps.len())?;
                         message.request_id().clear();
-                        let (request, message) = (message.encode_for_idempotency(), message.with_dry_run());
-                        let prepared = message.prepare_step(unsealed, &check.state).await?;
+                        let request = message.encode_for_idempotency();
+                        let message = if leader.is_some() { message } else { message.with_dry_run() };
+                        let prepared = match leader.filter(|_| !PREPARED_ON_COPY.contains(&action)) {
+                            Some(node) => {
+                                message.check_with_peers(unsealed, &caller).await?;
+                                message.prepare(node, unsealed, &caller).await.map_err(|error| match error {
+                                    ProposalError::NotLeader => no_leader(),
+                                    ProposalError::Refused(refusal) => refusal,
+                                })?
+                            }
+                            None => message.prepare_step(unsealed, &check.state).await?,
+                        };
                         let context = MutationContext {
                             state: &check.state,
                             keyring: &keyring,
@@ -139,11 +158,12 @@ impl Validator<'_> {
                         };
                         let proposal = Proposal::new(caller.principal.clone(), at, message.command(&context)?);
                         let origin = RequestOrigin {
+                            decision: caller.add_route(caller.authorization.detail.clone()),
                             is_delegated: caller.authorization.is_delegated,
                             is_deployer: is_deployer(state, &caller, &caller.authorization),
                             ..RequestOrigin::default()
                         };
-                        check.run(message.action(), request, &Proposal { origin, ..proposal })
+                        check.run(action, request, &Proposal { origin, ..proposal })
                     };
                     dry_run.await
                 }
@@ -177,7 +197,10 @@ impl Validator<'_> {
         // only an admin's needs approval, so its step would let anyone fill the capacity for approvals.
         if message.has_own_credential()
             || message.jwt().is_some()
-            || matches!(message.action(), Action::CreateApproval | Action::Approve | Action::DeleteApproval)
+            || matches!(
+                message.action(),
+                Action::CreateApproval | Action::Approve | Action::DeleteApproval | Action::ExecutePlan
+            )
             || (message.action() == Action::CreateAccessToken && !holds_role(self.state, self.caller, Role::Admin))
         {
             return Err(unsuitable());
@@ -204,10 +227,19 @@ impl Validator<'_> {
     }
 }
 
-/// Says in a refusal which step it is about.
-pub(in crate::pipeline) fn at_step(index: u32, mut refusal: Refusal) -> Refusal {
-    refusal.message = format!("step {}: {}", index.saturating_add(1), refusal.message);
-    refusal
+/// Checks that `action` can be the step at `index` of a plan that has `count` steps.
+fn check_position(action: Action, index: u32, count: usize) -> Result<(), Refusal> {
+    if count > 1 && !DEPLOYER_ACTIONS.contains(&action) && !OTHER_PLAN_ACTIONS.contains(&action) {
+        return Err(Refusal::invalid(format!(
+            "`{}` cannot be combined with other steps: send it directly",
+            action.as_str()
+        )));
+    }
+    // The steps after it would be counted under other rules than their approvers saw.
+    if action == Action::SetApprovalRules && index as usize + 1 < count {
+        return Err(Refusal::invalid("the approval rules can change only in a plan's last step"));
+    }
+    Ok(())
 }
 
 /// Returns what the rate limits charge for validating `steps`.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use types::approvals::{awaiting_signatures, change_bytes, plan_bytes, signed_bytes};
+use types::approvals::{awaiting_signatures, change_bytes, is_atomic, plan_bytes, signed_bytes};
 use types::limits::{
     APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_REQUESTER_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX,
     PLAN_BYTES_MAX, PLAN_STEP_OVERHEAD_BYTES, PLAN_STEPS_MAX, REQUEST_BYTES_MAX,
@@ -54,6 +54,11 @@ pub(crate) fn describe(command: &ApprovalCommand) -> Description<'_> {
             let target = Target::cluster().with_revision(|state| state.approval_rules().map(|row| row.revision));
             Description::new(Action::SetApprovalRules, target, Actor::Caller, Impact::REVOKES)
         }
+        ApprovalCommand::Execute { approval: id, steps } => {
+            let revokes_access = steps.iter().any(|step| step.command.requires_fence());
+            let grows_state = steps.iter().any(|step| step.command.grows_state());
+            Description::new(Action::ExecutePlan, request(id), Actor::Caller, Impact { revokes_access, grows_state })
+        }
     }
 }
 
@@ -65,6 +70,12 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApprovalCommand) -> Ha
         ApprovalCommand::Approve { approval, spki, signature } => approve(ctx, *approval, spki, signature),
         ApprovalCommand::Delete { approval, action } => delete(ctx, *approval, *action),
         ApprovalCommand::SetRules { required } => set_rules(ctx, *required),
+        // The engine has checked the approval, and has run the steps.
+        ApprovalCommand::Execute { approval, steps } => {
+            ctx.audit_count("steps", steps.len() as u64);
+            remove_where(ctx.state, |id, _| id == approval);
+            Ok(Reply::Done)
+        }
     }
 }
 
@@ -167,6 +178,27 @@ impl State {
         }
     }
 
+    /// Returns a plan that has all its signatures, and that `actor` may execute.
+    ///
+    /// # Errors
+    /// Returns `ApprovalRequired` if signatures are missing, and otherwise `NotFound`.
+    pub fn approved_plan(
+        &self,
+        approval_id: Revision,
+        actor: &Principal,
+        is_deployer: bool,
+        leader_time: Time,
+    ) -> Result<&PendingChange, Refusal> {
+        let row = self
+            .approval(approval_id)
+            .filter(|row| row.is_plan && (row.requester == *actor || is_deployer) && is_pending(self, row, leader_time))
+            .ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &approval_id.0))?;
+        if self.missing_signatures(row, leader_time) > 0 {
+            return Err(self.approval_required(Some((approval_id, row)), leader_time));
+        }
+        Ok(row)
+    }
+
     /// Returns the pending approvals whose next step is the request with this hash, and that `actor` may execute.
     pub(crate) fn approvals_at_step<'a>(
         &'a self,
@@ -176,7 +208,7 @@ impl State {
         leader_time: Time,
     ) -> impl Iterator<Item = (Revision, &'a PendingChange)> {
         self.approval_table().iter().map(|(approval_id, row)| (*approval_id, row)).filter(move |(_, row)| {
-            row.next_hash == request_hash
+            row.next_hash == Some(request_hash)
                 && (row.requester == *actor || (row.is_plan && is_deployer))
                 && is_pending(self, row, leader_time)
         })
@@ -280,7 +312,7 @@ fn create_request(
     remove_where(ctx.state, |id, row| before.time_since(row.requested_at) >= APPROVAL_TTL || is_replaced(id, row));
     let row = PendingChange {
         change_hash,
-        next_hash: first.hash(),
+        next_hash: (!is_atomic(steps.iter().map(|step| step.action))).then(|| first.hash()),
         step_count: u32::try_from(steps.len()).unwrap_or(u32::MAX),
         completed: 0,
         bytes,
@@ -357,8 +389,7 @@ pub(crate) fn advance(ctx: &mut ApplyContext<'_>, approval_id: Revision) {
         remove_where(ctx.state, |id, _| *id == approval_id);
         return;
     };
-    ctx.state.put_executed_step((approval_id, ctx.revision), row.completed);
-    ctx.state.put_approval(approval_id, PendingChange { next_hash, completed, ..row });
+    ctx.state.put_approval(approval_id, PendingChange { next_hash: Some(next_hash), completed, ..row });
 }
 
 /// Deletes the open requests of an operator that loses its key or its admin role, so that a successor with the same
@@ -409,10 +440,6 @@ fn remove_where(state: &mut State, is_removed: impl Fn(&Revision, &PendingChange
         state.remove_approval(&id);
         for index in 0..step_count {
             state.remove_step(&(id, index));
-        }
-        let executed = state.executed_step_table().range((id, Revision::NONE)..=(id, Revision(u64::MAX)));
-        for key in executed.map(|(key, _)| *key).collect::<Vec<_>>() {
-            state.remove_executed_step(&key);
         }
     }
 }

@@ -10,8 +10,8 @@ use types::{CertificateIssuerName, KeyName, NamespaceName, Reason, Refusal};
 
 use crate::areas::context::refuse;
 use crate::model::{
-    ApiTlsCommand, CertificateIssuer, CertificateIssuerCommand, CertificateIssuerState, Command, CompromiseCommand,
-    CompromiseStep, KeyCommand, SubjectCommand,
+    ApiTlsCommand, ApprovalCommand, CertificateIssuer, CertificateIssuerCommand, CertificateIssuerState, Command,
+    CompromiseCommand, CompromiseStep, KeyCommand, SubjectCommand,
 };
 use crate::store::State;
 
@@ -125,6 +125,9 @@ pub(crate) fn wrapped_material(command: &Command) -> Vec<&[u8]> {
             CertificateIssuerCommand::Create { key, .. } | CertificateIssuerCommand::Renew { key, .. },
         )
         | Command::Compromise(CompromiseCommand::RenewIssuer { key, .. }) => vec![&key.key_wrapped],
+        Command::Approval(ApprovalCommand::Execute { steps, .. }) => {
+            steps.iter().flat_map(|step| wrapped_material(&step.command)).collect()
+        }
         _ => Vec::new(),
     }
 }

@@ -875,6 +875,8 @@ pub const SCIM_FILTER_BYTES_MAX: usize = 1_024;
 /// Number of signal rows of one identity provider, or of all principals that are not users, at which no more are added.
 /// The deactivation of a provisioned user may exceed it.
 pub const SIGNAL_ROWS_MAX: u64 = 100_000;
+/// Number of risk levels that one principal can have raised before raising another needs approval.
+pub const RAISED_RISKS_PER_PRINCIPAL_MAX: usize = 100;
 /// How long a signal row that no longer restricts anything but old sessions is kept. Older events are ignored.
 pub const SIGNAL_RETENTION: Millis = Millis::from_days(90);
 /// Maximum size of a security event token.

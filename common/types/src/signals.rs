@@ -27,6 +27,9 @@ pub struct Signals {
     pub risk_revision: Revision,
     /// The entry in which an admin last set `risk`. Earlier levels under the user's other identifiers no longer count.
     pub risk_override: Revision,
+    /// The principal that raised `risk` with `SetRisk`, until the level is low again or an event replaces it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raised_by: Option<Principal>,
     /// When `risk` last changed. Older events are ignored.
     pub risk_changed_at: Time,
     /// When `device_compliant` last changed. Older events are ignored.

@@ -12,8 +12,8 @@ use state::{
 };
 use types::approvals::{change_bytes, signed_bytes};
 use types::limits::{
-    APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX, OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN,
-    REQUEST_BYTES_MAX, ROTATION_PERIOD_MIN,
+    APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX, HOLDS_PER_NAMESPACE_MAX, OPERATOR_SUSPENSION,
+    OPERATOR_SUSPENSION_COOLDOWN, RAISED_RISKS_PER_PRINCIPAL_MAX, REQUEST_BYTES_MAX, ROTATION_PERIOD_MIN,
 };
 use types::{
     Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
@@ -709,6 +709,31 @@ fn pending_approvals_are_limited() {
     assert_eq!(refusal_reason(fixture.cluster.execute(extra.clone())), Some(Reason::LimitExceeded));
     fixture.cluster.execute(delete_approval(last)).expect("ended");
     fixture.cluster.execute(extra).expect("below the limit again");
+}
+
+#[test]
+fn one_admin_gets_a_share_of_holds_and_risk_levels() {
+    let ApprovalFixture { mut cluster, .. } = ApprovalFixture::with_threshold(1);
+    let hold = |number: usize| state::HoldCommand::Create {
+        namespace: NamespaceName::default_namespace(),
+        name: types::HoldName::parse(&format!("case-{number}")).expect("valid name"),
+        subject: None,
+        reason: "litigation".to_owned(),
+    };
+    let set_high = |principal| state::SignalCommand::SetRisk { principal, risk: types::RiskLevel::High };
+    let raise = |number: usize| set_high(workload(&format!("app-{number}")));
+    let unknown = Principal::parse("spiffe://example.org/ns/unknown/app").expect("valid principal");
+    assert_eq!(refusal_reason(cluster.execute(set_high(unknown))), Some(Reason::NotFound));
+
+    let (holds, risks) = (HOLDS_PER_NAMESPACE_MAX / 2, RAISED_RISKS_PER_PRINCIPAL_MAX);
+    for command in (0..holds).map(hold).map(Command::from).chain((0..risks).map(raise).map(Command::from)) {
+        cluster.execute(command).expect("is within the share");
+    }
+    assert_eq!(refusal_reason(cluster.execute(hold(holds))), Some(Reason::LimitExceeded));
+    assert_eq!(refusal_reason(cluster.execute(raise(risks))), Some(Reason::ApprovalRequired));
+    let bob = Principal::Operator(operator_name("bob"));
+    cluster.execute_as(bob.clone(), hold(holds)).reply.expect("has a share of its own");
+    cluster.execute_as(bob, raise(risks)).reply.expect("has a share of its own");
 }
 
 fn workload(name: &str) -> Principal {

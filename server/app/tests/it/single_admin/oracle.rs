@@ -39,7 +39,7 @@ const PROGRESS_FIELDS: &[&str] =
 
 /// The fields of a principal's signals that hold its risk level and the end of its sessions.
 const SIGNALS_FIELDS: &[&str] =
-    &["risk", "risk_revision", "risk_override", "risk_changed_at", "sessions_revoked_at", "updated"];
+    &["risk", "raised_by", "risk_revision", "risk_override", "risk_changed_at", "sessions_revoked_at", "updated"];
 
 /// What a changed row means for the invariant.
 pub(super) enum Verdict {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
+use types::limits::{RAISED_RISKS_PER_PRINCIPAL_MAX, SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use types::{
     Action, Authentication, IdentityProviderName, Member, Millis, Principal, Reason, Refusal, ResourceKind, Revision,
     RiskLevel, Time,
@@ -34,10 +34,14 @@ pub(crate) fn describe(command: &SignalCommand) -> Description<'_> {
             let impact = if event.change.is_some() { Impact::REVOKES } else { Impact::NONE };
             Description::new(Action::ReceiveSecurityEvent, target, Actor::IdentityProvider(provider), impact)
         }
-        // Only the highest level is an emergency stop. Any other may override a higher one.
+        // Only the highest level is an emergency stop. Any other may override a higher one. Lowering a level needs
+        // approval, so each admin has a share.
         SignalCommand::SetRisk { principal, risk } => {
             Description::new(Action::SetRisk, Target::named(principal.to_string()), Actor::Caller, Impact::REVOKES)
-                .exempt_if(move |_| *risk == RiskLevel::High)
+                .exempt_if(move |ctx| {
+                    let own = ctx.state.signals().filter(|(_, row)| row.raised_by.as_ref() == Some(ctx.actor));
+                    *risk == RiskLevel::High && own.count() < RAISED_RISKS_PER_PRINCIPAL_MAX
+                })
         }
         SignalCommand::Prune => {
             let target = Target::named("signals".to_owned());
@@ -301,6 +305,7 @@ fn apply_event(
             }
             SignalChange::Risk(risk) if old.risk_changed_at <= time => {
                 (row.risk, row.risk_changed_at, row.risk_revision) = (risk, time, ctx.revision);
+                row.raised_by = None;
             }
             _ => continue,
         }
@@ -343,6 +348,11 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
         Principal::Agent(name) if !ctx.state.agent_table().contains(name) => {
             return Err(Refusal::not_found(ResourceKind::Agent, name));
         }
+        Principal::Workload(id) if risk != RiskLevel::Low && ctx.state.trust_domain() == Some(id.trust_domain()) => {
+            if let Some(name) = id.namespace_in_path().filter(|name| ctx.state.namespace(name).is_none()) {
+                return Err(Refusal::not_found(ResourceKind::Namespace, &name));
+            }
+        }
         Principal::User(_) | Principal::Operator(_) | Principal::Agent(_) | Principal::Workload(_) => {}
         _ => {
             let message = format!("`{principal}` has no risk level: name an operator, user, workload or agent");
@@ -356,6 +366,7 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
     let old = row_of(ctx.state, &key);
     let row = Signals {
         risk,
+        raised_by: (risk != RiskLevel::Low).then(|| ctx.actor.clone()),
         risk_revision: ctx.revision,
         risk_override: if provider_of(&key).is_some() { ctx.revision } else { Revision::NONE },
         risk_changed_at: old.risk_changed_at.max(whole_seconds(ctx.leader_time)),

@@ -118,6 +118,7 @@ fn create(
             .ok_or_else(|| Refusal::not_found(ResourceKind::Subject, &subject))?;
     }
     checks::capacity("holds", ctx.state.hold_table().len(), HOLDS_MAX)?;
+    check_share(ctx, namespace)?;
     let count = ctx.state.holds_after(namespace, None).count();
     checks::fair_share("holds", count, HOLDS_MAX.saturating_sub(ctx.state.hold_table().len()))?;
     if count >= HOLDS_PER_NAMESPACE_MAX {
@@ -132,6 +133,25 @@ fn create(
     audit_hold(ctx, &hold);
     ctx.state.put_hold((namespace.clone(), name.clone()), hold);
     Ok(Reply::Done)
+}
+
+/// Under approval rules, a principal's holds count twice against itself, so that it gets only half of what the others
+/// leave. Placing a hold needs no approval, but releasing one does.
+fn check_share(ctx: &ApplyContext<'_>, namespace: &NamespaceName) -> Result<(), Refusal> {
+    if ctx.state.approval_rules().is_none() {
+        return Ok(());
+    }
+    let weight = |hold: &Hold| 1 + usize::from(hold.actor == *ctx.actor);
+    let in_namespace: usize = ctx.state.holds_after(namespace, None).map(|(_, hold)| weight(hold)).sum();
+    let in_cluster = || ctx.state.hold_table().iter().map(|(_, hold)| weight(hold)).sum::<usize>();
+    if in_namespace >= HOLDS_PER_NAMESPACE_MAX
+        || (ctx.state.hold_table().len() >= HOLDS_MAX / 2 && in_cluster() >= HOLDS_MAX)
+    {
+        let message = "you have used your share of the limit on holds: replace some with one hold on the whole \
+                       namespace, or ask another admin to place this one";
+        return refuse(Reason::LimitExceeded, message);
+    }
+    Ok(())
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &HoldName) -> HandlerResult {

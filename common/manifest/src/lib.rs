@@ -28,7 +28,7 @@ pub use export::{Export, export};
 pub use kinds::{OWNER_LABEL, actions};
 pub use live::Cluster;
 pub use plan::{Plan, plan};
-pub use review::review;
+pub use review::{request_target, review};
 pub use schema::schema;
 pub use step::{Step, entry_batch_len};
 

@@ -19,6 +19,41 @@ use crate::live::{self, Cluster, Listing};
 use crate::step::{self, ENTRY_LISTS, Step};
 use crate::yaml;
 
+/// Names what a request acts on, for a list of approvals. `request` is in the JSON mapping of protobuf.
+#[must_use]
+pub fn request_target(request: &Value) -> Option<String> {
+    const NAMES: [&str; 11] = [
+        "name",
+        "spiffeId",
+        "serial",
+        "principal",
+        "operatorId",
+        "groupId",
+        "namespaceId",
+        "agentId",
+        "path",
+        "trustDomain",
+        "key",
+    ];
+    let field = |message: &Value, name: &str| message.get(name)?.as_str().map(str::to_owned);
+    if let Some(binding) = request.get("binding") {
+        let [role, principal, scope] =
+            ["role", "principal", "scope"].map(|name| field(binding, name).unwrap_or_default());
+        return Some(format!("{role} for {principal} in {scope}"));
+    }
+    let child = |(id, collection): (&str, &str)| {
+        Some(format!("{}/{collection}/{}", field(request, "parent")?, field(request, id)?))
+    };
+    let name = |message: &Value| NAMES.into_iter().find_map(|name| field(message, name));
+    [("keyId", "keys"), ("aliasId", "aliases"), ("entryId", "entries")]
+        .into_iter()
+        .find_map(child)
+        .or_else(|| name(request))
+        .or_else(|| field(request, "parent"))
+        .or_else(|| request.as_object()?.values().find_map(name))
+        .or_else(|| (field(request, "kind")? == "JOIN_TOKEN_KIND_NODE").then(|| "a new node".to_owned()))
+}
+
 /// Returns what the steps would change: for a plan, its diff. A step that has already run is shown whole.
 pub async fn review(cluster: &dyn Cluster, steps: &[Step]) -> Vec<Change> {
     let (mut listings, mut changed, mut changes) = (BTreeMap::new(), BTreeSet::new(), Vec::new());

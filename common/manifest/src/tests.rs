@@ -287,3 +287,18 @@ fn schema_has_the_fields_that_documents_accept() {
         assert!(of(kind)["properties"].get(field).is_none(), "{kind}.{field}");
     }
 }
+
+#[test]
+fn request_target_names_the_resource() {
+    let binding = json!({"principal": "operators/bob", "role": "auditor", "scope": "cluster"});
+    for (request, expected) in [
+        (json!({"parent": "namespaces/pay", "keyId": "cards"}), "namespaces/pay/keys/cards"),
+        (json!({"parent": "namespaces/pay", "spiffeId": "spiffe://a/ns/pay/b"}), "spiffe://a/ns/pay/b"),
+        (json!({"issuer": {"name": "certificateIssuers/corp"}}), "certificateIssuers/corp"),
+        (json!({"path": "transit"}), "transit"),
+        (json!({"kind": "JOIN_TOKEN_KIND_NODE"}), "a new node"),
+        (json!({"binding": binding}), "auditor for operators/bob in cluster"),
+    ] {
+        assert_eq!(crate::request_target(&request).as_deref(), Some(expected));
+    }
+}

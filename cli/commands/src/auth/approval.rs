@@ -115,14 +115,7 @@ impl ApprovalView {
         if let Some(node) = self.request.get("node").and_then(Value::as_str).and_then(|id| id.parse().ok()) {
             return NodeName(node).to_string();
         }
-        let inner = ["namespace", "loginRole"].into_iter().find_map(|field| self.request.get(field)?.get("name"));
-        let target = ["name", "binding", "operatorId", "groupId", "parent"]
-            .into_iter()
-            .find_map(|field| self.request.get(field))
-            .or(inner);
-        or_dash(
-            &target.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or_default(),
-        )
+        or_dash(&manifest::request_target(&self.request).unwrap_or_default())
     }
 
     fn progress(&self) -> String {

@@ -156,7 +156,7 @@ fn table(approvals: &[Approval]) -> Part {
     let rows = approvals.iter().map(|approval| {
         let id = short_name(&approval.name);
         let request = single_request(approval).unwrap_or_default();
-        let target = ["name", "operatorId", "groupId", "parent"].iter().find_map(|field| request.get(field)?.as_str());
+        let target = manifest::request_target(&request);
         [
             Cell::text(format!("Request {id}")).link(format!("{}/{id}", APPROVALS.path)),
             target.map_or_else(|| action(approval), |target| action(approval).note(target)),

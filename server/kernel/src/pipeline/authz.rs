@@ -277,9 +277,10 @@ fn check_all(
             if is_denied_by_raised_risk(&authorizer, state, &request) {
                 detail = detail.text("cause", "raised_risk");
             }
-            let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
+            let knows_target = (may_reach_target && matches!(caller.principal, Principal::Agent(_)))
+                || (access.action != first.action && access.target == first.target);
             return (
-                Err(denial::refusal(state, &request, caller.front_end, &access.target, &decision, has_own_target)),
+                Err(denial::refusal(state, &request, caller.front_end, &access.target, &decision, knows_target)),
                 detail,
             );
         }

@@ -18,15 +18,15 @@ pub fn without_target() -> Refusal {
     Refusal::new(Reason::PermissionDenied, text)
 }
 
-/// Returns the error for `request`, which `decision` denied. `has_own_target` is true for an agent that acts on itself
-/// or on an entry that it delivers.
+/// Returns the error for `request`, which `decision` denied. `knows_target` is true for an agent that acts on itself
+/// or on an entry that it delivers, and for a caller that was allowed another of the request's actions on `target`.
 pub(crate) fn refusal(
     state: &State,
     request: &Request,
     front_end: FrontEnd,
     target: &Target,
     decision: &Decision,
-    has_own_target: bool,
+    knows_target: bool,
 ) -> Refusal {
     let denied = |text: String| Refusal::new(Reason::PermissionDenied, text);
     let Request { principal, action, .. } = request;
@@ -39,9 +39,10 @@ pub(crate) fn refusal(
     // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
     let is_cluster_wide = matches!(target, Target::Cluster | Target::Named(_) | Target::IdentityProvider(_));
     let is_visible = match principal {
-        Principal::Agent(_) => has_own_target,
+        Principal::Agent(_) => knows_target,
         _ => {
-            matches!(decision, Decision::Forbid { would_permit: true, .. })
+            knows_target
+                || matches!(decision, Decision::Forbid { would_permit: true, .. })
                 || !policy::roles_on(principal, bindings.iter().copied(), &request.resource, &Settings::default())
                     .is_empty()
         }

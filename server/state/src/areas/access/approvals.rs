@@ -217,8 +217,13 @@ impl State {
     /// Returns the refusal of a request that lacks approval. It names `pending` if that can still get its signatures.
     pub(crate) fn approval_required(&self, pending: Option<(Revision, &PendingChange)>, leader_time: Time) -> Refusal {
         let Some((approval_id, row)) = pending.filter(|_| self.check_enough_admins(leader_time).is_ok()) else {
-            let count = self.required_approvals().saturating_add(1);
-            return Refusal::new(Reason::ApprovalRequired, format!("this change requires approval by {count} admins"));
+            let required = self.required_approvals();
+            let message = format!(
+                "this change requires approval by other admins: {required} if a break-glass admin requests it with \
+                 its enrolled key, and otherwise {}",
+                required.saturating_add(1)
+            );
+            return Refusal::new(Reason::ApprovalRequired, message);
         };
         let given = self.valid_signatures(row, leader_time).count();
         awaiting_signatures(approval_id, given, self.required_signatures(row, leader_time))

@@ -74,6 +74,9 @@ class WrongClocks:
         # Monotonic clocks do not count the time for which the cluster is stopped, or which the test skips.
         needs_reset = is_adopted or (is_majority and (self.across_stop or self.lasts))
         expiring = test.create_token(ttl=3)
+        # This one expires during the downtime, which clocks that are behind cannot measure.
+        is_time_unknown = is_majority and self.error < 0 and self.across_stop
+        expired = test.create_token(ttl=HOUR) if is_time_unknown else None
 
         test.step(f"set the clocks of {', '.join(processes)} wrong")
         if self.across_stop:
@@ -98,6 +101,8 @@ class WrongClocks:
             test.check_cluster_serves_wrong_client()
         if is_majority and self.error > YEAR:
             test.check_admins_are_locked_out(temporarily=not is_adopted)
+        elif is_time_unknown:
+            test.check_only_enrolled_keys_work(expired)
         else:
             test.make_changes()
             if not needs_reset:
@@ -303,6 +308,12 @@ class Scenario:
         """Checks that no clock extends an admin's credential, and that wall clocks alone do not reject it."""
         reason = "NODE_NOT_READY" if temporarily else "CREDENTIAL_REJECTED"
         eventually(reason, lambda: check_in(reason, self.cluster.attempt("key", "list")))
+
+    def check_only_enrolled_keys_work(self, token):
+        eventually("an admin to be accepted", lambda: self.cluster.cli("auth", "whoami"))
+        error = error_of(lambda: self.cluster.as_application("auth", "whoami", env={"CHANCERY_TOKEN": token}))
+        check_in("NODE_NOT_READY", error)
+        check_in("cluster reset-time", error)
 
     def check_refused(self, token):
         env = {"CHANCERY_TOKEN": token}

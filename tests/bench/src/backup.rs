@@ -133,7 +133,7 @@ fn idle_reports(state: &State) -> Vec<Proposal> {
             let report = NodeReport {
                 node,
                 clock,
-                steady: Some(state::SteadyTime { time: clock, epoch: state.time_epoch() }),
+                steady: Some(state::SteadyTime { time: clock, epoch: state.time_epoch(), is_lower_bound: false }),
                 audit_size: last.audit_size,
                 audit_root: last.audit_root,
                 api_address: row.info.api_address.clone(),

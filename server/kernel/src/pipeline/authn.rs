@@ -168,6 +168,17 @@ impl Caller {
         }
     }
 
+    /// Checks that the cluster knows the time, unless the caller has an enrolled key or a credential with no expiry.
+    pub(super) fn check_time_is_known(&self, state: &State) -> Result<(), Refusal> {
+        let is_lasting = match self.principal {
+            Principal::Operator(_) | Principal::Agent(_) => self.spki.is_some(),
+            Principal::IdentityProvider(_) => self.is_from_message,
+            Principal::Node(_) | Principal::LocalAdmin | Principal::Seal => true,
+            _ => false,
+        };
+        if is_lasting { Ok(()) } else { state.check_time_is_known() }
+    }
+
     /// Returns an audit event for an allowed call by this caller.
     pub fn event(&self, action: Action) -> Event {
         Event {
@@ -311,9 +322,12 @@ impl Credentials {
 ///
 /// # Errors
 /// Returns [`Reason::CredentialRejected`], which names no cause but the expiry of an operator's key. Returns
-/// [`Reason::NodeNotReady`] instead if the credential has expired only by a clock that differs from cluster time.
+/// [`Reason::NodeNotReady`] instead if the credential has expired only by a clock that differs from cluster time, or if
+/// it is short-lived and the cluster does not know the time.
 pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-    check_unexpired(state, |now| authenticate_at(state, credentials, now))
+    let caller = check_unexpired(state, |now| authenticate_at(state, credentials, now))?;
+    caller.check_time_is_known(state)?;
+    Ok(caller)
 }
 
 /// Runs `check`, which verifies a credential at a given time, with the latest time that it could be.

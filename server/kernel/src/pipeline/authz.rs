@@ -12,7 +12,7 @@ use state::State;
 use types::action::Oversight;
 use types::detection::ResponseStep;
 use types::limits::POLICY_REQUEST_WORK_MAX;
-use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role, Scope};
+use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role, Scope, Time};
 
 use super::access::Access;
 use super::authn::Caller;
@@ -202,12 +202,21 @@ fn decide_without_admin_role(authorizer: &Authorizer, request: &Request) -> Deci
 /// Returns whether an allowed request is also allowed without the caller's cluster-wide administrative roles.
 pub fn is_delegated(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
     let Request { principal, groups, resource, context, .. } = request;
-    let bindings = state.active_bindings(principal, groups, context.now).into_iter().filter(|binding| {
+    let now = if state.is_time_known() { context.now } else { Time::NEVER };
+    let bindings = state.active_bindings(principal, groups, now).into_iter().filter(|binding| {
         binding.scope != Scope::Cluster || !matches!(binding.role, Role::Admin | Role::Deployer | Role::PolicyAdmin)
     });
     let roles = policy::roles_on(principal, bindings, resource, &context.settings);
     // Not `decide`, which lets a break-glass admin change every namespace's policies.
     decide_by_policy(authorizer, &Request { roles, ..request.clone() }).is_allowed()
+}
+
+/// Returns whether an allowed request is also allowed without the role bindings that expire.
+fn is_allowed_by_permanent_bindings(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
+    let Request { principal, groups, resource, context, .. } = request;
+    let bindings = state.active_bindings(principal, groups, Time::NEVER);
+    let roles = policy::roles_on(principal, bindings, resource, &context.settings);
+    decide(authorizer, state, &Request { roles, ..request.clone() }).is_allowed()
 }
 
 /// Returns whether an admin with an enrolled key is administering policy, which no policy can deny.
@@ -231,7 +240,9 @@ fn check_all(
     let Some(first) = accesses.first() else {
         return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
     };
-    let usable = check_not_suspended(state, &caller.principal, first.action);
+    // `authenticate` does not see a credential that is in the request message.
+    let usable =
+        caller.check_time_is_known(state).and_then(|()| check_not_suspended(state, &caller.principal, first.action));
     if let Err(refusal) = usable.and_then(|()| check_token_restrictions(caller, first.action)) {
         return (Err(refusal), Detail::new());
     }
@@ -283,6 +294,11 @@ fn check_all(
                 Err(denial::refusal(state, &request, caller.front_end, &access.target, &decision, knows_target)),
                 detail,
             );
+        }
+        if let Err(refusal) = state.check_time_is_known()
+            && !is_allowed_by_permanent_bindings(&authorizer, state, &request)
+        {
+            return (Err(refusal), Detail::new());
         }
         all_delegated = all_delegated && is_delegated(&authorizer, state, &request);
         first_detail.get_or_insert_with(|| audit_detail(&request, &decision));

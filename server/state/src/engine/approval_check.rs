@@ -1,7 +1,7 @@
 //! Checks that a command has the approvals it needs, and advances them once it has succeeded.
 
 use audit::Detail;
-use types::{Cause, Member, Principal, Reason, Refusal, Revision, Time};
+use types::{Action, Cause, Member, Principal, Reason, Refusal, Revision, Time};
 
 use crate::areas;
 use crate::areas::access::approvals;
@@ -84,6 +84,9 @@ pub(crate) fn check(
         } else if row.requester == *actor || row.completed > 0 {
             refusal = Some(void.unwrap_or_else(|| state.approval_required(Some((id, row)), leader_time)));
         }
+    }
+    if matches.approved.is_some() && !matches!(description.action, Action::ResetTime | Action::ConfirmTime) {
+        state.check_time_is_known()?;
     }
     if matches.approved.is_none() && description.needs_approval(state, proposal, leader_time) {
         let mut copy = state.clone();

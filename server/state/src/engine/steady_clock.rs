@@ -2,7 +2,7 @@
 //!
 //! It is not part of the replicated state. Each node keeps one in memory, and reports its readings.
 
-use types::limits::CLOCK_SKEW_MAX;
+use types::limits::{CLOCK_SKEW_MAX, SIGNING_BEHIND_MAX};
 use types::{Millis, NodeId, Revision, Time};
 
 use crate::model::{ClockOffset, ClockSample, ClockStatus, SteadyTime};
@@ -21,6 +21,8 @@ pub struct SteadyClock {
     anchor: Option<Anchor>,
     epoch: Revision,
     is_synchronized: bool,
+    /// See [`SteadyTime::is_lower_bound`].
+    is_lower_bound: bool,
     /// The entry of this node's last report, and the monotonic clock when it was sent.
     last_report: Option<(Revision, Millis)>,
 }
@@ -45,13 +47,18 @@ impl SteadyClock {
         if self.anchor.is_none() || self.steady(sample) < state.time() {
             self.anchor = Some(Anchor { time: state.time(), boot: sample.boot });
         }
-        match ClockOffset::between(sample.wall, self.steady(sample)) {
+        let offset = ClockOffset::between(sample.wall, self.steady(sample));
+        self.is_lower_bound &= offset.is_some();
+        match offset {
             None if self.is_synchronized => self.slew(sample),
             None => {
                 self.anchor = Some(Anchor { time: sample.wall.max(state.time()), boot: sample.boot });
                 self.is_synchronized = true;
             }
-            Some(ClockOffset::Behind(_)) => self.is_synchronized = true,
+            Some(ClockOffset::Behind(size)) => {
+                self.is_lower_bound |= !self.is_synchronized && size > SIGNING_BEHIND_MAX;
+                self.is_synchronized = true;
+            }
             // Either the cluster was stopped, or the wall clock is wrong. The other nodes' reports will tell.
             Some(ClockOffset::Ahead(_)) => {}
         }
@@ -67,10 +74,14 @@ impl SteadyClock {
         let Some((previous, previous_boot)) = self.last_report.replace((own.revision, sent.boot)) else { return };
         let is_recent = sent.boot.0.saturating_sub(previous_boot.0) <= COMPARISON_INTERVAL_MAX.0;
         let reports = state.voter_reports();
-        let current = reports.iter().filter(|report| report.steady.is_some() && report.revision > previous).count();
-        if is_recent && current * 2 > reports.len() {
+        let current = reports.iter().filter(|report| report.revision > previous).filter_map(|report| report.steady);
+        if is_recent && current.clone().count() * 2 > reports.len() {
+            let is_ahead = self.steady(sent) > state.time().after(CLOCK_SKEW_MAX);
+            let is_measured = current.filter(|steady| !steady.is_lower_bound).count() * 2 > reports.len();
+            // A clock that takes its time from the other nodes is no more certain than they are.
+            self.is_lower_bound = !is_measured && (self.is_lower_bound || is_ahead || !self.is_synchronized);
             self.is_synchronized = true;
-            if self.steady(sent) > state.time().after(CLOCK_SKEW_MAX) {
+            if is_ahead {
                 self.anchor = Some(Anchor { time: state.time(), boot: sent.boot });
             }
         }
@@ -86,7 +97,8 @@ impl SteadyClock {
     /// Returns the reading for a node report, or `None` if the clock is not synchronized.
     #[must_use]
     pub fn report(&self, sample: ClockSample) -> Option<SteadyTime> {
-        self.is_synchronized.then(|| SteadyTime { time: self.steady(sample), epoch: self.epoch })
+        let Self { epoch, is_lower_bound, .. } = *self;
+        self.is_synchronized.then(|| SteadyTime { time: self.steady(sample), epoch, is_lower_bound })
     }
 
     /// Returns how the wall clock compares with cluster time.
@@ -96,6 +108,8 @@ impl SteadyClock {
         match ClockOffset::between(sample.wall, self.steady(sample)) {
             None => ClockStatus::Correct,
             Some(_) if !self.is_synchronized => ClockStatus::Unsynchronized,
+            // The state may be from before the stop.
+            Some(own) if is_shared(own) && self.is_lower_bound && state.is_time_known() => ClockStatus::Unsynchronized,
             Some(own) if is_shared(own) => ClockStatus::Majority(own),
             Some(own) => ClockStatus::Minority(own),
         }

@@ -20,6 +20,9 @@ pub struct SteadyTime {
     pub time: Time,
     /// The value of [`State::time_epoch`](crate::State::time_epoch) that the clock follows.
     pub epoch: Revision,
+    /// Whether the reading leaves out a stop that no clock has measured.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lower_bound: bool,
 }
 
 /// How far a wall clock is from cluster time, if that is more than [`CLOCK_SKEW_MAX`].
@@ -85,7 +88,7 @@ pub struct ClockDisagreement {
 pub enum ClockStatus {
     /// They agree.
     Correct,
-    /// The node has not learned yet whether its wall clock is ahead or cluster time is stale. It must not serve.
+    /// The node has not learned yet whether its wall clock is wrong or cluster time is stale. It must not serve.
     Unsynchronized,
     /// The wall clock differs, and most others do not. The node must not serve.
     Minority(ClockOffset),

@@ -36,7 +36,7 @@ fn cluster_with_key() -> Cluster {
 
 /// Commits a node report with the given clock and audit log size.
 fn report_audit_size(cluster: &mut Cluster, clock: Time, audit_size: u64) {
-    let steady = Some(state::SteadyTime { time: clock, epoch: cluster.state.time_epoch() });
+    let steady = Some(state::SteadyTime { time: clock, epoch: cluster.state.time_epoch(), is_lower_bound: false });
     let report = NodeReport { audit_size, steady, ..node_report(NODE, clock) };
     cluster.send_report(report).reply.expect("report is accepted");
 }

@@ -203,7 +203,8 @@ fn wall_clocks_that_are_ahead_end_approvals_but_allow_new_ones() {
     let pause_after_approval = |fixture: &mut ApprovalFixture, clock: Time| {
         let approval_id = fixture.request_approval(DESTROY, b"default");
         fixture.approve("alice", approval_id).expect("approves");
-        let (steady, report) = (Some(state::SteadyTime { time, epoch }), node_report(types::NodeId(1), clock));
+        let (steady, report) =
+            (Some(state::SteadyTime { time, epoch, is_lower_bound: false }), node_report(types::NodeId(1), clock));
         fixture.cluster.send_report(state::NodeReport { steady, ..report }).reply.expect("reports");
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default")))
     };

@@ -84,6 +84,7 @@ fn wrong_clocks_do_not_move_cluster_time_even_in_a_rolling_restart() {
             }
             machines.run(MINUTE);
             assert_eq!(machines.error(), None, "{count} clocks {offset}");
+            assert!(machines.cluster.state.is_time_known(), "{count} clocks {offset}");
             let is_majority = matches!(machines.status(0), ClockStatus::Majority(_));
             assert!(if count == 1 { matches!(machines.status(0), ClockStatus::Minority(_)) } else { is_majority });
             machines.correct_clocks();
@@ -142,5 +143,35 @@ fn only_a_stop_of_all_nodes_is_a_jump() {
         assert_eq!((machines.error(), machines.status(0)), (None, ClockStatus::Correct));
         assert_eq!(state.unconfirmed_clock_jump().is_some(), restarts);
         assert_eq!(state.earliest_time() < INIT_TIME.after(Millis::from_hours(1)), restarts);
+    }
+}
+
+#[test]
+fn time_is_unknown_after_a_start_with_most_clocks_far_behind() {
+    for count in 1..=3 {
+        for downtime in [Millis::ZERO, Millis::from_days(5)] {
+            let mut machines = Machines::start();
+            machines.set_clocks(count, ClockOffset::Behind(YEAR));
+            machines.run(MINUTE);
+            assert!(machines.cluster.state.is_time_known(), "the nodes have kept running");
+
+            machines.true_time = machines.true_time.after(downtime);
+            machines.nodes.iter_mut().for_each(|(clock, _)| *clock = SteadyClock::default());
+            machines.report(0);
+            assert!(!matches!(machines.status(0), ClockStatus::Majority(_)), "must not serve by the old reports");
+            machines.run(MINUTE);
+            let reason = machines.cluster.state.check_time_is_known().err().map(|refusal| refusal.reason);
+            assert_eq!(reason, (count > 1).then_some(Reason::NodeNotReady), "{count} clocks, {downtime}");
+            assert_eq!(matches!(machines.status(0), ClockStatus::Majority(_)), count > 1);
+
+            machines.correct_clocks();
+            machines.run(MINUTE);
+            if count > 1 && downtime > Millis::ZERO {
+                assert!(!machines.cluster.state.is_time_known());
+                machines.cluster.execute(ClusterCommand::ResetTime).expect("resets");
+                machines.run(MINUTE);
+            }
+            assert_eq!((machines.error(), machines.cluster.state.is_time_known()), (None, true));
+        }
     }
 }

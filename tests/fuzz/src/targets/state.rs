@@ -140,7 +140,11 @@ fn commands() -> Vec<Command> {
     let report = NodeReport {
         node: NodeId(1),
         clock: INIT_TIME.after(Millis::from_hours(2)),
-        steady: Some(::state::SteadyTime { time: INIT_TIME.after(Millis::from_secs(1)), epoch: Revision::NONE }),
+        steady: Some(::state::SteadyTime {
+            time: INIT_TIME.after(Millis::from_secs(1)),
+            epoch: Revision::NONE,
+            is_lower_bound: false,
+        }),
         audit_size: 3,
         audit_root: [1; 32],
         api_address: "127.0.0.1:7443".to_owned(),

@@ -328,7 +328,8 @@ fn report(world: &mut World, view: &State) -> Command {
     let node = if unknown_node { NodeId(9) } else { *world.rng.pick(&nodes) };
     let clock = world.clock(node.0);
     // The scenario `years` has real steady clocks. Here, one shows true time, and its epoch may be stale.
-    let steady = world.rng.chance(50).then(|| SteadyTime { time: world.now, epoch: view.time_epoch() });
+    let steady =
+        world.rng.chance(50).then(|| SteadyTime { time: world.now, epoch: view.time_epoch(), is_lower_bound: false });
     let (known_size, known_root) = world.audit_heads.get(&node.0).copied().unwrap_or_default();
     let rng = &mut world.rng;
     // Occasionally report a truncated or forked audit log.

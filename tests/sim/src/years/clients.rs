@@ -92,7 +92,8 @@ impl Credential {
         match &self.secret {
             Secret::Key(principal) => state.check_credential(principal, time).is_ok(),
             Secret::Token(id) => {
-                state.access_token(id).is_some_and(|row| state.access_token_rejection(row, time).is_none())
+                state.is_time_known()
+                    && state.access_token(id).is_some_and(|row| state.access_token_rejection(row, time).is_none())
             }
         }
     }

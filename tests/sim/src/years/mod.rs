@@ -8,7 +8,7 @@ mod clients;
 mod cluster;
 mod rows;
 
-use state::ClusterCommand;
+use state::{ClockOffset, ClusterCommand};
 use types::limits::{CLOCK_JUMP_DOUBT_PERIOD, CLOCK_JUMP_MAX, CLOCK_STEP_INTERVAL_MIN, SVID_TTL_DEFAULT};
 use types::{Millis, NodeId, Principal, Time};
 
@@ -197,6 +197,9 @@ impl Scenario {
         self.set_wrong_clocks();
         self.may_be_behind = self.cluster.nodes.iter().any(|node| node.clock_error < 0);
         self.start_all()?;
+        let state = &self.cluster.state;
+        let is_far_behind = matches!(state.clock_offset(), Some(ClockOffset::Behind(size)) if size > HOUR);
+        ensure!(!is_far_behind || !state.is_time_known(), "the cluster ignores that it could not measure its downtime");
         if self.rng.chance(20) {
             self.restart_one_by_one()?;
         }
@@ -353,6 +356,7 @@ impl Scenario {
         let (time, now) = (self.cluster.state.time(), self.cluster.now);
         let error = time.since(now).max(now.since(time));
         ensure!(error <= MINUTE, "cluster time is wrong by {error}");
+        ensure!(self.cluster.state.is_time_known(), "tokens are refused although cluster time is right");
         Ok(())
     }
 

@@ -162,7 +162,7 @@ impl State {
     /// rules. Returns `None` if there are no rules.
     ///
     /// # Errors
-    /// Returns `ApprovalRequired` if signatures are missing.
+    /// Returns `ApprovalRequired` if signatures are missing, and fails like [`Self::check_time_is_known`].
     pub fn check_change_approved(
         &self,
         requester: &Principal,
@@ -173,7 +173,9 @@ impl State {
             return Ok(None);
         }
         match self.approvals_at_step(requester, false, *request_hash, leader_time).next() {
-            Some((approval_id, row)) if self.missing_signatures(row, leader_time) == 0 => Ok(Some(approval_id)),
+            Some((approval_id, row)) if self.missing_signatures(row, leader_time) == 0 => {
+                self.check_time_is_known().map(|()| Some(approval_id))
+            }
             pending => Err(self.approval_required(pending, leader_time)),
         }
     }
@@ -181,7 +183,8 @@ impl State {
     /// Returns a plan that has all its signatures, and that `actor` may execute.
     ///
     /// # Errors
-    /// Returns `ApprovalRequired` if signatures are missing, and otherwise `NotFound`.
+    /// Returns `ApprovalRequired` if signatures are missing, `NodeNotReady` if the time is not known, and otherwise
+    /// `NotFound`.
     pub fn approved_plan(
         &self,
         approval_id: Revision,
@@ -196,6 +199,7 @@ impl State {
         if self.missing_signatures(row, leader_time) > 0 {
             return Err(self.approval_required(Some((approval_id, row)), leader_time));
         }
+        self.check_time_is_known()?;
         Ok(row)
     }
 

@@ -44,6 +44,30 @@ impl State {
         self.clock_offset().map_or(self.time(), |offset| offset.wall_at(self.time()).max(self.time()))
     }
 
+    /// Whether cluster time includes the last stop. It does not if most voters started with clocks far behind it.
+    #[must_use]
+    pub fn is_time_known(&self) -> bool {
+        let uncertain = self.reports().filter(|(_, report)| report.steady.is_some_and(|steady| steady.is_lower_bound));
+        let count = uncertain.filter(|(id, _)| self.node(*id).is_some_and(|node| node.is_voter)).count();
+        // Every request gets here, so the usual case does not list the voters.
+        count == 0 || count * 2 <= self.voter_reports().len()
+    }
+
+    /// Checks that the cluster can tell whether a short-lived credential or grant has expired.
+    ///
+    /// # Errors
+    /// Returns `NodeNotReady` unless [`Self::is_time_known`].
+    pub fn check_time_is_known(&self) -> Result<(), Refusal> {
+        if self.is_time_known() {
+            return Ok(());
+        }
+        let message = "cannot tell whether a credential, role binding or approval has expired, because most nodes' \
+                       clocks were far behind cluster time when they started: correct the clocks, and if this lasts, \
+                       run `chancery cluster reset-time` with an admin's enrolled key (without an admin: on a node's \
+                       host, with `--data-dir DIR`)";
+        refuse(Reason::NodeNotReady, message)
+    }
+
     /// Whether the leader should propose [`FollowClocks`](crate::ClusterCommand::FollowClocks): a majority of wall
     /// clocks has made a small step forward, or has undone one, and has stayed there.
     #[must_use]

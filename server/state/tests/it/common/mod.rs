@@ -69,7 +69,11 @@ impl Cluster {
     pub(crate) fn advance_to(&mut self, clock: Time) {
         let nodes: Vec<NodeId> = self.state.nodes().map(|(node, _)| node).collect();
         // A single node keeps running, so that its time passes without a jump.
-        let steady = (nodes.len() == 1).then(|| state::SteadyTime { time: clock, epoch: self.state.time_epoch() });
+        let steady = (nodes.len() == 1).then(|| state::SteadyTime {
+            time: clock,
+            epoch: self.state.time_epoch(),
+            is_lower_bound: false,
+        });
         for node in nodes {
             self.send_report(NodeReport { steady, ..node_report(node, clock) }).reply.expect("report is accepted");
         }

@@ -23,7 +23,8 @@ pub(crate) const NAMESPACE_LIFECYCLE: &[Action] = &[
     Action::RestoreNamespace,
 ];
 
-/// The actions with which an admin investigates and stops a tenant. A namespace's policies cannot deny them to an admin.
+/// The actions with which an admin investigates and stops a tenant. A namespace's policies cannot deny them to an
+/// admin.
 const INCIDENT_RESPONSE: &[Action] = &[
     Action::ListAccess,
     Action::RevokeRole,
@@ -38,8 +39,8 @@ const INCIDENT_RESPONSE: &[Action] = &[
     Action::GetFinding,
 ];
 
-/// The lists that manifests are compared with. A namespace's policies cannot deny them to an admin or a deployer, or one
-/// tenant could stop every export and `chancery apply`.
+/// The lists that manifests are compared with. A namespace's policies cannot deny them to an admin or a deployer, or
+/// one tenant could stop every export and `chancery apply`.
 const CONFIGURATION_LISTS: &[Action] = &[
     Action::GetNamespace,
     Action::ListBindings,

@@ -58,7 +58,7 @@ pub(super) async fn enroll(
         return Ok(false);
     }
     if client.approvals().get_rules(GetApprovalRulesRequest {}).await?.required_approvals > 0 {
-        note("note: approvals are already on, so --admin enrolls nobody; use `chancery auth operator enroll`");
+        note("note: approvals are already on, so --admin has no effect; use `chancery auth operator enroll`");
         return Ok(false);
     }
     // Enrolling a name again replaces its key, which could lock out the first admin.

@@ -282,7 +282,8 @@ class Destination(IncidentCase):
             self.alert("ProtectionStalled", None, "nothing can be protected").says("catches up by itself")
             runbook = self.alert("BackupDestinationFailing", cluster.leader(), "the backup destination fails on")
             self.alert("CannotSurviveLoss", None, "cannot survive the loss of site", labels={"loss": "site"})
-            self.assertRegex(self.doctor(cluster.leader()), "(?s)FAIL +backups.*FAIL +sites")
+            # A new leader must first try the destination itself.
+            wait_for("`doctor`", lambda: re.search("(?s)FAIL +backups.*FAIL +sites", self.doctor(cluster.leader())))
             for node in cluster.nodes:
                 cluster.cli("encrypt", "orders", "-o", "json", input="an order", node=node)
                 self.assertIn("KEY_DISABLED", self.output("encrypt", "leaked", input="an order", node=node))

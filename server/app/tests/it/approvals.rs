@@ -220,7 +220,7 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     let root = cluster.client().await;
     let (alice, signer) = enroll_admin(&cluster, &root, "alice").await;
     let admin = JsonClient::admin(&cluster);
-    let stranger = admin.enroll_operator("stranger").await;
+    let outsider = admin.enroll_operator("outsider").await;
     admin.grant("operators/root", "key-user", "cluster").await;
     let namespace = wire::CreateNamespaceRequest { namespace_id: "pay".into(), ..Default::default() };
     let key = kms::CreateKeyRequest { parent: "namespaces/pay".into(), ..create_request("cards") };
@@ -236,10 +236,10 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     assert_eq!(validate(&[large.clone(), large]).await.errors.len(), 2);
 
     let rules_off = json!({"steps": [{"action": "ApprovalService.SetApprovalRules", "request": "CgA="}]});
-    let denied = stranger.call("ApprovalService.ValidatePlan", &rules_off).await.expect_err("has no role");
+    let denied = outsider.call("ApprovalService.ValidatePlan", &rules_off).await.expect_err("has no role");
     assert!(denied.reason == Reason::PermissionDenied && denied.message.starts_with("step 1: "), "{denied}");
     wait_until("the audit record of the denied step", async || {
-        let search = audit::SearchRequest { principal: "operators/stranger".into(), ..Default::default() };
+        let search = audit::SearchRequest { principal: "operators/outsider".into(), ..Default::default() };
         let records = root.audit().search(search).await.map(|page| page.records).unwrap_or_default();
         records.iter().any(|record| record.detail.get("denied_action").is_some_and(|name| name == "SetApprovalRules"))
     })
@@ -249,7 +249,7 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     assert!(validate(&steps).await.requires_approval);
     let create = wire::CreateApprovalRequest { steps: steps.clone(), plan: true, ..Default::default() };
     let name = root.approvals().create(create).await.expect("requests").name;
-    let read = stranger.call("ApprovalService.GetApproval", &json!({"name": name})).await;
+    let read = outsider.call("ApprovalService.GetApproval", &json!({"name": name})).await;
     assert_eq!(read.expect_err("is not its own").reason, Reason::PermissionDenied);
     assert_eq!(approve(&alice, &signer).await.step_count, 2);
     root.namespaces().create(namespace).await.expect("the first step");
@@ -259,7 +259,7 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     assert_eq!(root.approvals().list(wire::ListApprovalsRequest::default()).await.expect("lists").approvals, []);
 
     // The requester sends only the step that gives access, without the one that takes it away.
-    let (principal, role, scope) = ("operators/stranger".into(), "key-user".into(), "cluster".into());
+    let (principal, role, scope) = ("operators/outsider".into(), "key-user".into(), "cluster".into());
     let binding = Some(wire::Binding { principal, role, scope, ..Default::default() });
     let grant = wire::GrantRoleRequest { binding: binding.clone(), ..Default::default() };
     let namespace = wire::CreateNamespaceRequest { namespace_id: "hr".into(), ..Default::default() };

@@ -11,6 +11,7 @@
 //! - `provider`: only an identity provider's SCIM token (`role+provider`: both).
 //! - `message`: the request contains its own credential. That is invalid here, and the connection's must not replace it.
 //! - `socket`: only on the admin socket.
+//! - `requester`: only the requester of an approved plan, or a deployer. No such plan exists here.
 //!
 //! With `*`, callers with equal roles may get different results, for the reason in the comment above the row.
 //!

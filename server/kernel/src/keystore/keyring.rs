@@ -100,8 +100,8 @@ impl Keyring {
         keyring
     }
 
-    /// Returns a keyring with the same root keys and its own cache. A dry run must use one if it can create a namespace,
-    /// because the cache would keep that namespace's key under its name.
+    /// Returns a keyring with the same root keys and its own cache. A dry run must use one if it can create a
+    /// namespace, because the cache would keep that namespace's key under its name.
     pub(crate) fn for_dry_run(&self) -> Self {
         Self { roots: RwLock::new(self.roots.read().clone()), ..Self::new(self.cluster, []) }
     }

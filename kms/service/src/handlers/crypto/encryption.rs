@@ -696,8 +696,8 @@ fn re_encrypt_accesses(
     accesses
 }
 
-/// Returns the target that a re-encryption encrypts with, and the items that count as decryptions, for authorization and
-/// for budgets. The others are rewraps: they keep their key, context and AAD, and get a version that is as safe.
+/// Returns the target that a re-encryption encrypts with, and the items that count as decryptions, for authorization
+/// and for budgets. The others are rewraps: they keep their key, context and AAD, and get a version that is as safe.
 fn disclosed_items<'a, 'b>(
     state: &StateView,
     source: &Target,

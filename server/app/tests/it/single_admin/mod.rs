@@ -204,7 +204,7 @@ async fn try_self_approval(attacker: &mut Attacker) {
     attacker.check().await;
 }
 
-/// Sends a few calls from `pools` with up to two fields changed, and lets nobody undo them until the last.
+/// Sends a few calls from `pools` with up to two fields changed, and undoes none of them until the last.
 async fn try_sequence(attacker: &mut Attacker, pools: [&Vec<Call>; 2], random: &mut Random) {
     for _ in 0..STEPS_PER_SEQUENCE {
         let pool = pools[random.below(2)];

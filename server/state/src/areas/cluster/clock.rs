@@ -228,7 +228,7 @@ pub(crate) fn set_time(ctx: &mut ApplyContext<'_>, to: Time) {
 /// Records that cluster time is about to jump forward to `to`. Recent unconfirmed jumps add up.
 fn record_jump(state: &mut State, to: Time) {
     let (jump, doubtful) = (ClockJump { from: state.time(), to }, state.doubtful_length());
-    // The clocks may be wrong, and nobody could cancel a destruction during the jump, so it does not count as waiting.
+    // The clocks may be wrong, and no admin could cancel a destruction meanwhile, so a jump does not count as waiting.
     destruction::reschedule_all(state, |scheduled, _| scheduled.due = scheduled.due.after(jump.length()));
     let earlier = recent_jumps(state).take(EARLIER_JUMPS_MAX);
     let jumps = std::iter::once(jump).chain(earlier).collect();

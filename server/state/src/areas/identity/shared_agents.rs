@@ -117,8 +117,8 @@ impl Conflict {
     }
 }
 
-/// Whether a namespace is exempt from conflicts. The setting means that one team runs all the namespaces, so it does not
-/// apply to a namespace with an admin of its own.
+/// Whether a namespace is exempt from conflicts. The setting means that one team runs all the namespaces, so it does
+/// not apply to a namespace with an admin of its own.
 fn is_trusted(state: &State, name: &NamespaceName) -> bool {
     state.namespace(name).is_some_and(|row| row.settings.trusted_on_shared_agents) && !has_own_admin(state, name)
 }

@@ -17,11 +17,11 @@ use crate::stack;
 /// The parts of a request that conditions cannot rely on. The context is always one of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Unknown {
-    /// The principal is a placeholder for many.
+    /// The principal is a wildcard, such as every user of one identity provider.
     pub principal: bool,
     /// The principal may be in more groups than the request lists.
     pub groups: bool,
-    /// The resource is a placeholder for many.
+    /// The resource is a wildcard, such as every key of one namespace.
     pub resource: bool,
 }
 

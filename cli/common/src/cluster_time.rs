@@ -33,7 +33,8 @@ pub async fn resolve_field(client: &Client, time: Option<TimeArg>) -> Result<Opt
     Ok(Some(to_wire_time(resolve(client, time).await?)))
 }
 
-/// Converts the error of a change that has `time` in its request. An approval cannot match a repeated duration.
+/// Converts the error of a change that has `time` in its request. If the change needs approval and `time` is relative,
+/// adds a hint: repeating the command would send a different time, which the approval does not cover.
 pub fn failure_with_hint(error: chancery_client::Error, time: Option<TimeArg>) -> Failure {
     let hint = "a duration gives another time in each request: request this again with an RFC 3339 time";
     match time {

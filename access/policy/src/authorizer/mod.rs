@@ -31,7 +31,7 @@ pub struct Authorizer {
     namespace: Option<Arc<PolicySet>>,
     trust_domain: Option<TrustDomain>,
     path_prefixes: PathPrefixes,
-    /// Set only for an authorizer that reviews access, and decides no real request.
+    /// Set only during an access review. Such an authorizer never decides a real request.
     assumption: Option<Assumption>,
 }
 

@@ -37,7 +37,7 @@ pub(super) struct Reviewer<'a> {
     assumption: Assumption,
 }
 
-/// A principal, or a placeholder for many.
+/// A principal, or a wildcard that matches many principals.
 pub(super) struct Subject {
     name: String,
     pub(super) principal: Principal,
@@ -45,7 +45,7 @@ pub(super) struct Subject {
     is_placeholder: bool,
 }
 
-/// A resource, or a placeholder for many.
+/// A resource, or a wildcard that matches many resources.
 pub(super) struct Object {
     pub(super) name: String,
     pub(super) resource: Resource,

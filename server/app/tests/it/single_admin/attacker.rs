@@ -54,7 +54,7 @@ pub(super) struct Attacker {
     pub(super) world: World,
     /// The callers that it can use besides its enrolled key, and whether each is another identity.
     pub(super) credentials: BTreeMap<String, bool>,
-    /// The actions that a second admin approves for it, which has the same effect as marking them exempt.
+    /// The actions that a second admin always approves for the attacker, as if they were exempt.
     pub(super) unguarded: Vec<Action>,
     pub(super) violations: Vec<Violation>,
     /// The steps that have succeeded, without harmless reads.

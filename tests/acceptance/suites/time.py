@@ -14,7 +14,7 @@ from datetime import datetime, timezone
 from harness import tools
 from harness.clocks import ADMINS, AGENT, KEY, NODES, WORKSTATION, ClockCluster, eventually
 from harness.cluster import DAY
-from harness.process import CommandFailed, run, step
+from harness.process import CommandFailed, run, step, wait_for
 
 HOUR = 60 * 60
 YEAR = 365 * DAY
@@ -94,6 +94,9 @@ class WrongClocks:
                 node.process.stop()
                 node.start()
                 test.wait_for_skew(node, self.error)
+                # While most clocks are far behind, nothing signs the node's SVID, so it does not become ready.
+                is_compared = lambda: node.readiness().startswith(("ready", "most nodes' clocks"))
+                wait_for(f"{node} to take its time from the others", is_compared)
 
         if len(wrong) == 1:
             test.check_steps_aside(*wrong)

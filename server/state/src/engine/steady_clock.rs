@@ -23,6 +23,8 @@ pub struct SteadyClock {
     is_synchronized: bool,
     /// See [`SteadyTime::is_lower_bound`].
     is_lower_bound: bool,
+    /// Whether the state still has a lower bound from this node. Restarting another one now could make time unknown.
+    has_reported_lower_bound: bool,
     /// The entry of this node's last report, and the monotonic clock when it was sent.
     last_report: Option<(Revision, Millis)>,
 }
@@ -71,6 +73,7 @@ impl SteadyClock {
         if state.time_epoch() != self.epoch || self.last_report.is_some_and(|(entry, _)| entry == own.revision) {
             return;
         }
+        self.has_reported_lower_bound = own.steady.is_some_and(|steady| steady.is_lower_bound);
         let Some((previous, previous_boot)) = self.last_report.replace((own.revision, sent.boot)) else { return };
         let is_recent = sent.boot.0.saturating_sub(previous_boot.0) <= COMPARISON_INTERVAL_MAX.0;
         let reports = state.voter_reports();
@@ -105,11 +108,12 @@ impl SteadyClock {
     #[must_use]
     pub fn status(&self, state: &State, sample: ClockSample) -> ClockStatus {
         let is_shared = |own: ClockOffset| state.clock_offset().is_some_and(|majority| majority.has_direction_of(own));
+        let is_uncertain = self.is_lower_bound || self.has_reported_lower_bound;
         match ClockOffset::between(sample.wall, self.steady(sample)) {
             None => ClockStatus::Correct,
             Some(_) if !self.is_synchronized => ClockStatus::Unsynchronized,
             // The state may be from before the stop.
-            Some(own) if is_shared(own) && self.is_lower_bound && state.is_time_known() => ClockStatus::Unsynchronized,
+            Some(own) if is_shared(own) && is_uncertain && state.is_time_known() => ClockStatus::Unsynchronized,
             Some(own) if is_shared(own) => ClockStatus::Majority(own),
             Some(own) => ClockStatus::Minority(own),
         }

@@ -147,6 +147,26 @@ fn only_a_stop_of_all_nodes_is_a_jump() {
 }
 
 #[test]
+fn rolling_restart_with_clocks_far_behind_keeps_the_time_known() {
+    let mut machines = Machines::start();
+    machines.set_clocks(3, ClockOffset::Behind(YEAR));
+    machines.run(MINUTE);
+    for node in 0..3 {
+        machines.nodes[node].0 = SteadyClock::default();
+        let is_ready = (0..10).any(|_| {
+            machines.report(node);
+            assert!(machines.cluster.state.is_time_known(), "node {node}");
+            let is_ready = matches!(machines.status(node), ClockStatus::Majority(_));
+            if !is_ready {
+                (0..3).filter(|other| *other != node).for_each(|other| machines.report(other));
+            }
+            is_ready
+        });
+        assert!(is_ready, "node {node}");
+    }
+}
+
+#[test]
 fn time_is_unknown_after_a_start_with_most_clocks_far_behind() {
     for count in 1..=3 {
         for downtime in [Millis::ZERO, Millis::from_days(5)] {

@@ -57,7 +57,11 @@ pub(super) async fn who_can(args: WhoCanArgs, context: &Context) -> Result<(), F
 
 pub(super) async fn what_can(args: WhatCanArgs, context: &Context) -> Result<(), Failure> {
     let parent = context.explicit_namespace().cloned().map_or(Scope::Cluster, Scope::Namespace).to_string();
-    let (principal, action) = (identities::resolve(args.identity, context).await?, args.action.unwrap_or_default());
+    let principal = identities::resolve(args.identity.clone(), context).await?;
+    if principal != args.identity {
+        note(&format!("note: showing the workload {principal}; name an operator as operators/NAME"));
+    }
+    let action = args.action.unwrap_or_default();
     list(ListAccessRequest { parent, principal, action, ..Default::default() }, WHAT_COLUMNS, context).await
 }
 

@@ -235,6 +235,15 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, "no cluster address was given").hint("--addr HOST:PORT"));
     }
     let name = operator_name(&args.operator)?;
+    if let Some(other) = credentials_dir.profile().ok().flatten().filter(|profile| profile.name != name) {
+        let message = format!(
+            "`{}` has the credentials of {}: pass the directory of {name}'s key with `--credentials`, or if this is \
+             that key, delete `identity.json` there and try again",
+            credentials_dir.path().display(),
+            other.name
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
     let endpoints = context.addresses().to_vec();
     let cluster_id = args.cluster;
     let cluster_key_hash = context

@@ -8,7 +8,7 @@ use chancery_client::Address;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use transport::join_token::JoinToken;
-use types::{AttestorName, ClusterId, Millis, SpiffeId, SpkiHash};
+use types::{AttestorName, CertificateProfileName, ClusterId, Millis, SpiffeId, SpkiHash};
 
 use crate::common::cache_file::Cache;
 use crate::common::rate_limits::Limits;
@@ -135,6 +135,8 @@ pub struct FileDelivery {
     pub spiffe_id: Option<SpiffeId>,
     /// Selects the identity with this hint instead of the default identity.
     pub hint: Option<String>,
+    /// Delivers a certificate from this profile of the identity's namespace, instead of the SVID.
+    pub profile: Option<CertificateProfileName>,
     /// If set, a PKCS#12 keystore is also written, protected by the password in this file (mode 0600).
     pub pkcs12_password_file: Option<PathBuf>,
     /// The signal to send to the program after an update: HUP, USR1, USR2, INT or TERM.

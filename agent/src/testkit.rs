@@ -9,8 +9,8 @@ use types::{Millis, NodeId, TrustDomain};
 
 use crate::common::clock;
 use crate::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReceipt, TrafficReport, Upstream,
-    UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, ProfileCall, ProfileStatus, SnapshotStream,
+    TrafficReceipt, TrafficReport, Upstream, UpstreamError, Workload,
 };
 
 /// A host with a certificate issued by its platform.
@@ -73,6 +73,17 @@ impl Upstream for UnresponsiveUpstream {
         std::future::pending().await
     }
     async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn check_profile(&self, _: ProfileCall<'_>, _: Option<Serial>) -> Result<ProfileStatus, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn issue_certificate(
+        &self,
+        _: ProfileCall<'_>,
+        _: &[DnsName],
+        _: Vec<u8>,
+    ) -> Result<IssuedCertificate, UpstreamError> {
         std::future::pending().await
     }
     async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {

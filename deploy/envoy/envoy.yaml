@@ -8,6 +8,7 @@
 #   `ROOTCA`                   the bundle of the local trust domain
 #   `spiffe://other.example`   the bundle of a federated trust domain
 #   `ALL`                      all bundles, each trusted only for its own trust domain
+#   `default#db`, `ROOTCA#db`  a certificate from the profile `db`, and its roots
 
 node: { id: envoy, cluster: example }
 

@@ -164,6 +164,25 @@ groups:
   # `chancery doctor` has its own thresholds (`warning_period` in cli/src/doctor/node.rs): review both.
   - name: chancery-expiry
     rules:
+      - alert: ChanceryIssuerHsmUnavailable
+        expr: chancery_issuer_hsm_unavailable == 1 and chancery_sealed == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Node {{ $labels.instance }} cannot use an issuer's key in the HSM.
+            {{- with printf "chancery_svid_chain_remaining_seconds{instance=%q}" $labels.instance | query }}
+            SVIDs keep their chain for at least {{ . | first | value | humanizeDuration }}.{{ end }}
+          runbook_url: docs/runbooks/README.md#chanceryissuerhsmunavailable
+      - alert: ChancerySvidIssuerNotSigning
+        expr: min by (job) (chancery_svid_chain_remaining_seconds and chancery_authorities_uncertified > 0)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The issuer of the lasting root has not certified an authority. New SVIDs chain to that root for
+            {{ $value | humanizeDuration }}.
+          runbook_url: docs/runbooks/README.md#chancerysvidissuernotsigning
       - alert: ChanceryExpiresSoon
         expr: |
           min by (job, kind, name) (chancery_expiry_timestamp_seconds{kind!~"ca|node_.*"}) - time() < 30 * 86400
@@ -189,6 +208,7 @@ groups:
       - alert: ChanceryRenewalStuck
         expr: |
           chancery_agent_renewal_overdue == 1
+          or chancery_agent_certificates_overdue > 0
           or chancery_expiry_timestamp_seconds{kind="node_svid"} - ignoring (kind, name) chancery_time_seconds < 15 * 60
           or chancery_expiry_timestamp_seconds{kind="node_certificate"}
             - ignoring (kind, name) chancery_time_seconds < 6 * 3600

@@ -1,8 +1,11 @@
 //! Handles messages by reflection: the descriptors of the API, and the proto3 JSON mapping.
 
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, MethodDescriptor, SerializeOptions,
+};
 use serde_json::Value;
 
 /// Returns the descriptors. `None` means that the build embedded invalid ones.
@@ -19,6 +22,13 @@ pub fn method(name: &str) -> Option<MethodDescriptor> {
     services.find(|candidate| candidate.name() == service)?.methods().find(|candidate| candidate.name() == method)
 }
 
+/// Returns the `.proto` comment of the RPC, message or field `full_name`, or an empty string.
+pub fn comment(full_name: &str) -> &'static str {
+    static COMMENTS: LazyLock<HashMap<&str, &str>> =
+        LazyLock::new(|| crate::COMMENTS.lines().filter_map(|line| line.split_once(' ')).collect());
+    COMMENTS.get(full_name).copied().unwrap_or_default()
+}
+
 /// Converts an encoded message to JSON. Maps are sorted by key, so the same message always has the same text.
 ///
 /// # Errors
@@ -33,11 +43,40 @@ pub fn to_json(descriptor: &MessageDescriptor, encoded: &[u8], options: &Seriali
 
 /// Converts an encoded request of the RPC `Service.Method` to JSON, for an approver to review. Returns `None` if the
 /// RPC is unknown or the JSON would omit something, such as a field of a newer version.
+///
+/// The names of fields that have no effect end in ` (ignored)`, so that a requester cannot mislead with them.
 pub fn request_to_json(rpc: &str, encoded: &[u8]) -> Option<Value> {
     let input = method(rpc)?.input();
-    let json = to_json(&input, encoded, &SerializeOptions::new()).ok()?;
+    let mut json = to_json(&input, encoded, &SerializeOptions::new()).ok()?;
     let decoded = DynamicMessage::decode(input.clone(), encoded).ok()?;
-    (DynamicMessage::deserialize(input, &json).ok()? == decoded).then_some(json)
+    let is_complete = DynamicMessage::deserialize(input.clone(), &json).ok()? == decoded;
+    mark_ignored(&input, &mut json, &|_| false);
+    is_complete.then_some(json)
+}
+
+/// Marks the output-only fields, those that an update mask could select but does not, and the `name` of a resource
+/// that is created under an ID. `is_ignored` tells which fields the enclosing message makes irrelevant.
+fn mark_ignored(descriptor: &MessageDescriptor, json: &mut Value, is_ignored: &dyn Fn(&FieldDescriptor) -> bool) {
+    if let Value::Array(items) = json {
+        items.iter_mut().for_each(|item| mark_ignored(descriptor, item, is_ignored));
+    }
+    let Value::Object(members) = json else { return };
+    let mask = members.get("updateMask").and_then(Value::as_str).unwrap_or("*").to_owned();
+    let selectable = comment(&format!("{}.update_mask", descriptor.full_name()));
+    let is_unselected = |field: &FieldDescriptor| {
+        !mask.split([',', '.']).any(|name| name == "*" || name == field.json_name())
+            && selectable.contains(&format!("`{}`", field.name()))
+    };
+    for field in descriptor.fields() {
+        let Some(value) = members.get_mut(field.json_name()) else { continue };
+        if is_ignored(&field) || is_unselected(&field) || comment(field.full_name()).starts_with("Output only") {
+            let value = members.remove(field.json_name()).unwrap_or_default();
+            members.insert(format!("{} (ignored)", field.json_name()), value);
+        } else if let Some(message) = field.kind().as_message().filter(|_| !field.is_map()) {
+            let has_id = descriptor.get_field_by_name(&format!("{}_id", field.name())).is_some();
+            mark_ignored(message, value, &|inner| is_unselected(inner) || (has_id && inner.name() == "name"));
+        }
+    }
 }
 
 /// Sorts the maps in a message or a list of messages. prost-reflect writes them in a random order.

@@ -96,7 +96,6 @@ impl Attributes {
             | Action::UpdateKey
             | Action::CreateEntry
             | Action::UpdateEntry
-            | Action::IssueCertificate
             | Action::CreateCertificate
             | Action::GrantRole
             | Action::RevokeRole

@@ -60,7 +60,6 @@ fn filling_actions(path: &str) -> Option<&'static [Action]> {
         "context.settings.ttl" => &[
             A::CreateEntry,
             A::UpdateEntry,
-            A::IssueCertificate,
             A::CreateCertificate,
             A::GrantRole,
             A::CreateAccessToken,
@@ -68,7 +67,7 @@ fn filling_actions(path: &str) -> Option<&'static [Action]> {
         ],
         "context.settings.role" => &[A::GrantRole, A::RevokeRole],
         "context.settings.profile" => &[A::CreateCertificate],
-        "context.settings.names" => &[A::CreateEntry, A::UpdateEntry, A::IssueCertificate, A::CreateCertificate],
+        "context.settings.names" => &[A::CreateEntry, A::UpdateEntry, A::CreateCertificate],
         "context.recipient" => &[A::Decrypt, A::GenerateDataKey, A::AsymmetricDecrypt, A::DecryptForSubject],
         "context.encryption_context" => {
             &[A::Encrypt, A::Decrypt, A::GenerateDataKey, A::ReEncrypt, A::EncryptForSubject, A::DecryptForSubject]

@@ -44,6 +44,7 @@ const INCIDENT_RESPONSE: &[Action] = &[
 const CONFIGURATION_LISTS: &[Action] = &[
     Action::GetNamespace,
     Action::ListBindings,
+    Action::ListPolicies,
     Action::ListKeys,
     Action::ListAliases,
     Action::ListEntries,

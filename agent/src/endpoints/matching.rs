@@ -49,9 +49,11 @@ fn match_entry<'a>(
     let values = Pattern::match_all(&entry.spec.selectors, selectors)?;
     match entry.spec.identity(&values) {
         Ok(identity) if snapshot.trust_policy().revocations.is_quarantined(&identity.spiffe_id) => None,
-        Ok(identity) => {
-            Some(MatchedEntry { entry, workload: Workload { entry: Arc::clone(&entry.name), values }, identity })
-        }
+        Ok(identity) => Some(MatchedEntry {
+            entry,
+            workload: Workload { entry: Arc::clone(&entry.name), values, profile: None },
+            identity,
+        }),
         Err(refusal) => {
             tracing::warn!(entry = %entry.name, reason = refusal.message, "the entry matches a process but does not yield a valid identity for it");
             None

@@ -69,7 +69,11 @@ impl Collector for Metrics {
         let snapshot = view.snapshot.as_deref();
         let (mut ready, mut pending, mut replacing, mut failed) = (0_u64, 0_u64, 0_u64, 0_u64);
         let mut expiries = Vec::new();
-        for status in view.svids.values() {
+        let (certificates, svids): (Vec<_>, Vec<_>) = view.svids.iter().partition(|(key, _)| key.profile.is_some());
+        let failed_certificates = certificates.iter().filter(|(_, status)| matches!(status, SvidStatus::Failed(_)));
+        let (failed_certificates, overdue_certificates) =
+            (failed_certificates.count() as u64, view.overdue_certificates as u64);
+        for (_, status) in svids {
             match status {
                 SvidStatus::Ready(_) => ready += 1,
                 SvidStatus::Pending => pending += 1,
@@ -84,7 +88,7 @@ impl Collector for Metrics {
         let (started, first_expiry) = (self.started.as_unix_seconds(), expiries.into_iter().min());
         let is_connected = self.is_connected.load(Ordering::Relaxed);
         let entries = snapshot.map_or(0, |snapshot| snapshot.registrations().len() as u64);
-        let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.bundle()));
+        let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.trust().own()));
         let policy_current = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
         let kubelet_available = self.kubelet.as_ref().map(|is_available| u64::from(*is_available.borrow()));
         let pin_replaced = u64::from(self.is_pin_replaced.load(Ordering::Relaxed));
@@ -94,6 +98,12 @@ impl Collector for Metrics {
             ("connected", "1 while the agent receives updates from a node.", Some(u64::from(is_connected))),
             ("entries", "Registration entries that the agent serves.", Some(entries)),
             ("renewal_overdue", "1 while an SVID's renewal is overdue.", Some(u64::from(view.is_renewal_overdue))),
+            (
+                "certificates_overdue",
+                "Certificates from profiles whose renewal is overdue.",
+                Some(overdue_certificates),
+            ),
+            ("certificates_failed", "Certificates from profiles that cannot be obtained.", Some(failed_certificates)),
             ("svid_expiry_timestamp_seconds", "When the first X.509-SVID expires.", first_expiry),
             ("bundle_expiry_timestamp_seconds", "When the last root in the bundle expires.", bundle_expiry),
             ("pin_replaced", "1 if the pinned cluster key was replaced after a compromise.", Some(pin_replaced)),
@@ -156,7 +166,7 @@ mod tests {
 
     #[test]
     fn unknown_values_have_no_sample() {
-        let workload = Workload { entry: "web".into(), values: TemplateValues::default() };
+        let workload = Workload { entry: "web".into(), values: TemplateValues::default(), profile: None };
         let body = render(View { svids: BTreeMap::from([(workload, SvidStatus::Pending)]), ..View::default() });
         for line in ["ready 0", "connected 0", "svids{state=\"pending\"} 1", "svids{state=\"ready\"} 0"] {
             assert!(body.contains(&format!("\nchancery_agent_{line}\n")), "{line} is missing from\n{body}");

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use crate::endpoints::matching::MatchedEntry;
 use crate::manager::view::View;
-use crate::upstream::Snapshot;
+use crate::upstream::{Snapshot, Workload};
 
 /// Builds the messages of one streaming RPC.
 pub(crate) trait ResponseBuilder: Send + 'static {
@@ -17,6 +17,11 @@ pub(crate) trait ResponseBuilder: Send + 'static {
     const NEEDS_CERTIFICATES: bool;
     /// Whether a process that matches no entry is refused.
     const NEEDS_IDENTITY: bool = true;
+
+    /// Returns the certificates from profiles that the messages contain.
+    fn profile_certificates(&self, _matched: &[MatchedEntry<'_>]) -> Vec<Workload> {
+        Vec::new()
+    }
 
     /// Builds a message with the full state for a process.
     ///

@@ -6,6 +6,8 @@
 //! - `ROOTCA`: the bundle of the local trust domain.
 //! - `spiffe://td`: the bundle of that trust domain.
 //! - `ALL`: every bundle available to the process, each valid only for its own trust domain.
+//! - `default#db`, or a SPIFFE ID and `#db`: that identity's certificate from the profile `db`.
+//! - `ROOTCA#db`: the roots of the default identity's certificate from that profile.
 //!
 //! Envoy does not send the Workload API security header, so it is not required here. As with SPIRE, a
 //! process without an identity can get the local bundle.
@@ -22,6 +24,7 @@ use prost_types::value::Kind;
 use proto::envoy as wire;
 use proto::envoy::secret_discovery_service_server::SecretDiscoveryService;
 use tonic::{Request, Response, Status, Streaming};
+use types::CertificateProfileName;
 
 use crate::endpoints::context::WorkloadContext;
 use crate::endpoints::matching::{MatchedEntry, federated_bundles};
@@ -30,8 +33,8 @@ use crate::endpoints::socket::call_tracking::request_peer;
 use crate::endpoints::status::upstream_status;
 use crate::endpoints::update_stream::UpdateStream;
 use crate::manager::svid::Svid;
-use crate::manager::view::{SvidStatus, View};
-use crate::upstream::Snapshot;
+use crate::manager::view::{PROFILES_PER_WORKLOAD_MAX, SvidStatus, View};
+use crate::upstream::{Snapshot, Workload};
 
 const SECRET_TYPE_URL: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 const VALIDATOR_TYPE_URL: &str =
@@ -87,6 +90,10 @@ impl ResponseBuilder for Subscription {
     const NEEDS_CERTIFICATES: bool = true;
     const NEEDS_IDENTITY: bool = false;
 
+    fn profile_certificates(&self, matched: &[MatchedEntry<'_>]) -> Vec<Workload> {
+        self.profile_secrets(matched).into_iter().map(|(_, workload)| workload).collect()
+    }
+
     fn build(
         &self,
         matched: &[MatchedEntry<'_>],
@@ -106,6 +113,19 @@ impl ResponseBuilder for Subscription {
                     SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {
                         secrets.push((name.to_owned(), svid_secret(name, svid)));
                     }
+                }
+            }
+        }
+        for (name, workload) in self.profile_secrets(matched) {
+            match view.svid_status(&workload) {
+                SvidStatus::Pending => return Ok(BuildResult::Pending),
+                SvidStatus::Failed(error) => failure = Some(error),
+                SvidStatus::Ready(certificate) | SvidStatus::Replacing(certificate) => {
+                    let secret = match certificate.profile().filter(|_| name.starts_with(LOCAL_BUNDLE)) {
+                        Some(profile) => validation_secret(name, plain_validation_context(profile.roots_pem())),
+                        None => svid_secret(name, certificate),
+                    };
+                    secrets.push((name.to_owned(), secret));
                 }
             }
         }
@@ -129,6 +149,21 @@ impl ResponseBuilder for Subscription {
 }
 
 impl Subscription {
+    /// Returns the requested names that have a profile and an identity of the process, each with its certificate.
+    fn profile_secrets(&self, matched: &[MatchedEntry<'_>]) -> Vec<(&str, Workload)> {
+        let ResourceNames::Only(names) = &self.names else { return Vec::new() };
+        let secrets = names.iter().filter_map(|name| {
+            let (id, profile) = name.split_once('#')?;
+            let owner = match id {
+                DEFAULT_SVID | LOCAL_BUNDLE => matched.first()?,
+                _ => matched.iter().find(|entry_match| entry_match.identity.spiffe_id.to_string() == id)?,
+            };
+            Some((name.as_str(), owner.workload.with_profile(Some(CertificateProfileName::parse(profile).ok()?))))
+        });
+        // Each profile has a certificate and roots.
+        secrets.take(2 * PROFILES_PER_WORKLOAD_MAX).collect()
+    }
+
     /// Returns the requested secrets among the bundles that are available to the process.
     fn bundle_secrets(&self, matched: &[MatchedEntry<'_>], snapshot: &Snapshot) -> Secrets {
         let local = snapshot.bundle();
@@ -141,8 +176,8 @@ impl Subscription {
         let named = named.into_iter().chain(federated.map(|bundle| (by_id(bundle), vec![bundle])));
         let secrets = named.filter(|(name, _)| self.names.contains(name)).map(|(name, bundles)| {
             let context = validation_context(&bundles, self.has_plain_bundles && name != ALL_BUNDLES);
-            let secret = wire::Secret { name: name.clone(), tls_certificate: None, validation_context: Some(context) };
-            (name, secret.encode_to_vec())
+            let secret = validation_secret(&name, context);
+            (name, secret)
         });
         secrets.collect()
     }
@@ -155,11 +190,19 @@ fn svid_secret(name: &str, svid: &Svid) -> Vec<u8> {
     wire::Secret { name: name.to_owned(), tls_certificate: Some(pair), validation_context: None }.encode_to_vec()
 }
 
+fn validation_secret(name: &str, context: wire::CertificateValidationContext) -> Vec<u8> {
+    wire::Secret { name: name.to_owned(), tls_certificate: None, validation_context: Some(context) }.encode_to_vec()
+}
+
+fn plain_validation_context(roots_pem: String) -> wire::CertificateValidationContext {
+    let trusted_ca = Some(wire::DataSource { inline_bytes: roots_pem.into_bytes() });
+    wire::CertificateValidationContext { trusted_ca, custom_validator_config: None }
+}
+
 fn validation_context(bundles: &[&Bundle], is_plain: bool) -> wire::CertificateValidationContext {
     let roots = |bundle: &Bundle| wire::DataSource { inline_bytes: bundle.roots_pem().into_bytes() };
-    if is_plain {
-        let trusted_ca = bundles.first().map(|bundle| roots(bundle));
-        return wire::CertificateValidationContext { trusted_ca, custom_validator_config: None };
+    if let Some(bundle) = bundles.first().filter(|_| is_plain) {
+        return plain_validation_context(bundle.roots_pem());
     }
     let to_domain = |bundle: &&Bundle| wire::SpiffeTrustDomain {
         name: bundle.trust_domain.to_string(),

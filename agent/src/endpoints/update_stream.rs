@@ -109,13 +109,16 @@ impl<C: ResponseBuilder> UpdateStream<C> {
         } else {
             self.context.attest_and_match_any(&self.peer, snapshot).await?
         };
+        let certificates = self.builder.profile_certificates(&matched);
+        let mut workloads: Vec<_> = matched.iter().map(|entry_match| &entry_match.workload).collect();
+        workloads.extend(&certificates);
         if C::NEEDS_CERTIFICATES && !matched.is_empty() {
-            let workloads = matched.iter().map(|entry_match| entry_match.workload.clone()).collect();
-            let requested = self.context.svid_requests.send(workloads).await;
+            let requested = workloads.iter().copied().cloned().collect();
+            let requested = self.context.svid_requests.send(requested).await;
             requested.map_err(|_| retry_later("the agent is stopping"))?;
         }
         let result = self.builder.build(&matched, view, snapshot)?;
-        self.views.mark_read(view, matched.iter().map(|entry_match| &entry_match.workload));
+        self.views.mark_read(view, workloads);
         match result {
             BuildResult::Pending => Ok(None),
             BuildResult::Ready { message, digest } => {

@@ -11,11 +11,11 @@ use crypto::SecretBytes;
 use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use types::{Millis, NamespaceName, PathPrefixes, Time, TrustDomain};
+use types::{CertificateProfileName, Millis, NamespaceName, PathPrefixes, Time, TrustDomain};
 
 use crate::common::cache_file::{Cache, CacheFile};
 use crate::common::clock::{ClusterClock, Moment};
-use crate::manager::svid::Svid;
+use crate::manager::svid::{ProfileDetails, Svid};
 use crate::manager::view::{SvidStatus, View};
 use crate::upstream::{IssuedCertificate, Registration, Snapshot, Trust, TrustPolicy, Workload};
 
@@ -42,6 +42,7 @@ struct StoredState<'a> {
     svids: Vec<StoredSvid<'a>>,
     path_prefixes: Cow<'a, PathPrefixes>,
     external: StoredBundle<'a>,
+    lasting_root: Option<Vec<u8>>,
     /// When the state was saved, by the cluster's clock and by the host's.
     saved: (Time, Moment),
 }
@@ -50,7 +51,8 @@ struct StoredState<'a> {
 struct StoredEntry<'a> {
     name: Cow<'a, str>,
     created: Time,
-    spec: Cow<'a, EntrySpec>,
+    /// An [`EntrySpec`] as JSON. It omits unset fields, which postcard could not decode.
+    spec: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,6 +73,7 @@ struct StoredSvid<'a> {
     key: Cow<'a, [u8]>,
     renew_at: Time,
     expires: Time,
+    profile: Option<(CertificateProfileName, Cow<'a, ProfileDetails>)>,
 }
 
 /// Loads the cached state, if there is a usable one.
@@ -123,7 +126,7 @@ impl<'a> StoredState<'a> {
         let entry = |entry: &'a Arc<Registration>| StoredEntry {
             name: Cow::Borrowed(&entry.name),
             created: entry.created,
-            spec: Cow::Borrowed(&entry.spec),
+            spec: serde_json::to_string(&entry.spec).unwrap_or_default(),
         };
         let trust_policy = snapshot.trust_policy();
         Self {
@@ -146,16 +149,19 @@ impl<'a> StoredState<'a> {
                 .collect(),
             path_prefixes: Cow::Borrowed(trust_policy.revocations.path_prefixes()),
             external: StoredBundle::from_bundle(snapshot.trust().external()),
+            lasting_root: snapshot.trust().lasting_root().map(<[u8]>::to_vec),
             saved: (snapshot.clock().now(), Moment::now()),
         }
     }
 
     fn into_cached_state(self, clock: ClusterClock) -> Option<CachedState> {
         let entry = |entry: StoredEntry<'_>| {
-            let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
-            Arc::new(Registration { name, created: entry.created, spec })
+            let spec: EntrySpec = serde_json::from_str(&entry.spec).ok()?;
+            Some(Arc::new(Registration { name: entry.name.into_owned().into(), created: entry.created, spec }))
         };
-        let trust = Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?);
+        let entries = self.entries.into_iter().map(entry).collect::<Option<_>>()?;
+        let trust =
+            Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?).with_lasting_root(self.lasting_root);
         let trust = Arc::new(self.external.into_bundle().into_iter().fold(trust, Trust::with_external));
         let federated = self.federated.into_iter().filter_map(StoredBundle::into_bundle);
         let to_revocation = |(namespace, target, max_sequence)| Revocation { namespace, target, max_sequence };
@@ -165,7 +171,7 @@ impl<'a> StoredState<'a> {
             unparsed_revocations: self.unparsed_revocations.into_owned(),
             federated: federated.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
         };
-        let snapshot = Snapshot::new(self.entries.into_iter().map(entry).collect(), trust).with_clock(Arc::new(clock));
+        let snapshot = Snapshot::new(entries, trust).with_clock(Arc::new(clock));
         let snapshot =
             snapshot.with_node_selectors(self.node_selectors.into_owned()).with_trust_policy(Arc::new(trust_policy));
         let svids = self.svids.into_iter().filter_map(|svid| svid.into_svid(&snapshot)).collect();
@@ -203,18 +209,21 @@ impl<'a> StoredSvid<'a> {
             key: Cow::Borrowed(svid.key().expose()),
             renew_at: svid.renew_at(),
             expires: svid.expires(),
+            profile: workload.profile.clone().zip(svid.profile().map(Cow::Borrowed)),
         })
     }
 
     fn into_svid(self, snapshot: &Snapshot) -> Option<(Workload, Svid)> {
         let key = SecretBytes::from_vec(self.key.into_owned());
+        let (profile, details) = self.profile.unzip();
         let workload = Workload {
             entry: self.entry.into_owned().into(),
             values: TemplateValues::new(self.values.into_owned()).ok()?,
+            profile,
         };
         let issued = IssuedCertificate { chain: self.chain.into_owned(), expires: self.expires };
         let svid = Svid::from_cached(snapshot.identity(&workload)?, issued, key, self.renew_at);
-        Some((workload, svid))
+        Some((workload, svid.with_profile(details.map(Cow::into_owned))))
     }
 }
 

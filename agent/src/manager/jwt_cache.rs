@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ca::Bundle;
+use ca::{Bundle, Identity};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use types::limits::SVID_BACKDATE;
 use types::{Refusal, SpiffeId, Time};
 
 use crate::common::cache_file::{Cache, CacheFile};
@@ -58,7 +59,7 @@ impl<U: Upstream> JwtSvidCache<U> {
     pub(crate) async fn get(
         &self,
         workload: &Workload,
-        spiffe_id: &SpiffeId,
+        Identity { spiffe_id, jwt_svid_ttl, .. }: &Identity,
         audience: &[String],
         snapshot: &Snapshot,
         admit: impl FnOnce() -> Result<(), Refusal> + Send,
@@ -66,6 +67,8 @@ impl<U: Upstream> JwtSvidCache<U> {
         let (trust, bundle) = (snapshot.trust(), snapshot.trust().own());
         let now = || snapshot.clock().now();
         let cached = self.cached.lock().get(workload, audience, now());
+        // The entry's lifetime may have been shortened since.
+        let cached = cached.filter(|(token, _)| token.expires <= now().after(*jwt_svid_ttl).after(SVID_BACKDATE));
         let verify = |token: &IssuedJwt, bundle: &Bundle| verify_token(token, spiffe_id, audience, bundle, snapshot);
         let is_tainted = |token: &IssuedJwt| verify(token, trust.tainted()).is_ok();
         let is_reusable = !snapshot.trust_policy().has_unparsed_revocation(spiffe_id);

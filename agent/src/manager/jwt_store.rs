@@ -73,7 +73,7 @@ impl JwtStore {
     /// Encodes the tokens for the cache file.
     pub(super) fn encode(&self) -> Result<SecretBytes, String> {
         let mut stored = Vec::new();
-        for (Workload { entry, values }, tokens) in &self.workloads {
+        for (Workload { entry, values, .. }, tokens) in &self.workloads {
             for (audience, (IssuedJwt { token, expires }, renew_at)) in &tokens.by_audience {
                 stored.push((&**entry, values.as_map(), audience, token, expires, renew_at));
             }
@@ -85,7 +85,7 @@ impl JwtStore {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut store = Self::default();
         for (entry, values, audience, token, expires, renew_at) in postcard::from_bytes::<Vec<StoredJwt>>(bytes).ok()? {
-            let workload = Workload { entry: entry.into(), values: TemplateValues::new(values).ok()? };
+            let workload = Workload { entry: entry.into(), values: TemplateValues::new(values).ok()?, profile: None };
             store.insert(&workload, &audience, (IssuedJwt { token, expires }, renew_at));
         }
         Some(store)
@@ -127,7 +127,11 @@ mod tests {
 
     fn workload(number: u64) -> Workload {
         let namespace = if number < 100 { "pay" } else { "evil" };
-        Workload { entry: format!("namespaces/{namespace}/entries/{number}").into(), values: Default::default() }
+        Workload {
+            entry: format!("namespaces/{namespace}/entries/{number}").into(),
+            values: Default::default(),
+            profile: None,
+        }
     }
 
     /// Adds `count` tokens of 40 kB. The audience of each is its expiry time.

@@ -1,4 +1,4 @@
-//! An X.509-SVID and its private key.
+//! An X.509-SVID, or a certificate from a profile, and its private key.
 //!
 //! Before serving an SVID, the agent checks that the chain verifies against the bundle, that the SPIFFE ID is that of
 //! the registration entry, and that the private key matches the leaf. Third-party Workload API clients check neither
@@ -8,6 +8,8 @@ use ca::{Bundles, Identity, RevocationSet, Serial};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use types::limits::SVID_BACKDATE;
 use types::{Millis, Time};
 use zeroize::Zeroizing;
 
@@ -24,18 +26,32 @@ pub(crate) struct Svid {
     serial: Option<Serial>,
     renew_at: Time,
     expires: Time,
+    /// Set if this is not an SVID, but a certificate from a profile.
+    profile: Option<ProfileDetails>,
+}
+
+/// What the agent keeps with a certificate from a profile.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ProfileDetails {
+    /// The last revision of the profile and its issuer that the agent has seen.
+    pub(super) revision: [u8; 32],
+    /// The DER roots that verify the profile's certificates.
+    pub(crate) roots: Vec<Vec<u8>>,
+    /// The serial number of the SVID that requested the certificate. Revoking that SVID replaces the certificate.
+    pub(super) svid_serial: Option<Serial>,
 }
 
 /// A key pair that is waiting for its certificate. The private key is never sent to the cluster.
 pub(crate) struct SvidRequest {
     signer: P256Signer,
     identity: Identity,
+    profile: Option<ProfileDetails>,
 }
 
 impl SvidRequest {
     /// Generates a key pair for `identity`.
-    pub(crate) fn new(identity: Identity) -> Self {
-        Self { signer: P256Signer::generate(), identity }
+    pub(crate) fn new(identity: Identity, profile: Option<ProfileDetails>) -> Self {
+        Self { signer: P256Signer::generate(), identity, profile }
     }
 
     /// Returns the certificate signing request (PKCS#10, DER).
@@ -67,6 +83,7 @@ impl SvidRequest {
             renew_at: renewal_time(now, expires, jitter),
             expires,
             chain: issued.chain,
+            profile: self.profile,
         })
     }
 }
@@ -75,7 +92,17 @@ impl Svid {
     /// Rebuilds an SVID from its cached parts.
     pub(crate) fn from_cached(identity: Identity, issued: IssuedCertificate, key: SecretBytes, renew_at: Time) -> Self {
         let serial = issued.chain.first().and_then(|leaf| Serial::from_certificate(leaf));
-        Self { identity, chain: issued.chain, key, serial, renew_at, expires: issued.expires }
+        Self { identity, chain: issued.chain, key, serial, renew_at, expires: issued.expires, profile: None }
+    }
+
+    /// Sets the details of a certificate from a profile.
+    pub(crate) fn with_profile(self, profile: Option<ProfileDetails>) -> Self {
+        Self { profile, ..self }
+    }
+
+    /// Returns the details of a certificate from a profile, or `None` for an SVID.
+    pub(crate) fn profile(&self) -> Option<&ProfileDetails> {
+        self.profile.as_ref()
     }
 
     /// Verifies the SVID against `anchors` at `now`.
@@ -146,6 +173,13 @@ impl Svid {
     }
 }
 
+impl ProfileDetails {
+    /// Returns the roots as PEM.
+    pub(crate) fn roots_pem(&self) -> String {
+        self.roots.iter().map(|der| ca::certificate_pem(der)).collect()
+    }
+}
+
 /// Returns the renewal time: halfway to expiry, with ±10% jitter so that agents that started together do not renew
 /// together.
 fn renewal_time(now: Time, expires: Time, jitter: u8) -> Time {
@@ -171,10 +205,21 @@ impl<'a> SvidValidator<'a> {
         Self::new(snapshot.trust(), &snapshot.trust_policy().revocations)
     }
 
-    /// Checks that `svid` verifies against the bundle and is not revoked.
+    /// Checks that `svid` verifies against the bundle and is not revoked. A certificate from a profile must be
+    /// valid now, and the SVID that requested it must not be revoked.
     pub(crate) fn check(&self, svid: &Svid, now: Time) -> Result<(), UpstreamError> {
-        svid.verify(self.trust.anchors(), now)?;
-        if self.revocations.covers(&svid.identity().spiffe_id, svid.serial()) {
+        let serial = if let Some(profile) = svid.profile() {
+            // A profile need not backdate, and the node's clock may be slightly ahead.
+            let validity = svid.chain().first().and_then(|leaf| ca::keys::validity(leaf).ok());
+            if !validity.is_some_and(|validity| (validity.start.before(SVID_BACKDATE)..validity.end).contains(&now)) {
+                return Err(UpstreamError::InvalidResponse("the certificate is not valid now".to_owned()));
+            }
+            profile.svid_serial.as_ref()
+        } else {
+            svid.verify(self.trust.anchors(), now)?;
+            svid.serial()
+        };
+        if self.revocations.covers(&svid.identity().spiffe_id, serial) {
             return Err(UpstreamError::Unavailable("the issued SVID is revoked".to_owned()));
         }
         Ok(())
@@ -182,7 +227,9 @@ impl<'a> SvidValidator<'a> {
 
     /// Returns whether a tainted authority signed `svid`.
     pub(crate) fn is_tainted(&self, svid: &Svid, now: Time) -> bool {
-        !self.trust.tainted().roots.is_empty() && svid.verify(self.trust.tainted_anchors(), now).is_ok()
+        svid.profile().is_none()
+            && !self.trust.tainted().roots.is_empty()
+            && svid.verify(self.trust.tainted_anchors(), now).is_ok()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each workload has one SVID, shared by its processes. It is requested when the first process calls, and renewed while
 //! it is in use. A single task owns all state and publishes a new [`View`] after each change. It makes no authorization
-//! decisions.
+//! decisions. Certificates from profiles are held in the same way, under a [`Workload`] that names the profile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +17,11 @@ use types::{Millis, Time};
 
 use crate::common::clock;
 use crate::manager::cached_state::CachedState;
+use crate::manager::profile::{Refresh, Response, apply_status};
 use crate::manager::svid::{SvidRequest, SvidValidator};
 use crate::manager::svid_slot::SvidSlot;
-use crate::manager::view::View;
-use crate::upstream::{IssuedCertificate, Snapshot, Upstream, UpstreamError, Workload};
+use crate::manager::view::{SvidStatus, View, has_too_many_profiles};
+use crate::upstream::{Snapshot, Upstream, UpstreamError, Workload};
 
 /// Maximum time between clock checks. Timers do not run while the host is suspended.
 const SLEEP_MAX: Millis = Millis::from_secs(15);
@@ -28,6 +29,9 @@ const SLEEP_MAX: Millis = Millis::from_secs(15);
 /// Multiplied by the number of workloads, this gives the minimum interval between published views. Every stream
 /// inspects every view, so a host with more workloads publishes less often.
 const PUBLISH_INTERVAL_PER_WORKLOAD: Duration = Duration::from_micros(10);
+
+/// How many concurrent issuances may be for profiles. They wait for a quorum, and must not delay SVIDs.
+const PROFILE_ISSUANCES_MAX: usize = ISSUANCES_MAX / 4;
 
 /// The workloads for which a process needs SVIDs.
 pub(crate) type WorkloadSet = BTreeSet<Workload>;
@@ -47,7 +51,7 @@ pub(crate) enum ClusterEvent {
 struct IssuanceResult {
     workload: Workload,
     identity: Identity,
-    result: Result<(SvidRequest, IssuedCertificate), UpstreamError>,
+    result: Result<Response, UpstreamError>,
 }
 
 /// The state of the task that manages all X.509-SVIDs.
@@ -66,7 +70,7 @@ pub(crate) struct SvidManager<U> {
     is_serving_cache: bool,
     snapshot: Option<Arc<Snapshot>>,
     slots: BTreeMap<Workload, SvidSlot>,
-    /// The memory of each namespace's slots. Empty unless several namespaces share the agent.
+    /// The memory of each namespace's slots. SVIDs count only if several namespaces share the agent.
     namespace_bytes: BTreeMap<String, usize>,
     issuances: JoinSet<IssuanceResult>,
 }
@@ -181,14 +185,15 @@ impl<U: Upstream> SvidManager<U> {
         for workload in workloads {
             // The entry may have been deleted since it was matched.
             let Some(identity) = snapshot.identity(&workload) else { continue };
-            if snapshot.is_shared() && !self.slots.contains_key(&workload) {
+            let is_profile = workload.profile.is_some();
+            if (snapshot.is_shared() || is_profile) && !self.slots.contains_key(&workload) {
                 let bytes = self.namespace_bytes.entry(workload.namespace().to_owned()).or_default();
-                if *bytes >= SHARED_AGENT_SVID_BYTES_MAX {
+                if *bytes >= SHARED_AGENT_SVID_BYTES_MAX || has_too_many_profiles(&self.slots, &workload) {
                     continue;
                 }
-                *bytes += SvidSlot::new(&identity).bytes();
+                *bytes += SvidSlot::new(&identity, is_profile).bytes();
             }
-            self.slots.entry(workload).or_insert_with(|| SvidSlot::new(&identity)).request(now);
+            self.slots.entry(workload).or_insert_with(|| SvidSlot::new(&identity, is_profile)).request(now);
         }
     }
 
@@ -197,10 +202,9 @@ impl<U: Upstream> SvidManager<U> {
     fn count_bytes(&mut self) {
         let totals = &mut self.namespace_bytes;
         totals.clear();
-        if !self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_shared()) {
-            return;
-        }
+        let is_shared = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_shared());
         self.slots.retain(|workload, slot| match totals.get_mut(workload.namespace()) {
+            _ if !is_shared && workload.profile.is_none() => true,
             Some(bytes) if *bytes >= SHARED_AGENT_SVID_BYTES_MAX + slot.bytes() => false,
             Some(bytes) => {
                 *bytes += slot.bytes();
@@ -215,20 +219,31 @@ impl<U: Upstream> SvidManager<U> {
     fn next_issuances(&self, now: Time) -> Vec<Workload> {
         let is_shared = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_shared());
         let share = if is_shared { ISSUANCES_MAX / 2 } else { ISSUANCES_MAX };
-        let (mut started, mut due) = (BTreeMap::<&str, usize>::new(), Vec::new());
+        let (mut started, mut due) = (BTreeMap::<(&str, bool), usize>::new(), Vec::new());
+        let mut profile_capacity = PROFILE_ISSUANCES_MAX;
         for (workload, _) in self.slots.iter().filter(|(_, slot)| slot.is_in_flight()) {
-            *started.entry(workload.namespace()).or_default() += 1;
+            *started.entry((workload.namespace(), workload.profile.is_some())).or_default() += 1;
+            profile_capacity = profile_capacity.saturating_sub(usize::from(workload.profile.is_some()));
         }
         for (workload, _) in self.slots.iter().filter(|(_, slot)| slot.is_due(now)) {
-            let turn = started.entry(workload.namespace()).or_default();
-            if *turn < share {
+            let awaits_svid =
+                workload.profile.is_some() && matches!(self.own_svid(workload), Some(SvidStatus::Pending));
+            let turn = started.entry((workload.namespace(), workload.profile.is_some())).or_default();
+            if *turn < share && !awaits_svid {
                 due.push((*turn, workload));
                 *turn += 1;
             }
         }
         due.sort();
+        let (svids, profiles): (Vec<_>, Vec<_>) = due.into_iter().partition(|(_, due)| due.profile.is_none());
         let capacity = ISSUANCES_MAX.saturating_sub(self.issuances.len());
-        due.into_iter().take(capacity).map(|(_, workload)| workload.clone()).collect()
+        let next = svids.into_iter().chain(profiles.into_iter().take(profile_capacity)).take(capacity);
+        next.map(|(_, workload)| workload.clone()).collect()
+    }
+
+    /// Returns the status of the SVID that requests the workload's certificates from profiles.
+    fn own_svid(&self, workload: &Workload) -> Option<SvidStatus> {
+        self.slots.get(&workload.with_profile(None)).map(SvidSlot::status)
     }
 
     fn finish_issuance(&mut self, outcome: Result<IssuanceResult, tokio::task::JoinError>, now: Time) {
@@ -244,11 +259,31 @@ impl<U: Upstream> SvidManager<U> {
         // The entry or the bundle may have changed during the issuance.
         let (Some(slot), Some(snapshot)) = (self.slots.get_mut(&outcome.workload), &self.snapshot) else { return };
         let [jitter] = crypto::entropy::array::<1>();
-        let result = outcome.result.and_then(|(request, issued)| request.finish(issued, now, jitter));
-        if let Err(error) = &result {
-            tracing::warn!(entry = &*outcome.workload.entry, %error, "cannot obtain an X.509-SVID");
+        let IssuanceResult { workload, identity, result } = outcome;
+        let entry = &*workload.entry;
+        let result = match result {
+            Ok(Response::Issued(request, issued)) => request.finish(issued, now, jitter),
+            Ok(Response::Checked(_, status)) if status.is_revoked => {
+                tracing::warn!(entry, "replacing a certificate that was revoked");
+                return slot.replace_revoked(now);
+            }
+            Ok(Response::Checked(current, status)) => Ok(apply_status(&current, identity.clone(), status, now)),
+            Err(error) => Err(error),
+        };
+        match (&result, &workload.profile) {
+            (Err(error), None) => tracing::warn!(entry, %error, "cannot obtain an X.509-SVID"),
+            (Err(error), Some(profile)) => {
+                tracing::warn!(entry, %profile, %error, "cannot obtain or check a certificate");
+            }
+            (Ok(_), _) => {}
         }
-        slot.finish_issuance(&outcome.identity, result, SvidValidator::for_snapshot(snapshot), now);
+        let is_new_svid = result.is_ok() && workload.profile.is_none();
+        slot.finish_issuance(&identity, result, SvidValidator::for_snapshot(snapshot), now);
+        if is_new_svid {
+            // Its certificates from profiles follow it in the map, and may have failed for lack of an SVID.
+            let own = self.slots.range_mut(&workload..).take_while(|(other, _)| other.with_profile(None) == workload);
+            own.skip(1).for_each(|(_, slot)| slot.make_due(now));
+        }
     }
 
     /// Drops expired and unused SVIDs, starts the issuances that are due, and publishes the result.
@@ -256,10 +291,20 @@ impl<U: Upstream> SvidManager<U> {
         self.slots.retain(|_, slot| slot.tick(now));
         self.count_bytes();
         for workload in self.next_issuances(now) {
-            let Some(identity) = self.slots.get_mut(&workload).map(SvidSlot::start_issuance) else { continue };
+            let Some(slot) = self.slots.get_mut(&workload) else { continue };
+            let (identity, current) = (slot.start_issuance(), slot.certificate_to_check(now));
+            let refresh = workload.profile.as_ref().map(|profile| Refresh {
+                profile: format!("namespaces/{}/certificateProfiles/{profile}", workload.namespace()),
+                identity: identity.clone(),
+                svid: self.own_svid(&workload).unwrap_or(SvidStatus::Pending),
+                current,
+            });
             let upstream = Arc::clone(&self.upstream);
             self.issuances.spawn(async move {
-                let result = issue(&*upstream, &workload, identity.clone()).await;
+                let result = match refresh {
+                    Some(refresh) => refresh.run(&*upstream).await,
+                    None => issue(&*upstream, &workload, identity.clone()).await,
+                };
                 IssuanceResult { workload, identity, result }
             });
         }
@@ -278,14 +323,16 @@ impl<U: Upstream> SvidManager<U> {
             return;
         }
         let certificates = self.slots.iter().map(|(workload, slot)| (workload.clone(), slot.status())).collect();
-        let is_overdue = self.slots.values().any(|slot| slot.is_overdue(now));
+        let overdue = self.slots.iter().filter(|(_, slot)| slot.is_overdue(now)).map(|(workload, _)| workload);
+        let is_renewal_overdue = overdue.clone().any(|workload| workload.profile.is_none());
+        let overdue_certificates = overdue.filter(|workload| workload.profile.is_some()).count();
         let full = self.namespace_bytes.iter().filter(|(_, bytes)| **bytes >= SHARED_AGENT_SVID_BYTES_MAX);
         let full_namespaces: BTreeSet<String> = full.map(|(namespace, _)| namespace.clone()).collect();
         for namespace in full_namespaces.difference(&self.view.borrow().full_namespaces) {
-            tracing::warn!(namespace, "a namespace has used up its memory for X.509-SVIDs, and gets no further ones");
+            tracing::warn!(namespace, "a namespace reached its memory limit, and gets no more certificates");
         }
         let snapshot = self.snapshot.clone();
-        let next = View { snapshot, svids: certificates, is_renewal_overdue: is_overdue, full_namespaces };
+        let next = View { snapshot, svids: certificates, is_renewal_overdue, overdue_certificates, full_namespaces };
         if !self.view.borrow().is_same(&next) {
             self.view.send_replace(Arc::new(next));
             self.last_published = Instant::now();
@@ -301,14 +348,10 @@ impl<U: Upstream> SvidManager<U> {
     }
 }
 
-async fn issue<U: Upstream>(
-    upstream: &U,
-    workload: &Workload,
-    identity: Identity,
-) -> Result<(SvidRequest, IssuedCertificate), UpstreamError> {
-    let request = SvidRequest::new(identity);
+async fn issue<U: Upstream>(upstream: &U, workload: &Workload, identity: Identity) -> Result<Response, UpstreamError> {
+    let request = SvidRequest::new(identity, None);
     let issued = upstream.issue_x509(workload, request.csr()?).await?;
-    Ok((request, issued))
+    Ok(Response::Issued(request, issued))
 }
 
 #[cfg(test)]
@@ -317,7 +360,6 @@ mod tests {
     use types::TrustDomain;
 
     use super::*;
-    use crate::manager::view::SvidStatus;
     use crate::testkit::UnresponsiveUpstream;
     use crate::upstream::{Registration, Trust};
 
@@ -385,7 +427,7 @@ mod tests {
         };
         let workload = |namespace: &str, number: usize| {
             let values = ca::TemplateValues::new([("n".to_owned(), number.to_string())].into()).expect("valid");
-            Workload { entry: name(namespace), values }
+            Workload { entry: name(namespace), values, profile: None }
         };
         let (view_tx, view) = watch::channel(Arc::new(View::default()));
         let upstream = Arc::new(UnresponsiveUpstream { watch_panics: false });
@@ -402,5 +444,16 @@ mod tests {
         let view = view.borrow();
         assert!(matches!(view.svid_status(&workload("evil", 10_000)), SvidStatus::Failed(_)));
         assert!(matches!(view.svid_status(&workload("pay", 1)), SvidStatus::Pending));
+        drop(view);
+
+        // Without a slot for their SVID, requests under profiles do not wait for it.
+        let certificate = |number: usize| {
+            let profile = types::CertificateProfileName::parse(&format!("p{number}")).expect("valid name");
+            workload("pay", 1).with_profile(Some(profile))
+        };
+        manager.request_svids((0..100).map(certificate).collect(), Time(0));
+        let held = manager.slots.keys().filter(|workload| workload.profile.is_some()).count();
+        assert_eq!(held, crate::manager::view::PROFILES_PER_WORKLOAD_MAX);
+        assert_eq!(manager.next_issuances(Time(0)).len(), PROFILE_ISSUANCES_MAX);
     }
 }

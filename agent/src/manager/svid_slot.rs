@@ -1,11 +1,15 @@
 //! The state machine for one workload's X.509-SVID: request, issuance, renewal at half-life, retry after failure, and
 //! removal when unused. Performs no I/O; the caller supplies the time and the issuance results.
+//!
+//! A certificate from a profile has a slot of its own, whose issuances before the renewal time only check it.
 
 use std::sync::Arc;
 
 use ca::Identity;
+use types::limits::SVID_TTL_MAX;
 use types::{Millis, Time};
 
+use crate::manager::profile::CHECK_INTERVAL;
 use crate::manager::svid::{Svid, SvidValidator};
 use crate::manager::view::SvidStatus;
 use crate::upstream::UpstreamError;
@@ -32,10 +36,14 @@ pub(crate) struct SvidSlot {
     overdue_at: Option<Time>,
     /// The time of the next issuance, provided the SVID has been requested.
     due_at: Time,
+    /// Whether the slot is for a certificate from a profile.
+    is_profile: bool,
+    /// For such a slot, the first tick after the last request.
+    idle_since: Option<Time>,
 }
 
 impl SvidSlot {
-    pub(crate) fn new(identity: &Identity) -> Self {
+    pub(crate) fn new(identity: &Identity, is_profile: bool) -> Self {
         Self {
             identity: identity.clone(),
             svid: None,
@@ -46,18 +54,21 @@ impl SvidSlot {
             failures: 0,
             overdue_at: None,
             due_at: Time::EPOCH,
+            is_profile,
+            idle_since: None,
         }
     }
 
     /// Creates a slot for an SVID loaded from the cache.
     pub(crate) fn from_cached(svid: Svid) -> Self {
-        let slot = Self::new(svid.identity());
-        Self { due_at: svid.renew_at(), svid: Some(Arc::new(svid)), ..slot }
+        let slot = Self::new(svid.identity(), svid.profile().is_some());
+        let due_at = if slot.is_profile { Time::EPOCH } else { svid.renew_at() };
+        Self { due_at, svid: Some(Arc::new(svid)), ..slot }
     }
 
     /// Records that a matching process needs the SVID.
     pub(crate) fn request(&mut self, now: Time) {
-        self.requested = true;
+        (self.requested, self.idle_since) = (true, None);
         if self.svid.as_ref().is_some_and(|svid| now >= svid.renew_at()) && self.failures == 0 {
             self.due_at = now;
         }
@@ -119,6 +130,23 @@ impl SvidSlot {
         }
     }
 
+    /// Ends the issuance in flight, which found that the certificate is revoked, and asks for another.
+    pub(crate) fn replace_revoked(&mut self, now: Time) {
+        (self.svid, self.error, self.failures) = (None, None, 0);
+        (self.in_flight, self.requested, self.due_at) = (false, true, now);
+        self.overdue_at.get_or_insert(Time::NEVER);
+    }
+
+    /// Makes the next issuance due now.
+    pub(crate) fn make_due(&mut self, now: Time) {
+        self.due_at = self.due_at.min(now);
+    }
+
+    /// Returns the certificate if the next issuance only has to check it.
+    pub(crate) fn certificate_to_check(&self, now: Time) -> Option<Arc<Svid>> {
+        self.svid.clone().filter(|svid| now < svid.renew_at() && svid.identity().dns_names == self.identity.dns_names)
+    }
+
     /// Fails the issuance in flight, if any, because its task ended without a result.
     pub(crate) fn abort_issuance(&mut self, now: Time) {
         if self.in_flight {
@@ -128,7 +156,7 @@ impl SvidSlot {
     }
 
     fn fail(&mut self, error: UpstreamError, now: Time) {
-        let delay = RETRY_INITIAL.0.saturating_mul(1 << self.failures.min(10)).min(RETRY_MAX.0);
+        let delay = RETRY_INITIAL.0.saturating_mul(1 << self.failures.min(10)).min(self.retry_max().0);
         self.failures = self.failures.saturating_add(1);
         self.error = Some(Arc::new(error));
         self.due_at = now.after(Millis(delay));
@@ -138,15 +166,24 @@ impl SvidSlot {
         self.requested |= self.svid.is_some();
     }
 
+    /// A request under a profile is a write, and a refused one stays refused until an admin acts.
+    const fn retry_max(&self) -> Millis {
+        if self.is_profile { CHECK_INTERVAL } else { RETRY_MAX }
+    }
+
     /// Drops an expired SVID. Returns `false` if the slot is unused and can be removed.
     pub(crate) fn tick(&mut self, now: Time) -> bool {
         // After a jump forward, an SVID can expire without a failed renewal.
         if self.svid.take_if(|svid| now >= svid.expires()).is_some() && self.requested {
             self.overdue_at.get_or_insert(Time::NEVER);
         }
-        // Cap the deadlines in case time was reset.
-        let latest = now.after(RETRY_MAX);
-        if self.failures > 0 {
+        // A stream requests the certificate again whenever the workload's SVID changes.
+        if self.is_profile && now.since(*self.idle_since.get_or_insert(now)) > SVID_TTL_MAX {
+            return self.in_flight;
+        }
+        // Cap the deadlines in case time was reset. This also schedules the next check of a profile's certificate.
+        let latest = now.after(self.retry_max());
+        if self.failures > 0 || (self.is_profile && self.svid.is_some()) {
             self.due_at = self.due_at.min(latest);
         } else if self.svid.is_none() {
             self.due_at = self.due_at.min(now);
@@ -170,7 +207,10 @@ impl SvidSlot {
     /// names.
     pub(crate) fn bytes(&self) -> usize {
         let dns_names = self.identity.dns_names.iter().map(|name| name.as_str().len());
-        2_048 + 4 * (self.identity.spiffe_id.path().len() + dns_names.sum::<usize>())
+        // The chain and the roots of a profile's certificate can have any size.
+        let chains = self.svid.iter().filter_map(|svid| Some(svid.profile()?.roots.iter().chain(svid.chain())));
+        let chain_bytes: usize = chains.flatten().map(Vec::len).sum();
+        2_048 + 4 * (self.identity.spiffe_id.path().len() + dns_names.sum::<usize>()) + chain_bytes
     }
 
     /// Marks an issuance as in flight and returns the identity to request.
@@ -221,7 +261,13 @@ mod tests {
 
     fn identity(path: &str) -> Identity {
         let spiffe_id = TrustDomain::parse("td").expect("valid name").workload(path).expect("valid SPIFFE ID");
-        Identity { spiffe_id, dns_names: Vec::new(), svid_ttl: Millis::from_hours(1), expires: None }
+        Identity {
+            spiffe_id,
+            dns_names: Vec::new(),
+            svid_ttl: Millis::from_hours(1),
+            jwt_svid_ttl: types::limits::JWT_SVID_TTL,
+            expires: None,
+        }
     }
 
     fn fail_issuance(slot: &mut SvidSlot, now: Time) {
@@ -233,7 +279,7 @@ mod tests {
 
     #[test]
     fn issues_only_on_request() {
-        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"), false);
         assert!(!slot.is_due(Time(5)));
         slot.request(Time(5));
         assert!(slot.is_due(Time(5)));
@@ -244,7 +290,7 @@ mod tests {
 
     #[test]
     fn failures_back_off_and_unused_slot_is_removed() {
-        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"), false);
         let mut now = Time(0);
         for seconds in [1, 2, 4, 8, 16, 30, 30] {
             slot.request(now);
@@ -261,8 +307,27 @@ mod tests {
     }
 
     #[test]
+    fn profile_certificate_is_checked_until_unused_and_overdue_once_revoked() {
+        let (half, end) = (Time::EPOCH.after(Millis::from_days(45)), Time::EPOCH.after(Millis::from_days(90)));
+        let issued = IssuedCertificate { chain: Vec::new(), expires: end };
+        let svid = Svid::from_cached(identity("/ns/a/b"), issued, SecretBytes::from_vec(Vec::new()), half);
+        let mut slot = SvidSlot { is_profile: true, ..SvidSlot::from_cached(svid) };
+        let next_check = Time(5).after(CHECK_INTERVAL);
+        slot.request(Time(5));
+        assert!(slot.tick(Time(5)) && !slot.is_due(next_check.before(Millis(1))) && slot.is_due(next_check));
+        assert!(slot.certificate_to_check(next_check).is_some() && slot.certificate_to_check(half).is_none());
+        assert!(slot.tick(Time(5).after(SVID_TTL_MAX)) && !slot.tick(Time(6).after(SVID_TTL_MAX)));
+
+        slot.request(Time(5));
+        slot.replace_revoked(Time(5));
+        assert!(slot.tick(Time(5)) && slot.is_due(Time(5)) && slot.certificate_to_check(Time(5)).is_none());
+        fail_issuance(&mut slot, Time(5));
+        assert!(matches!(slot.status(), SvidStatus::Failed(_)) && slot.is_overdue(next_check));
+    }
+
+    #[test]
     fn clock_rollback_does_not_extend_backoff() {
-        let (mut slot, hour) = (SvidSlot::new(&identity("/ns/a/b")), Time(3_600_000));
+        let (mut slot, hour) = (SvidSlot::new(&identity("/ns/a/b"), false), Time(3_600_000));
         slot.request(hour);
         fail_issuance(&mut slot, hour);
         slot.request(Time(0));
@@ -283,7 +348,7 @@ mod tests {
 
     #[test]
     fn result_for_outdated_identity_is_discarded() {
-        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"), false);
         slot.request(Time(0));
         let old = slot.start_issuance();
         slot.apply_snapshot(&identity("/ns/a/c"), None, Time(1));
@@ -297,7 +362,7 @@ mod tests {
 
     #[test]
     fn new_snapshot_resets_backoff() {
-        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"), false);
         slot.request(Time(0));
         fail_issuance(&mut slot, Time(0));
         slot.request(Time(1));

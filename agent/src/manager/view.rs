@@ -14,11 +14,19 @@ use types::{Reason, Refusal};
 use crate::manager::svid::Svid;
 use crate::upstream::{Snapshot, UpstreamError, Workload};
 
+/// How many profiles one workload can have certificates from.
+pub(crate) const PROFILES_PER_WORKLOAD_MAX: usize = 8;
+
+static TOO_MANY_PROFILES: LazyLock<SvidStatus> = LazyLock::new(|| {
+    let message = format!("a workload can have certificates from at most {PROFILES_PER_WORKLOAD_MAX} profiles");
+    SvidStatus::Failed(Arc::new(UpstreamError::RateLimited(Refusal::new(Reason::LimitExceeded, message))))
+});
+
 /// The status of a workload for whose SVID its namespace has no room.
 static NO_ROOM: LazyLock<SvidStatus> = LazyLock::new(|| {
     let message = format!(
-        "the X.509-SVIDs of this namespace fill its {} MiB on this shared agent: delete entries that are not needed, or \
-         wait until unused SVIDs expire",
+        "the certificates of this namespace fill its {} MiB on this agent: delete entries that are not needed, or wait \
+         until unused certificates are dropped",
         SHARED_AGENT_SVID_BYTES_MAX >> 20
     );
     SvidStatus::Failed(Arc::new(UpstreamError::RateLimited(Refusal::new(Reason::LimitExceeded, message))))
@@ -31,8 +39,10 @@ pub(crate) struct View {
     pub(crate) snapshot: Option<Arc<Snapshot>>,
     /// The SVID status of each workload. Workloads that no process has requested are absent.
     pub(crate) svids: BTreeMap<Workload, SvidStatus>,
-    /// Whether any renewal is overdue. This is set before the SVID expires, so that an operator can react.
+    /// Whether any SVID's renewal is overdue. This is set before the SVID expires, so that an operator can react.
     pub(crate) is_renewal_overdue: bool,
+    /// How many certificates from profiles are overdue. A tenant can cause that, so the agent's health ignores it.
+    pub(crate) overdue_certificates: usize,
     /// The namespaces that get no SVIDs beyond those in `svids`.
     pub(crate) full_namespaces: BTreeSet<String>,
 }
@@ -53,9 +63,11 @@ pub(crate) enum SvidStatus {
 impl View {
     /// Returns the status of the workload's SVID.
     pub(crate) fn svid_status(&self, workload: &Workload) -> &SvidStatus {
+        let is_limited = || workload.profile.is_some() || self.snapshot.as_deref().is_some_and(Snapshot::is_shared);
         match self.svids.get(workload) {
             Some(status) => status,
-            None if self.full_namespaces.contains(workload.namespace()) => &NO_ROOM,
+            None if is_limited() && self.full_namespaces.contains(workload.namespace()) => &NO_ROOM,
+            None if has_too_many_profiles(&self.svids, workload) => &TOO_MANY_PROFILES,
             None => &SvidStatus::Pending,
         }
     }
@@ -69,10 +81,18 @@ impl View {
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         is_same(self.snapshot.as_ref(), other.snapshot.as_ref())
             && self.is_renewal_overdue == other.is_renewal_overdue
+            && self.overdue_certificates == other.overdue_certificates
             && self.full_namespaces == other.full_namespaces
             && self.svids.len() == other.svids.len()
             && self.svids.iter().zip(&other.svids).all(|(a, b)| a.0 == b.0 && a.1.is_same(b.1))
     }
+}
+
+/// Returns whether `workload` names a profile, and `held` has no room for another certificate of that workload.
+pub(super) fn has_too_many_profiles<T>(held: &BTreeMap<Workload, T>, workload: &Workload) -> bool {
+    let svid = workload.with_profile(None);
+    let own = held.range(&svid..).map(|(other, _)| other).take_while(|other| other.with_profile(None) == svid);
+    workload.profile.is_some() && own.filter(|other| other.profile.is_some()).count() >= PROFILES_PER_WORKLOAD_MAX
 }
 
 fn is_same(left: Option<&Arc<Snapshot>>, right: Option<&Arc<Snapshot>>) -> bool {
@@ -156,7 +176,7 @@ mod tests {
     use crate::upstream::Trust;
 
     fn workload(name: &str) -> Workload {
-        Workload { entry: name.into(), values: TemplateValues::default() }
+        Workload { entry: name.into(), values: TemplateValues::default(), profile: None }
     }
 
     fn failed() -> SvidStatus {

@@ -67,6 +67,11 @@ impl Enrollment {
         self.credentials.lock().1.clone()
     }
 
+    /// Returns a new client that presents `identity` instead of the agent's key.
+    pub(crate) async fn client_as(&self, identity: &Identity) -> Result<Client, Error> {
+        connect(&self.dir, identity, &self.profile, self.endpoints()).await
+    }
+
     /// Returns the TLS identity for the current key.
     pub(crate) fn identity(&self) -> Identity {
         self.credentials.lock().0.clone()

@@ -4,10 +4,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ca::{DnsName, Serial};
 use chancery_client::{Client, Error};
 use parking_lot::Mutex;
 use proto::access::v1::{ReportPostureRequest, WatchMeshRequest};
-use proto::ca::v1::{AckBundleRequest, IssueJwtSvidRequest, IssueX509SvidRequest, WatchRequest};
+use proto::ca::v1::{
+    AckBundleRequest, CreateCertificateRequest, GetCertificateProfileRequest, GetCertificateRequest,
+    IssueJwtSvidRequest, IssueX509SvidRequest, WatchRequest,
+};
+use transport::tls::Identity;
 use types::limits::MESH_HEARTBEAT_TIMEOUT;
 use types::{Millis, Posture, Reason};
 
@@ -16,8 +21,8 @@ use crate::upstream::mesh::{MeshUpdateBuilder, heartbeat_timeout, mesh_request};
 use crate::upstream::placement::{Placement, StreamKind, rebalance_delay};
 use crate::upstream::wire;
 use crate::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReceipt, TrafficReport, Upstream,
-    UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, ProfileCall, ProfileStatus, SnapshotStream,
+    TrafficReceipt, TrafficReport, Upstream, UpstreamError, Workload,
 };
 
 /// The trust document is fetched about once an hour even if no response shows a change, to notice a replaced pin.
@@ -50,6 +55,13 @@ impl GrpcUpstream {
 
     fn client(&self) -> Client {
         self.client.lock().clone()
+    }
+
+    /// Returns a client that presents the workload's SVID. Its connections close when it is dropped.
+    async fn workload_client(&self, call: ProfileCall<'_>) -> Result<Client, UpstreamError> {
+        let identity = Identity::from_chain(call.svid_key.expose(), call.svid_chain.to_vec());
+        let identity = identity.map_err(|error| wire::invalid_response(&error.to_string()))?;
+        self.enrollment.client_as(&identity).await.map_err(|error| to_upstream_error(&error))
     }
 
     /// Fetches the trust document. Failures are only logged, because the current one may still work.
@@ -159,6 +171,46 @@ impl Upstream for GrpcUpstream {
         let request = IssueX509SvidRequest { entry, csr, variables: values };
         let response = self.client().svids().issue_x509(request).await.map_err(|error| to_upstream_error(&error))?;
         wire::parse_x509_response(response)
+    }
+
+    async fn check_profile(
+        &self,
+        call: ProfileCall<'_>,
+        serial: Option<Serial>,
+    ) -> Result<ProfileStatus, UpstreamError> {
+        let pki = self.workload_client(call).await?.pki();
+        let request = GetCertificateProfileRequest { name: call.profile.to_owned(), include_chains: true };
+        let profile = pki.get_profile(request).await.map_err(|error| to_upstream_error(&error))?;
+        if profile.subordinate_ca {
+            return Err(UpstreamError::Refused(
+                "the agent delivers no CA certificates: use another profile".to_owned(),
+            ));
+        }
+        let mut is_revoked = false;
+        if let (Some(serial), Some((namespace, _))) = (serial, call.profile.split_once("/certificateProfiles/")) {
+            let name = format!("{namespace}/certificates/{}", serial.to_hex());
+            is_revoked = match pki.get_certificate(GetCertificateRequest { name }).await {
+                Ok(certificate) => certificate.revoke_time.is_some(),
+                // The profile skips the inventory, or a restore has dropped the certificate from it.
+                Err(error) if error.reason() == Some(Reason::NotFound) => false,
+                Err(error) => return Err(to_upstream_error(&error)),
+            };
+        }
+        let revision = crypto::hash::sha256(&[profile.etag.into_bytes(), profile.chain.concat()].concat());
+        Ok(ProfileStatus { revision, roots: profile.roots, names_caller: !profile.caller.is_empty(), is_revoked })
+    }
+
+    async fn issue_certificate(
+        &self,
+        call: ProfileCall<'_>,
+        dns_names: &[DnsName],
+        csr: Vec<u8>,
+    ) -> Result<IssuedCertificate, UpstreamError> {
+        let dns_names = dns_names.iter().map(|name| name.as_str().to_owned()).collect();
+        let request =
+            CreateCertificateRequest { profile: call.profile.to_owned(), csr, dns_names, ..Default::default() };
+        let pki = self.workload_client(call).await?.pki();
+        wire::parse_certificate(pki.create_certificate(request).await.map_err(|error| to_upstream_error(&error))?)
     }
 
     async fn issue_jwt(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {

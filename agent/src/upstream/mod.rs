@@ -16,6 +16,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use ca::{DnsName, Serial};
+use crypto::SecretBytes;
 use futures::stream::BoxStream;
 use types::{Posture, Refusal, Time};
 
@@ -32,6 +34,30 @@ pub struct IssuedCertificate {
     pub chain: Vec<Vec<u8>>,
     /// The expiry time.
     pub expires: Time,
+}
+
+/// A call about a certificate profile, which the agent makes as the workload.
+#[derive(Clone, Copy, Debug)]
+pub struct ProfileCall<'a> {
+    /// The profile's resource name.
+    pub profile: &'a str,
+    /// The workload's SVID, as DER certificates with the leaf first.
+    pub svid_chain: &'a [Vec<u8>],
+    /// The SVID's key, as PKCS#8 DER.
+    pub svid_key: &'a SecretBytes,
+}
+
+/// The state of a certificate profile, and of one of its certificates.
+#[derive(Clone, Debug)]
+pub struct ProfileStatus {
+    /// Changes with the profile and with its issuer's active chain.
+    pub revision: [u8; 32],
+    /// The DER roots of the issuer's versions.
+    pub roots: Vec<Vec<u8>>,
+    /// Whether the profile derives names from the caller's identity.
+    pub names_caller: bool,
+    /// Whether the certificate is revoked.
+    pub is_revoked: bool,
 }
 
 /// A JWT-SVID from the cluster that the agent has not verified yet.
@@ -90,6 +116,21 @@ pub trait Upstream: Send + Sync + 'static {
     fn issue_x509(
         &self,
         workload: &Workload,
+        csr: Vec<u8>,
+    ) -> impl Future<Output = Result<IssuedCertificate, UpstreamError>> + Send;
+
+    /// Returns the state of a profile, and of the certificate `serial` if there is one.
+    fn check_profile(
+        &self,
+        call: ProfileCall<'_>,
+        serial: Option<Serial>,
+    ) -> impl Future<Output = Result<ProfileStatus, UpstreamError>> + Send;
+
+    /// Issues a certificate for the key in `csr`. The chain omits the root. Without names, the profile fills them in.
+    fn issue_certificate(
+        &self,
+        call: ProfileCall<'_>,
+        dns_names: &[DnsName],
         csr: Vec<u8>,
     ) -> impl Future<Output = Result<IssuedCertificate, UpstreamError>> + Send;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ca::{Bundle, EntrySpec, Identity, Pattern, Selector, TemplateValues};
-use types::{MeshMode, Time};
+use types::{CertificateProfileName, MeshMode, Time};
 
 use crate::attest::{AttestOptions, accounts};
 use crate::common::clock::ClusterClock;
@@ -30,6 +30,8 @@ pub struct Workload {
     pub entry: Arc<str>,
     /// The values of the entry's template variables.
     pub values: TemplateValues,
+    /// If set, this value stands for the workload's certificate from that profile of its namespace, and not its SVID.
+    pub profile: Option<CertificateProfileName>,
 }
 
 /// The complete state that the cluster has sent to this agent, never a delta.
@@ -54,6 +56,11 @@ pub struct Snapshot {
 }
 
 impl Workload {
+    /// Returns the same workload with another profile.
+    pub(crate) fn with_profile(&self, profile: Option<CertificateProfileName>) -> Self {
+        Self { entry: Arc::clone(&self.entry), values: self.values.clone(), profile }
+    }
+
     /// Returns the name of the entry's namespace.
     pub(crate) fn namespace(&self) -> &str {
         self.entry.split('/').nth(1).unwrap_or_default()

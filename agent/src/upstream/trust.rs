@@ -8,9 +8,11 @@ use types::{NamespaceName, SpiffeId, TrustDomain};
 /// The bundle of the local trust domain, and which of its authorities are external or tainted (possibly compromised).
 #[derive(Clone, Debug)]
 pub struct Trust {
-    /// `own`, then `external`.
+    /// `own`, then `lasting_root`, then `external`.
     bundle: Bundle,
     own: Bundle,
+    /// The root above the cluster's authorities. Workloads get it, but the agent itself does not trust it.
+    lasting_root: Option<Vec<u8>>,
     /// The authorities of another issuer in this trust domain.
     external: Bundle,
     /// The authorities whose keys may be compromised. SVIDs that they signed are replaced.
@@ -26,13 +28,25 @@ impl Trust {
     pub fn new(bundle: Bundle, tainted: Bundle) -> Self {
         let [anchors, tainted_anchors] = [&bundle, &tainted].map(|bundle| Bundles::new([bundle.clone()]));
         let (own, external) = (bundle.clone(), Bundle::empty(bundle.trust_domain.clone()));
-        Self { bundle, own, external, tainted, anchors, tainted_anchors }
+        Self { bundle, own, lasting_root: None, external, tainted, anchors, tainted_anchors }
     }
 
     /// Sets the external authorities.
     #[must_use]
     pub fn with_external(self, external: Bundle) -> Self {
-        Self { bundle: self.own.clone().with_external(&external), external, ..self }
+        let bundle = self.own.clone().with_lasting_root(self.lasting_root()).with_external(&external);
+        Self { bundle, external, ..self }
+    }
+
+    /// Sets the lasting root.
+    #[must_use]
+    pub(crate) fn with_lasting_root(self, lasting_root: Option<Vec<u8>>) -> Self {
+        let external = self.external.clone();
+        Self { lasting_root, ..self }.with_external(external)
+    }
+
+    pub(crate) fn lasting_root(&self) -> Option<&[u8]> {
+        self.lasting_root.as_deref()
     }
 
     /// Returns the bundle. It includes tainted authorities until all SVIDs that they signed have been replaced.

@@ -158,6 +158,16 @@ pub(crate) fn parse_x509_response(response: IssueX509SvidResponse) -> Result<Iss
     Ok(IssuedCertificate { chain: response.chain, expires: parse_expiry(response.expire_time)? })
 }
 
+/// Converts a certificate from a profile, and leaves out its root.
+///
+/// # Errors
+/// Fails if the expiry time is missing or invalid.
+pub(crate) fn parse_certificate(mut response: wire::Certificate) -> Result<IssuedCertificate, UpstreamError> {
+    response.chain.pop();
+    response.chain.insert(0, response.certificate);
+    Ok(IssuedCertificate { chain: response.chain, expires: parse_expiry(response.expire_time)? })
+}
+
 /// Converts a JWT-SVID response.
 ///
 /// # Errors
@@ -188,6 +198,7 @@ fn parse_local_trust(message: wire::Bundle) -> Result<Trust, UpstreamError> {
     };
     let tainted = bundle(message.tainted_x509_authorities, message.tainted_jwt_authorities);
     let trust = Trust::new(bundle(message.x509_authorities, message.jwt_authorities), tainted);
+    let trust = trust.with_lasting_root(Some(message.lasting_root).filter(|root| !root.is_empty()));
     if message.external_document.is_empty() {
         return Ok(trust);
     }
@@ -213,6 +224,7 @@ fn parse_entry(entry: wire::Entry) -> Result<Registration, Refusal> {
         parent: Parent::AnyAgent,
         selectors: entry.selectors.iter().map(|text| Pattern::parse(text)).collect::<Result<_, _>>()?,
         svid_ttl: ttl.unwrap_or(SVID_TTL_DEFAULT),
+        jwt_svid_ttl: entry.jwt_svid_ttl.and_then(|ttl| to_millis(ttl.seconds, ttl.nanos)),
         dns_names: entry.dns_names.iter().map(|name| Template::parse(name)).collect::<Result<_, _>>()?,
         hint: entry.hint,
         expires: entry.expire_time.and_then(from_timestamp),

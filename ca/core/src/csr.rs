@@ -7,24 +7,23 @@ use std::ops::RangeInclusive;
 
 use crypto::asymmetric::{SignatureInput, SignatureScheme, rsa_components};
 use crypto::sign::P256Signer;
-use rcgen::{CertificateParams, DistinguishedName, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey};
+use rcgen::{CertificateParams, DistinguishedName};
+use rustls::pki_types::alg_id;
 use types::Refusal;
 use types::limits::CSR_BYTES_MAX;
-use x509_parser::asn1_rs::Any;
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::FromDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use crate::CaError;
+use crate::der::{encode_signed, encode_tlv};
 use crate::keys::RcgenKey;
-use crate::parsed::{
-    ECDSA_SHA256, KeyKind, ParsedCertificate, encode_signed, encode_tlv, is_canonical_signed, key_kind, pss_hash,
-};
+use crate::parsed::{KeyKind, is_canonical_signed, key_kind, parse_x509, pss_hash};
 
 /// Accepted RSA modulus sizes in bits.
 const RSA_BITS: RangeInclusive<usize> = 2_048..=8_192;
 
-/// A public key from a CSR whose signature proved possession: RSA, ECDSA on P-256, P-384 or P-521, or Ed25519.
+/// A public key from a CSR whose signature proved possession: RSA, ECDSA on P-256, P-384 or P-521, Ed25519 or ML-DSA.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestedKey {
     kind: KeyKind,
@@ -40,14 +39,15 @@ impl RequestedKey {
     /// Returns `InvalidArgument` if the input is not exactly one CSR, the key type is unsupported, or the signature is
     /// invalid.
     pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
-        if der.len() > CSR_BYTES_MAX {
-            return Err(invalid_csr(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
+        let key = Self::from_request(der, &parse(der)?)?;
+        if matches!(key.kind, KeyKind::MlDsa(_)) {
+            return Err(invalid_csr("an ML-DSA key needs a certificate profile, because most peers cannot use it"));
         }
-        let (rest, request) =
-            X509CertificationRequest::from_der(der).map_err(|_| invalid_csr("it is not PKCS#10 in DER encoding"))?;
-        if !rest.is_empty() {
-            return Err(invalid_csr("it has trailing bytes"));
-        }
+        Ok(key)
+    }
+
+    /// Like [`Self::from_csr`], for the result of [`parse`]. It also accepts an ML-DSA key.
+    pub(crate) fn from_request(der: &[u8], request: &X509CertificationRequest<'_>) -> Result<Self, Refusal> {
         let info = &request.certification_request_info;
         let key = Self::new(&info.subject_pki);
         if !key.is_supported() {
@@ -64,11 +64,11 @@ impl RequestedKey {
         Ok(key)
     }
 
-    /// Wraps the public half of a key pair that the caller generated, which needs no proof of possession.
+    /// Wraps a public key that needs no proof of possession, such as that of a key pair that the caller generated.
     ///
     /// # Errors
     /// Fails if `spki` is not a DER SubjectPublicKeyInfo.
-    pub fn from_generated(spki: &[u8]) -> Result<Self, CaError> {
+    pub fn from_spki(spki: &[u8]) -> Result<Self, CaError> {
         let (_, spki) = SubjectPublicKeyInfo::from_der(spki).map_err(|error| CaError::Parse(error.to_string()))?;
         Ok(Self::new(&spki))
     }
@@ -82,6 +82,14 @@ impl RequestedKey {
     /// Wraps a public key without proof of possession, to verify signatures with it.
     pub(crate) fn new(spki: &SubjectPublicKeyInfo<'_>) -> Self {
         Self { kind: key_kind(spki), point: spki.subject_public_key.data.to_vec(), spki: spki.raw.to_vec() }
+    }
+
+    /// Returns whether this key signed a DER certificate, or `None` if the algorithm is not supported for this key.
+    pub(crate) fn has_signed(&self, der: &[u8]) -> Option<bool> {
+        let Ok(certificate) = parse_x509(der) else { return Some(false) };
+        let X509Certificate { tbs_certificate, signature_algorithm, signature_value, .. } = &certificate;
+        let is_valid = self.verify(der, tbs_certificate.as_ref(), signature_algorithm, &signature_value.data)?;
+        Some(is_valid && tbs_certificate.signature.algorithm == signature_algorithm.algorithm)
     }
 
     /// Returns whether this key signed `der`, a CSR or certificate with the given parts. Returns `None` if the
@@ -114,47 +122,23 @@ impl RequestedKey {
         crate::keys::key_identifier(&self.point)
     }
 
-    /// Encodes and signs a leaf certificate for this key. The issuer's key is P-256.
-    pub(crate) fn certify(
-        &self,
-        mut params: CertificateParams,
-        issuer: &rcgen::Issuer<'_, impl SigningKey>,
-    ) -> Result<Vec<u8>, CaError> {
-        if self.kind == KeyKind::Rsa {
-            // TLS 1.2 servers that use RSA key exchange need this usage (RFC 5246 section 7.4.2).
-            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
-        }
-        let der = params.signed_by(self, issuer)?.der().to_vec();
-        if !matches!(self.kind, KeyKind::P521 | KeyKind::RsaPss) {
-            return Ok(der);
-        }
-        // rcgen cannot encode these identifiers without a crypto backend, so the certificate has P-384 or plain RSA as
-        // a placeholder. Replace the SubjectPublicKeyInfo with the real one and sign again. The lint checks the result.
-        let missing = || CaError::Encode("the public key is missing".to_owned());
-        let (signed_part, placeholder_spki) =
-            (ParsedCertificate::parse(&der).map_err(CaError::Parse)?.signed_part, self.subject_public_key_info());
-        let mut fields = Any::from_der(&signed_part).map_err(|_| missing())?.1.data.to_vec();
-        let start = fields.windows(placeholder_spki.len()).position(|window| window == placeholder_spki);
-        let start = start.ok_or_else(missing)?;
-        fields.splice(start..start + placeholder_spki.len(), self.spki.iter().copied());
-        let signed_part = encode_tlv(0x30, &fields);
-        Ok(encode_signed(&signed_part, ECDSA_SHA256, &issuer.key().sign(&signed_part)?))
-    }
-
     /// Returns the SubjectPublicKeyInfo, with an RSA-PSS key as the plain RSA key that `crypto` reads.
     fn plain_spki(&self) -> Vec<u8> {
-        if self.kind == KeyKind::RsaPss { self.subject_public_key_info() } else { self.spki.clone() }
+        match self.kind {
+            KeyKind::RsaPss => encode_signed(&[], &encode_tlv(0x30, &alg_id::RSA_ENCRYPTION), &self.point),
+            _ => self.spki.clone(),
+        }
     }
 
     pub(crate) fn is_supported(&self) -> bool {
         match self.kind {
             KeyKind::Rsa | KeyKind::RsaPss => RSA_BITS.contains(&self.bits()),
-            KeyKind::P256 | KeyKind::P384 | KeyKind::P521 | KeyKind::Ed25519 => true,
+            KeyKind::P256 | KeyKind::P384 | KeyKind::P521 | KeyKind::Ed25519 | KeyKind::MlDsa(_) => true,
             KeyKind::Other => false,
         }
     }
 
-    /// Returns the size of the RSA modulus or of the curve, or 0 if the key is malformed.
+    /// Returns the size of the RSA modulus or of the curve, or 0 if the key has neither.
     pub(crate) fn bits(&self) -> usize {
         match self.kind {
             KeyKind::Rsa | KeyKind::RsaPss => rsa_components(&self.plain_spki()).map_or(0, |(modulus, _)| {
@@ -163,23 +147,7 @@ impl RequestedKey {
             KeyKind::P256 | KeyKind::Ed25519 => 256,
             KeyKind::P384 => 384,
             KeyKind::P521 => 521,
-            KeyKind::Other => 0,
-        }
-    }
-}
-
-impl PublicKeyData for RequestedKey {
-    fn der_bytes(&self) -> &[u8] {
-        &self.point
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        match self.kind {
-            KeyKind::P256 | KeyKind::Other => &rcgen::PKCS_ECDSA_P256_SHA256,
-            // For P-521 and RSA-PSS, see `certify`.
-            KeyKind::P384 | KeyKind::P521 => &rcgen::PKCS_ECDSA_P384_SHA384,
-            KeyKind::Ed25519 => &rcgen::PKCS_ED25519,
-            KeyKind::Rsa | KeyKind::RsaPss => &rcgen::PKCS_RSA_SHA256,
+            KeyKind::MlDsa(_) | KeyKind::Other => 0,
         }
     }
 }
@@ -194,7 +162,19 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
     Ok(params.serialize_request(&RcgenKey::new(signer))?.der().to_vec())
 }
 
-fn invalid_csr(reason: &str) -> Refusal {
+/// Parses exactly one CSR (PKCS#10, DER), without verifying it.
+pub(crate) fn parse(der: &[u8]) -> Result<X509CertificationRequest<'_>, Refusal> {
+    if der.len() > CSR_BYTES_MAX {
+        return Err(invalid_csr(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
+    }
+    match X509CertificationRequest::from_der(der) {
+        Ok(([], request)) => Ok(request),
+        Ok(_) => Err(invalid_csr("it has trailing bytes")),
+        Err(_) => Err(invalid_csr("it is not PKCS#10 in DER encoding")),
+    }
+}
+
+pub(crate) fn invalid_csr(reason: &str) -> Refusal {
     Refusal::invalid(format!("invalid certificate request: {reason}"))
 }
 
@@ -238,7 +218,7 @@ mod tests {
         assert!(RequestedKey::from_csr(&der[..der.len() - 1]).is_err());
         der.push(0);
         assert!(RequestedKey::from_csr(&der).is_err());
-        assert!(RequestedKey::from_csr(&[0x30; CSR_BYTES_MAX + 1]).expect_err("too long").message.contains("4096"));
+        assert!(RequestedKey::from_csr(&[0x30; CSR_BYTES_MAX + 1]).expect_err("too long").message.contains("12288"));
     }
 
     fn fixture(name: &str) -> Vec<u8> {
@@ -264,7 +244,7 @@ mod tests {
                 now: NOW,
             };
             let issued = test_ca.issuer(NOW).issue_svid(&request).expect(name);
-            assert_eq!(ParsedCertificate::parse(issued.certificate.der()).expect(name).spki, key.spki_der(), "{name}");
+            assert_eq!(parse_x509(issued.certificate.der()).expect(name).public_key().raw, key.spki_der(), "{name}");
             let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
             assert_eq!(crate::verify_peer(&chain, &test_ca.bundle().into(), NOW).expect(name), test_ca.id());
 

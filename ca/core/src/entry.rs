@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::limits::{
-    DNS_NAMES_MAX, FEDERATES_WITH_MAX, HINT_BYTES_MAX, SELECTORS_BYTES_MAX, SELECTORS_MAX, SVID_TTL_DEFAULT,
-    SVID_TTL_MAX, SVID_TTL_MIN,
+    DNS_NAMES_MAX, FEDERATES_WITH_MAX, HINT_BYTES_MAX, JWT_SVID_TTL, JWT_SVID_TTL_MAX, SELECTORS_BYTES_MAX,
+    SELECTORS_MAX, SVID_TTL_DEFAULT, SVID_TTL_MAX, SVID_TTL_MIN,
 };
 use types::path_prefixes::is_under;
 use types::{
@@ -65,6 +65,9 @@ pub struct EntrySpec {
     pub federates_with: BTreeSet<TrustDomain>,
     /// If set, the workloads are proxies that may ask their agent about traffic to the entry's SPIFFE ID.
     pub mesh: Option<MeshMode>,
+    /// The lifetime of the entry's JWT-SVIDs, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jwt_svid_ttl: Option<Millis>,
 }
 
 /// The identity of one workload: an entry with its variables filled in.
@@ -74,8 +77,10 @@ pub struct Identity {
     pub spiffe_id: SpiffeId,
     /// The DNS names to include in its SVIDs.
     pub dns_names: Vec<DnsName>,
-    /// The lifetime of each SVID.
+    /// The lifetime of each X.509-SVID.
     pub svid_ttl: Millis,
+    /// The lifetime of each JWT-SVID.
+    pub jwt_svid_ttl: Millis,
     /// The registration entry's expiry time. No SVID for this identity is valid past it.
     pub expires: Option<Time>,
 }
@@ -95,6 +100,7 @@ impl EntrySpec {
             labels: Labels::default(),
             federates_with: BTreeSet::new(),
             mesh: None,
+            jwt_svid_ttl: None,
         }
     }
 
@@ -134,7 +140,14 @@ impl EntrySpec {
             labels: Labels::default(),
             federates_with: BTreeSet::new(),
             mesh: None,
+            jwt_svid_ttl: None,
         })
+    }
+
+    /// Returns the longer of the lifetimes that the entry sets. Authority rotation must allow for it.
+    #[must_use]
+    pub fn longest_ttl(&self) -> Millis {
+        self.svid_ttl.max(self.jwt_svid_ttl.unwrap_or(Millis::ZERO))
     }
 
     /// Returns the part of the SPIFFE ID after the trust domain.
@@ -178,7 +191,8 @@ impl EntrySpec {
         // Values are not converted to lowercase: the distinct workloads `API` and `api` must not share a DNS name.
         let dns_names = self.dns_names.iter().map(|name| DnsName::parse_canonical(&name.fill(values)?));
         let dns_names = dns_names.collect::<Result<_, Refusal>>()?;
-        Ok(Identity { spiffe_id, dns_names, svid_ttl: self.svid_ttl, expires: self.expires })
+        let jwt_svid_ttl = self.jwt_svid_ttl.unwrap_or(JWT_SVID_TTL);
+        Ok(Identity { spiffe_id, dns_names, svid_ttl: self.svid_ttl, jwt_svid_ttl, expires: self.expires })
     }
 }
 
@@ -212,6 +226,11 @@ impl Entry {
             grant.check_dns_names(&identity.dns_names)?;
         }
         check_ttl(spec.svid_ttl)?;
+        if let Some(ttl) = spec.jwt_svid_ttl.filter(|ttl| !(SVID_TTL_MIN..=JWT_SVID_TTL_MAX).contains(ttl)) {
+            let message =
+                format!("the JWT-SVID TTL must be between {SVID_TTL_MIN} and {JWT_SVID_TTL_MAX}, got `{ttl}`");
+            return Err(Refusal::invalid(message));
+        }
         check_hint(&spec.hint)?;
         spec.labels.check()?;
         check_federation(&spec.federates_with, grant.trust_domain)?;
@@ -571,6 +590,9 @@ mod tests {
         assert_eq!(check(spec_with_selector_bytes(SELECTORS_BYTES_MAX + 1)), Err(Reason::LimitExceeded));
         for svid_ttl in [Millis(0), Millis(SVID_TTL_MIN.0 - 1), Millis(SVID_TTL_MAX.0 + 1)] {
             assert_eq!(check(EntrySpec { svid_ttl, ..good() }), Err(Reason::InvalidArgument), "{svid_ttl}");
+        }
+        for ttl in [Millis(SVID_TTL_MIN.0 - 1), Millis(JWT_SVID_TTL_MAX.0 + 1)] {
+            assert_eq!(check(EntrySpec { jwt_svid_ttl: Some(ttl), ..good() }), Err(Reason::InvalidArgument), "{ttl}");
         }
         let long = EntrySpec { hint: "a".repeat(HINT_BYTES_MAX + 1), ..good() };
         assert_eq!(check(long), Err(Reason::LimitExceeded));

@@ -14,6 +14,9 @@ pub enum CaError {
     /// The private key does not match the authority's certificate.
     #[error("the authority's key does not match its certificate")]
     KeyMismatch,
+    /// The signer's key is in an HSM that cannot be used now.
+    #[error(transparent)]
+    Unavailable(types::Refusal),
     /// An issued certificate violated a lint rule and was discarded.
     #[error("an issued certificate failed the lint and was discarded: {0}")]
     Lint(#[from] LintFailure),

@@ -1,14 +1,15 @@
-//! Adapts signing keys to `rcgen`, which is built without a crypto backend and gets all signatures from `crypto`. Also
-//! computes the two key identifiers: the SPKI hash and the X.509 key identifier.
+//! Reads single facts from certificates, computes the two key identifiers (the SPKI hash and the X.509 key identifier),
+//! and adapts signing keys to `rcgen`, which is built without a crypto backend.
 
 use std::ops::Deref;
 
 use crypto::sign::P256Signer;
 use rcgen::{PublicKeyData, SignatureAlgorithm, SigningKey};
 use types::{SpkiHash, Time};
-use x509_parser::prelude::FromDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::CaError;
+use crate::parsed::{parse_x509, time_from_seconds};
 
 /// Returns the SHA-256 of a DER SubjectPublicKeyInfo, which identifies nodes, operators and agents.
 #[must_use]
@@ -22,12 +23,7 @@ pub fn spki_hash(spki_der: &[u8]) -> SpkiHash {
 /// # Errors
 /// Returns [`CaError::Parse`] if the input is not exactly one DER certificate.
 pub fn spki_hash_of_cert(certificate_der: &[u8]) -> Result<SpkiHash, CaError> {
-    let (rest, certificate) = x509_parser::certificate::X509Certificate::from_der(certificate_der)
-        .map_err(|error| CaError::Parse(error.to_string()))?;
-    if !rest.is_empty() {
-        return Err(CaError::Parse("trailing bytes after the certificate".to_owned()));
-    }
-    Ok(spki_hash(certificate.tbs_certificate.subject_pki.raw))
+    Ok(spki_hash(parse_x509(certificate_der).map_err(CaError::Parse)?.public_key().raw))
 }
 
 /// Splits concatenated DER certificates, as used by the Workload API, and returns each with its expiry time. Nothing is
@@ -38,11 +34,10 @@ pub fn spki_hash_of_cert(certificate_der: &[u8]) -> Result<SpkiHash, CaError> {
 pub fn split_certificates(mut concatenated: &[u8]) -> Result<Vec<(Vec<u8>, Time)>, CaError> {
     let mut certificates = Vec::new();
     while !concatenated.is_empty() {
-        let (rest, certificate) = x509_parser::certificate::X509Certificate::from_der(concatenated)
-            .map_err(|error| CaError::Parse(error.to_string()))?;
-        let not_after = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+        let (rest, certificate) =
+            X509Certificate::from_der(concatenated).map_err(|error| CaError::Parse(error.to_string()))?;
         let (der, _) = concatenated.split_at(concatenated.len() - rest.len());
-        certificates.push((der.to_vec(), Time(not_after.saturating_mul(1_000))));
+        certificates.push((der.to_vec(), time_from_seconds(certificate.validity().not_after.timestamp())));
         concatenated = rest;
     }
     Ok(certificates)
@@ -53,10 +48,9 @@ pub fn split_certificates(mut concatenated: &[u8]) -> Result<Vec<(Vec<u8>, Time)
 /// # Errors
 /// Returns [`CaError::Parse`] if the bytes do not start with a certificate.
 pub fn validity(der: &[u8]) -> Result<std::ops::Range<Time>, CaError> {
-    let (_, certificate) =
-        x509_parser::certificate::X509Certificate::from_der(der).map_err(|error| CaError::Parse(error.to_string()))?;
-    let time = |at: x509_parser::time::ASN1Time| Time(u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1_000));
-    Ok(time(certificate.validity().not_before)..time(certificate.validity().not_after))
+    let (_, certificate) = X509Certificate::from_der(der).map_err(|error| CaError::Parse(error.to_string()))?;
+    let period = certificate.validity();
+    Ok(time_from_seconds(period.not_before.timestamp())..time_from_seconds(period.not_after.timestamp()))
 }
 
 /// Returns when the last of some DER certificates expires. Malformed ones are ignored.
@@ -69,8 +63,7 @@ pub fn last_expiry<'a>(certificates: impl IntoIterator<Item = &'a Vec<u8>>) -> O
 /// # Errors
 /// Returns [`CaError::Parse`] if the bytes do not start with a certificate.
 pub fn subject(der: &[u8]) -> Result<String, CaError> {
-    let (_, certificate) =
-        x509_parser::certificate::X509Certificate::from_der(der).map_err(|error| CaError::Parse(error.to_string()))?;
+    let (_, certificate) = X509Certificate::from_der(der).map_err(|error| CaError::Parse(error.to_string()))?;
     Ok(certificate.subject().to_string())
 }
 
@@ -91,16 +84,6 @@ impl<S: Deref<Target = P256Signer>> RcgenKey<S> {
     #[must_use]
     pub fn new(signer: S) -> Self {
         Self { point: signer.public_point(), signer }
-    }
-
-    /// Makes certificates name another public key, for which their signature is then not valid.
-    pub(crate) fn with_public_point(self, point: &[u8]) -> Self {
-        Self { point: point.to_vec(), ..self }
-    }
-
-    /// Returns the key's SPKI hash.
-    pub(crate) fn spki_hash(&self) -> SpkiHash {
-        spki_hash(&self.signer.spki_der())
     }
 
     /// Returns the 20-byte subject key identifier.

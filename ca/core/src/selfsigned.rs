@@ -2,11 +2,11 @@
 //! certificate merely carries the public key in TLS, so its name and dates are not trusted.
 
 use crypto::sign::P256Signer;
-use rcgen::DnType;
 use types::Time;
 
-use crate::keys::RcgenKey;
-use crate::{CaError, profile};
+use crate::der::{self, attribute};
+use crate::spec::CertificateSpec;
+use crate::{CaError, RequestedKey, Serial};
 
 /// Creates a self-signed DER certificate with subject `CN={common_name}`, both TLS usages and no subject alternative
 /// name.
@@ -14,7 +14,7 @@ use crate::{CaError, profile};
 /// The serial number is derived from the key and dates, so no randomness is needed. It is never used for lookups.
 ///
 /// # Errors
-/// Returns [`CaError::Encode`] if the encoder rejects the name.
+/// Fails if the key or the dates are not valid.
 pub fn self_signed(
     signer: &P256Signer,
     common_name: &str,
@@ -28,7 +28,7 @@ pub fn self_signed(
 /// may be any key.
 ///
 /// # Errors
-/// Returns [`CaError::Encode`] if the encoder rejects the name.
+/// Fails if the key or the dates are not valid.
 pub fn certificate_for_key(
     point: &[u8],
     signer: &P256Signer,
@@ -36,14 +36,12 @@ pub fn certificate_for_key(
     not_before: Time,
     not_after: Time,
 ) -> Result<Vec<u8>, CaError> {
-    let key = RcgenKey::new(signer).with_public_point(point);
-    let mut serial_input = crypto::sign::p256_spki(point);
-    serial_input.extend_from_slice(&not_before.0.to_be_bytes());
-    serial_input.extend_from_slice(&not_after.0.to_be_bytes());
-    let serial = crate::Serial::from_random(crypto::hash::sha256(&serial_input));
-    let mut params = profile::leaf_params(serial.as_bytes(), not_before, not_after, key.key_identifier());
-    params.distinguished_name.push(DnType::CommonName, common_name);
-    Ok(params.self_signed(&key)?.der().to_vec())
+    let key = RequestedKey::from_spki(&crypto::sign::p256_spki(point))?;
+    let serial_input = [key.spki_der(), &not_before.0.to_be_bytes(), &not_after.0.to_be_bytes()].concat();
+    let serial = Serial::from_random(crypto::hash::sha256(&serial_input));
+    let subject = der::name([(attribute::COMMON_NAME, der::UTF8_STRING, common_name)]);
+    let spec = CertificateSpec { subject, ..CertificateSpec::leaf(&key, serial, not_before..not_after) };
+    Ok(spec.sign_with(None, signer, false)?.into_der())
 }
 
 #[cfg(test)]

@@ -1,17 +1,24 @@
 //! Shared test helpers: a small CA at a fixed time, which can also forge the invalid certificates that the issuing code
 //! cannot produce.
 
+use std::ops::Range;
+
 use crypto::sign::P256Signer;
-use rcgen::{CertificateParams, CustomExtension, KeyIdMethod, SanType};
+use rcgen::{
+    CertificateParams, CustomExtension, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod,
+    KeyUsagePurpose, SanType,
+};
+use time::OffsetDateTime;
 use types::limits::{SVID_BACKDATE, SVID_TTL_DEFAULT};
 use types::{Millis, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
 
+use crate::der::encode_tlv;
 use crate::keys::RcgenKey;
 use crate::parsed::ParsedCertificate;
 use crate::{
     Authority, Bundle, DnsName, Entry, EntrySpec, Identity, IssuedCertificate, Issuer, NamespaceGrant, Parent,
     RequestedKey, Selector, Serial, Step, SvidSigningRequest, Template, TemplateValues, certificate_request,
-    generate_authority, profile,
+    generate_authority,
 };
 
 /// 2026-11-22T14:33:20Z.
@@ -82,7 +89,7 @@ impl TestCa {
     pub(crate) fn forge(&self, workload: &P256Signer, modify: impl FnOnce(&mut CertificateParams)) -> Vec<u8> {
         let key = RcgenKey::new(&self.signer);
         let mut issuer = CertificateParams::default();
-        issuer.distinguished_name = crate::issue::authority_name(NodeId(1), &key.key_identifier());
+        issuer.distinguished_name = authority_name(&key.key_identifier());
         issuer.key_identifier_method = KeyIdMethod::PreSpecified(key.key_identifier());
         let mut params = self.svid_params(workload);
         modify(&mut params);
@@ -91,13 +98,39 @@ impl TestCa {
     }
 
     fn svid_params(&self, workload: &P256Signer) -> CertificateParams {
-        let id = RcgenKey::new(workload).key_identifier();
-        let (not_before, not_after) = (NOW.before(SVID_BACKDATE), NOW.after(SVID_TTL_DEFAULT));
-        let mut params = profile::leaf_params(serial().as_bytes(), not_before, not_after, id);
+        let mut params = leaf_params(NOW.before(SVID_BACKDATE)..NOW.after(SVID_TTL_DEFAULT));
+        params.key_identifier_method = KeyIdMethod::PreSpecified(RcgenKey::new(workload).key_identifier());
         params.use_authority_key_identifier_extension = true;
         params.subject_alt_names.push(uri(&self.id().to_string()));
         params
     }
+}
+
+/// Returns the `rcgen` parameters of a TLS leaf. Tests use `rcgen` as an independent encoder.
+pub(crate) fn leaf_params(validity: Range<Time>) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.serial_number = Some(serial().as_bytes().to_vec().into());
+    params.distinguished_name = DistinguishedName::new();
+    (params.not_before, params.not_after) = (x509_time(validity.start), x509_time(validity.end));
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.key_identifier_method = KeyIdMethod::PreSpecified(Vec::new());
+    params
+}
+
+/// Returns the subject of an authority of node 1.
+pub(crate) fn authority_name(key_identifier: &[u8]) -> DistinguishedName {
+    let key_id: String = key_identifier.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut name = DistinguishedName::new();
+    name.push(DnType::OrganizationName, "Chancery");
+    name.push(DnType::CommonName, "node-1 authority");
+    name.push(DnType::CustomDnType(vec![2, 5, 4, 5]), DnValue::PrintableString(key_id.try_into().expect("printable")));
+    name
+}
+
+pub(crate) fn x509_time(time: Time) -> OffsetDateTime {
+    OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_secs(time.as_unix_seconds())
 }
 
 /// Returns the only identity of an entry without variables.
@@ -132,9 +165,4 @@ pub(crate) fn extension(id: u64, critical: bool, content: &[u8]) -> CustomExtens
 pub(crate) fn uris_der(uris: &[&str]) -> Vec<u8> {
     let names: Vec<u8> = uris.iter().flat_map(|uri| encode_tlv(0x86, uri.as_bytes())).collect();
     encode_tlv(0x30, &names)
-}
-
-fn encode_tlv(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = u8::try_from(content.len()).ok().filter(|length| *length < 0x80).expect("short");
-    [&[tag, length], content].concat()
 }

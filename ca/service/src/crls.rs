@@ -4,55 +4,65 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use ca::pki::{self, CrlContents, RevokedCertificate};
+use ca::Serial;
+use ca::pki::{self, CrlContents, RevocationList, RevokedCertificate};
 use kernel::common::clock::ClockReading;
 use kernel::common::errors::log_internal;
 use kernel::keystore::certificate_issuers;
-use kernel::keystore::keyring::Keyring;
+use kernel::node::Node;
+use kernel::node::authority::issue_error_to_refusal;
 use kernel::node::unsealed::UnsealedNode;
+use parking_lot::Mutex;
 use state::State;
-use state::rows::{CertificateIssuer, CertificateIssuerVersion};
-use tokio::sync::Mutex;
+use state::rows::{Certificate, CertificateIssuer, CertificateIssuerVersion};
 use types::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
 use types::{CertificateIssuerName, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
+use crate::signing_queue::SigningQueue;
+
 /// A stalled connection keeps only the chunks in its send buffer in memory.
 const CHUNK_BYTES: usize = 4_096;
+/// How often a node checks that it has the current CRLs of the keys in the HSM.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The CRLs that this node has signed.
+/// The size of a file, and its chunks.
+pub type Download = (usize, Box<dyn Iterator<Item = io::Result<Bytes>> + Send>);
+
+/// The CRLs that this node has signed. A slow HSM must not delay the other keys, so it has its own queue.
 #[derive(Debug, Default)]
-pub(crate) struct CrlCache(Arc<Mutex<Crls>>);
+struct CrlCache {
+    crls: Mutex<Crls>,
+    queue: SigningQueue<CertificateIssuerName>,
+    hsm_queue: SigningQueue<CertificateIssuerName>,
+}
 
 /// The signed CRL of one issuer version.
 #[derive(Clone, Debug)]
-pub(crate) struct Crl {
-    pub(crate) version: u32,
-    pub(crate) der: SharedFile,
-    pub(crate) pem: SharedFile,
-    number: u128,
+struct Crl {
+    der: SharedFile,
+    pem: SharedFile,
+    id: CrlId,
+    next_update: Time,
 }
 
 /// A file whose memory all its downloads share.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedFile(Arc<Vec<Bytes>>);
+struct SharedFile(Arc<Vec<Bytes>>);
 
 impl SharedFile {
     fn new(bytes: &[u8]) -> Self {
         Self(Arc::new(bytes.chunks(CHUNK_BYTES).map(Bytes::copy_from_slice).collect()))
     }
 
-    pub(crate) fn size(&self) -> usize {
+    fn size(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    pub(crate) fn to_vec(&self) -> Vec<u8> {
-        self.0.concat()
-    }
-
     /// Returns the file's chunks. The download does not keep the file in memory, and fails once the cache drops it.
-    pub(crate) fn download(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
+    fn download(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
         let file = Arc::downgrade(&self.0);
         (0..self.0.len()).map(move |index| {
             let chunk = file.upgrade().and_then(|chunks| chunks.get(index).cloned());
@@ -66,49 +76,92 @@ impl SharedFile {
     }
 }
 
-/// Returns the CRL of one version of an issuer, or of every version that has a chain, ordered by version.
+/// Returns the CRL of one version of an issuer, or of every version that has a chain, newest first.
 ///
 /// # Errors
 /// Fails without a lease, because the node may then have missed a revocation. Returns `NotFound` if the issuer does not
 /// exist, or no such version has a chain.
-pub(crate) async fn current(
-    unsealed: &UnsealedNode,
+pub async fn download(
+    node: &Node,
     name: &CertificateIssuerName,
     version: Option<u32>,
-) -> Result<Vec<Crl>, Refusal> {
-    let mut cache = Arc::clone(&unsealed.local::<CrlCache>().0).lock_owned().await;
-    unsealed.lease.check(ClockReading::now())?;
-    let (state, now) = (unsealed.state(), unsealed.now());
-    let cached: Option<Vec<Crl>> = {
-        let (issuer, versions) = select(&state, name, version)?;
-        let number = CrlId::of(&state, issuer, now).number;
-        let lookup =
-            |row: &CertificateIssuerVersion| cache.latest.get(&row.key.id).filter(|crl| crl.number == number).cloned();
-        versions.into_iter().map(|(_, row)| lookup(row)).collect()
-    };
-    if let Some(crls) = cached {
-        return Ok(crls);
+    is_pem: bool,
+) -> Result<Download, Refusal> {
+    let (mut size, mut files) = (0, Vec::new());
+    let unsealed = serving_node(node).await?;
+    let state = unsealed.state();
+    for (number, _) in select(&state, name, version)?.1.into_iter().rev() {
+        let crl = current(&unsealed, name, number).await?;
+        let file = if is_pem { crl.pem } else { crl.der };
+        size += file.size();
+        files.push(file.download());
     }
-    // The signing task holds the lock even if the caller disconnects, so repeated requests sign each CRL only once.
-    let (keyring, name) = (Arc::clone(&unsealed.keyring), name.clone());
-    let refresh = move || -> Result<Vec<Crl>, Refusal> {
-        cache.latest.retain(|key, _| state.certificate_issuer_key(key).is_some());
-        let (issuer, versions) = select(&state, &name, version)?;
-        let mut crls = Vec::new();
-        for (version, row) in versions {
-            let crl = match cache.latest.get(&row.key.id) {
-                Some(crl) if crl.number == CrlId::of(&state, issuer, now).number => crl.clone(),
-                _ => {
-                    let crl = sign(&keyring, &state, issuer, (version, row), now)?;
-                    cache.replace(row.key.id, crl.clone(), CRL_OUTDATED_BYTES_MAX);
-                    crl
+    // OpenSSL's check of a whole chain also needs the CRLs of the authorities below the issuer.
+    let authorities: String = state.authority_crls(name).filter(|_| version.is_none()).map(pki::crl_pem).collect();
+    size += authorities.len();
+    let authorities = (!authorities.is_empty()).then(|| Ok(authorities.into()));
+    Ok((size, Box::new(files.into_iter().flatten().chain(authorities))))
+}
+
+/// Returns the node if its state is current enough for an answer about revocation.
+pub(crate) async fn serving_node(node: &Node) -> Result<Arc<UnsealedNode>, Refusal> {
+    node.await_lease().await;
+    let unsealed = node.unsealed()?;
+    unsealed.check_alive()?;
+    node.check_not_removed(&unsealed)?;
+    unsealed.lease.check(ClockReading::now())?;
+    Ok(unsealed)
+}
+
+/// Signs the CRLs of the keys in the HSM in advance, so that the node can serve them during an HSM outage.
+pub(crate) async fn keep_current(unsealed: Arc<UnsealedNode>) {
+    while unsealed.stop.run_until_cancelled(tokio::time::sleep(REFRESH_INTERVAL)).await.is_some() {
+        let state = unsealed.state();
+        for (name, issuer) in state.certificate_issuers().collect::<Vec<_>>() {
+            for (number, row) in &issuer.versions {
+                if row.key.hsm_key.is_some() {
+                    // An HSM outage has its own alert.
+                    drop(unsealed.stop.run_until_cancelled(current(&unsealed, name, *number)).await);
                 }
-            };
-            crls.push(crl);
+            }
         }
-        Ok(crls)
+    }
+}
+
+/// Returns the entry of a certificate in the inventory, if it is revoked. Java ignores an entry until its date.
+pub(crate) fn entry(serial: Serial, row: &Certificate) -> Option<RevokedCertificate> {
+    let revocation = row.revocation?;
+    Some(RevokedCertificate { serial, revoked_at: revocation.at.before(SVID_BACKDATE), reason: revocation.reason })
+}
+
+/// Returns the current CRL of a version. If signing fails, returns a valid one with the same revocations.
+async fn current(unsealed: &Arc<UnsealedNode>, name: &CertificateIssuerName, version: u32) -> Result<Crl, Refusal> {
+    let (cache, now) = (unsealed.local::<CrlCache>(), unsealed.now());
+    let (key, queue, wanted) = {
+        let state = unsealed.state();
+        let (issuer, row) = select_one(&state, name, version)?;
+        let queue = if row.key.hsm_key.is_some() { &cache.hsm_queue } else { &cache.queue };
+        (row.key.id, queue, CrlId::of(&state, issuer, now))
     };
-    tokio::task::spawn_blocking(refresh).await.map_err(log_internal)?
+    let cached = cache.crls.lock().latest.get(&key).cloned();
+    if let Some(crl) = cached.as_ref().filter(|crl| crl.id.covers(&wanted)) {
+        return Ok(crl.clone());
+    }
+    let fallback = cached.filter(|crl| crl.can_replace(&wanted, now));
+    let (unsealed, issuer) = (Arc::clone(unsealed), name.clone());
+    let refresh = move || {
+        // An earlier job in the queue may have signed it.
+        let cached = unsealed.local::<CrlCache>().crls.lock().latest.get(&key).cloned();
+        cached.filter(|crl| crl.id.covers(&wanted)).map_or_else(|| sign(&unsealed, &issuer, version), Ok)
+    };
+    queue.run(name.clone(), fallback, refresh).await
+}
+
+impl Crl {
+    fn can_replace(&self, wanted: &CrlId, now: Time) -> bool {
+        (self.id.revocation_count, self.id.last_revoked) == (wanted.revocation_count, wanted.last_revoked)
+            && (self.id.this_update..self.next_update).contains(&now)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -137,8 +190,10 @@ impl Crls {
 /// The fields that identify an issuer's CRLs. Nodes with the same state compute the same ones throughout a period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CrlId {
+    sequence: u64,
     this_update: Time,
-    number: u128,
+    revocation_count: u64,
+    last_revoked: Option<Time>,
 }
 
 impl CrlId {
@@ -154,11 +209,20 @@ impl CrlId {
         // A period is used only once it has also begun for clients whose clocks are slow.
         let period_start = Time(now.before(SVID_BACKDATE).0 / CRL_PERIOD.0 * CRL_PERIOD.0);
         // A revocation is backdated for the same clients. It may be ahead of this node's clock.
-        let last_revoked = last_revoked.map(|at| at.before(SVID_BACKDATE)).filter(|at| *at <= now);
-        let this_update = period_start.max(last_revoked.unwrap_or(Time::EPOCH));
-        // 56 bits of sequence, 40 of seconds and 32 of count. The latter two decrease only with a new sequence.
-        let seconds = u128::from(this_update.as_unix_seconds());
-        Self { this_update, number: (u128::from(sequence) << 72) | (seconds << 32) | u128::from(revocation_count) }
+        let backdated = last_revoked.map(|at| at.before(SVID_BACKDATE)).filter(|at| *at <= now);
+        let this_update = period_start.max(backdated.unwrap_or(Time::EPOCH));
+        Self { sequence, this_update, revocation_count, last_revoked }
+    }
+
+    /// Returns 56 bits of sequence, 40 of seconds and 32 of count. The latter two decrease only with a new sequence.
+    fn number(&self) -> u128 {
+        let seconds = u128::from(self.this_update.as_unix_seconds());
+        (u128::from(self.sequence) << 72) | (seconds << 32) | u128::from(self.revocation_count)
+    }
+
+    /// Returns whether this CRL is at least as new as `other`.
+    fn covers(&self, other: &Self) -> bool {
+        self.number() >= other.number() && self.revocation_count >= other.revocation_count
     }
 }
 
@@ -182,36 +246,43 @@ fn select<'a>(
     Ok((issuer, versions))
 }
 
-fn sign(
-    keyring: &Keyring,
-    state: &State,
-    issuer: &CertificateIssuer,
-    (version, row): Version<'_>,
-    now: Time,
-) -> Result<Crl, Refusal> {
-    let CrlId { this_update, number } = CrlId::of(state, issuer, now);
+fn select_one<'a>(
+    state: &'a State,
+    name: &CertificateIssuerName,
+    version: u32,
+) -> Result<(&'a CertificateIssuer, &'a CertificateIssuerVersion), Refusal> {
+    let (issuer, mut versions) = select(state, name, Some(version))?;
+    Ok((issuer, versions.pop().ok_or_else(|| log_internal("no version is selected"))?.1))
+}
+
+/// Signs a version's CRL from the current state, and caches it.
+fn sign(unsealed: &UnsealedNode, name: &CertificateIssuerName, version: u32) -> Result<Crl, Refusal> {
+    unsealed.lease.check(ClockReading::now())?;
+    let state = unsealed.state();
+    let (issuer, row) = select_one(&state, name, version)?;
+    let id = CrlId::of(&state, issuer, unsealed.now());
     // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
     // therefore check a certificate with the CRL of another version.
-    let since = this_update.before(CRL_EXPIRED_RETENTION);
-    let listed = issuer.versions.values().flat_map(|version| state.revoked_certificates(&version.key.id, since));
-    let listed = listed.filter_map(|(serial, certificate)| {
-        let revocation = certificate.revocation?;
-        // Java ignores an entry until its date.
-        Some((serial, revocation.at.before(SVID_BACKDATE), revocation.reason))
-    });
-    let imported = issuer.versions.values().flat_map(|version| state.imported_revocations(&version.key.id));
-    let imported = imported.map(|(serial, revocation)| (*serial, revocation.at, revocation.reason));
+    let (this_update, mut entries) = (id.this_update, Vec::new());
+    for key in issuer.versions.values().map(|version| &version.key.id) {
+        entries.extend(state.imported_revocations(key).flat_map(RevocationList::entries));
+        let listed = state.revoked_certificates(key, this_update.before(CRL_EXPIRED_RETENTION));
+        entries.extend(listed.filter_map(|(serial, row)| entry(serial, row)).chain(state.revoked_authorities(key)));
+    }
     // A certificate that was revoked before the import can have been revoked here too.
     let mut seen = BTreeSet::new();
-    let revoked = imported.chain(listed).filter(|(serial, ..)| seen.insert(*serial));
-    let revoked =
-        revoked.map(|(serial, at, reason)| RevokedCertificate { serial, revoked_at: at.min(this_update), reason });
+    entries.retain(|entry| seen.insert(entry.serial));
+    entries.iter_mut().for_each(|entry| entry.revoked_at = entry.revoked_at.min(this_update));
     let next_update = this_update.after(issuer.settings.crl_lifetime);
-    let contents = CrlContents { number, this_update, next_update, revoked: revoked.collect() };
+    let contents = CrlContents { number: id.number(), this_update, next_update, revoked: entries };
     let chain = row.chain.as_ref().ok_or_else(|| log_internal("a pending issuer version has no CRL"))?;
-    let key = certificate_issuers::load(keyring, state, &row.key)?;
-    let der = pki::sign_crl(&key, chain, &contents).map_err(log_internal)?;
-    Ok(Crl { version, der: SharedFile::new(&der), pem: SharedFile::new(pki::crl_pem(&der).as_bytes()), number })
+    let key = certificate_issuers::load(&unsealed.keyring, &state, &row.key)?;
+    let der = pki::sign_crl(&key, chain, &contents).map_err(|error| issue_error_to_refusal(error.into()))?;
+    let crl = Crl { der: SharedFile::new(&der), pem: SharedFile::new(pki::crl_pem(&der).as_bytes()), id, next_update };
+    let mut crls = unsealed.local::<CrlCache>().crls.lock();
+    crls.latest.retain(|key, _| state.certificate_issuer_key(key).is_some());
+    crls.replace(row.key.id, crl.clone(), CRL_OUTDATED_BYTES_MAX);
+    Ok(crl)
 }
 
 #[cfg(test)]
@@ -241,9 +312,9 @@ mod tests {
             CrlId::new(1 << 52, 2, Some(now), now),
             CrlId::new(1 << 52, 2, Some(now), now.after(CRL_PERIOD)),
         ];
-        assert!(ids.is_sorted_by(|a, b| a.number < b.number && a.this_update <= b.this_update));
+        assert!(ids.is_sorted_by(|a, b| b.covers(a) && !a.covers(b) && a.this_update <= b.this_update));
         assert!(
-            CrlId::new(8, 0, None, now).number > CrlId::new(7, 9, None, now.after(Millis::from_days(4_000))).number
+            CrlId::new(8, 0, None, now).number() > CrlId::new(7, 9, None, now.after(Millis::from_days(4_000))).number()
         );
         assert_eq!(ids[1].this_update, now.before(SVID_BACKDATE));
     }
@@ -256,12 +327,24 @@ mod tests {
     }
 
     #[test]
+    fn older_crl_is_served_only_while_it_is_true_and_valid() {
+        let (signed, day) = (PERIOD_START.after(CRL_PERIOD), Millis::from_days(1));
+        let (file, id) = (SharedFile::new(&[]), CrlId::new(7, 1, Some(PERIOD_START), signed));
+        let crl = Crl { der: file.clone(), pem: file, id, next_update: PERIOD_START.after(day) };
+        let later = signed.after(Millis::from_hours(2));
+        assert!(crl.can_replace(&CrlId::new(8, 1, Some(PERIOD_START), later), later));
+        assert!(!crl.can_replace(&CrlId::new(7, 2, Some(later), later), later));
+        assert!(!crl.can_replace(&id, PERIOD_START.after(day)));
+    }
+
+    #[test]
     fn stalled_downloads_end_before_they_exceed_the_memory_limit() {
         let (mut crls, size) = (Crls::default(), 2 * CHUNK_BYTES);
         let mut downloads = Vec::new();
         for number in 0..5 {
             let file = || SharedFile::new(&vec![number; size]);
-            let crl = Crl { version: 1, der: file(), pem: file(), number: number.into() };
+            let crl =
+                Crl { der: file(), pem: file(), id: CrlId::new(7, 0, None, PERIOD_START), next_update: PERIOD_START };
             let mut download = crl.der.download();
             assert!(download.next().is_some_and(|chunk| chunk.is_ok()));
             downloads.push(download);

@@ -2,18 +2,21 @@
 //! ACME. The rules and formats are in the pure `ca` crate.
 //!
 //! - `handlers/identity` serves workloads and agents, `handlers/pki` certificate issuers, and `handlers/acme` ACME.
-//! - `issuing` signs SVIDs from a queue that is fair between namespaces, and `crls` signs and caches CRLs.
+//! - `issuing` signs SVIDs from a queue that is fair between namespaces.
+//! - `crls` and `ocsp` sign and cache CRLs and OCSP responses, within the limits of `signing_queue`.
 //! - In `pki` and `acme`, an *issuer* is a certificate issuer. Elsewhere it is usually an identity provider.
 
 pub mod connected_agents;
 mod controllers;
-mod crls;
+pub mod crls;
 mod handlers;
 pub mod http;
 mod issuing;
 pub mod metrics;
 pub mod node_svid;
+pub mod ocsp;
 mod operations;
+mod signing_queue;
 pub mod wire;
 
 use std::sync::Arc;

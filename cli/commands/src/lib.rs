@@ -17,7 +17,6 @@ mod entry;
 pub mod fuzzing;
 mod key;
 mod namespace;
-mod pki;
 mod policy;
 mod privacy;
 mod role;
@@ -54,12 +53,9 @@ pub enum ClientCommand {
     /// Register workloads, so that they get an identity
     #[command(subcommand)]
     Entry(entry::EntryCommand),
-    /// Manage the SPIFFE authorities, trust bundle and federation
+    /// Issue certificates, and manage the CA that signs them and SVIDs
     #[command(subcommand)]
     Ca(ca::CaCommand),
-    /// Issue certificates under your company's root, also with ACME
-    #[command(subcommand)]
-    Pki(pki::PkiCommand),
     /// Log in, and manage operators, groups, tokens and approvals
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -111,7 +107,6 @@ impl ClientCommand {
             Self::Privacy(command) => Box::pin(privacy::run(command, context)),
             Self::Entry(command) => Box::pin(entry::run(command, context)),
             Self::Ca(command) => Box::pin(ca::run(command, context)),
-            Self::Pki(command) => Box::pin(pki::run(command, context)),
             Self::Auth(command) => Box::pin(auth::run(command, context)),
             Self::Role(command) => Box::pin(role::run(command, context)),
             Self::Policy(command) => Box::pin(policy::run(command, context)),

@@ -11,7 +11,7 @@ use super::Cli;
 const HEADINGS: &[(&str, &[&str])] = &[
     ("Get started", &["dev", "init", "server", "status", "console", "doctor"]),
     ("Keys and data", &["key", "encrypt", "decrypt", "crypto", "privacy"]),
-    ("Workloads and certificates", &["entry", "agent", "ca", "pki"]),
+    ("Workloads and certificates", &["entry", "agent", "ca"]),
     ("Access", &["auth", "role", "policy", "namespace"]),
     ("Security", &["audit", "security"]),
     ("Operate", &["apply", "cluster", "seal", "backup", "migrate", "kubernetes"]),
@@ -172,7 +172,7 @@ mod tests {
             ("help whoami", "`chancery auth whoami`"),
             ("-o json unseal --socket s", "`chancery seal unseal`"),
             ("finding list --all", "`chancery security finding list`"),
-            ("issuer import", "`chancery pki issuer import`"),
+            ("issuer import", "`chancery ca issuer import`"),
             ("token create", "`chancery auth token create` or `chancery cluster token create`"),
         ] {
             assert!(

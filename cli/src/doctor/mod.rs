@@ -50,6 +50,7 @@ pub(crate) async fn run(args: DoctorArgs, context: &Context) -> Result<(), Failu
     host::check_ports(&config, pid.is_some(), &mut report).await;
     host::check_disk(&config, &mut report);
     host::check_seal(&config, &mut report);
+    node::check_hsm(metrics.as_ref(), &mut report);
     node::check_backups(&config, metrics.as_ref(), now(), &mut report);
     node::check_sites(metrics.as_ref(), &mut report);
     node::check_quarantine(metrics.as_ref(), &mut report);

@@ -63,6 +63,12 @@ pub(super) fn check_quarantine(metrics: Option<&Metrics>, report: &mut Report) {
     }
 }
 
+pub(super) fn check_hsm(metrics: Option<&Metrics>, report: &mut Report) {
+    if unsealed(metrics).is_some_and(|metrics| metrics.is_set("issuer_hsm_unavailable")) {
+        report.fail("hsm", "cannot use the key of a certificate issuer", SEE_STATUS);
+    }
+}
+
 pub(super) fn check_clock(metrics: Option<&Metrics>, now: Time, report: &mut Report) {
     let Some(metrics) = unsealed(metrics) else { return report.skip("clock", NEEDS_UNSEALED_NODE) };
     let skew = Millis((metrics.value("clock_skew_seconds").unwrap_or_default().abs() * 1_000.0) as u64);

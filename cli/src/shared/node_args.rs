@@ -68,7 +68,7 @@ pub(crate) struct AddressArgs {
     /// Loopback address that also serves the console, without TLS; disabled if omitted
     #[arg(long, value_name = "IP:PORT")]
     console_listen: Option<SocketAddr>,
-    /// Address that serves CRLs and CA certificates over plain HTTP; disabled if omitted
+    /// Address that serves CRLs, OCSP and CA certificates over plain HTTP; disabled if omitted
     #[arg(long, value_name = "IP:PORT")]
     pki_listen: Option<SocketAddr>,
     /// Address that serves the Vault-compatible API over TLS; disabled if omitted

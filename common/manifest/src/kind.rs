@@ -1,13 +1,11 @@
 //! What the planner knows about one kind of resource: its fields, its name and its RPCs.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::LazyLock;
 
 use ipnet::IpNet;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, MessageDescriptor};
-use proto::descriptors;
+use proto::descriptors::{self, comment};
 use proto::rpc::Rpc;
 use serde_json::Value;
 use types::{Action, Scope, host_name};
@@ -285,13 +283,6 @@ pub(crate) fn namespace_of(name: &str) -> Option<String> {
     name.strip_prefix("namespaces/")?.split('/').next().map(str::to_owned)
 }
 
-/// Returns the comment of a message or field in its `.proto` file.
-pub(crate) fn comment(full_name: &str) -> &'static str {
-    static COMMENTS: LazyLock<BTreeMap<&str, &str>> =
-        LazyLock::new(|| proto::COMMENTS.lines().filter_map(|line| line.split_once(' ')).collect());
-    COMMENTS.get(full_name).copied().unwrap_or_default()
-}
-
 pub(crate) fn is_secret(field: &FieldDescriptor) -> bool {
     field.options().get_field_by_name("debug_redact").is_some_and(|value| value.as_bool() == Some(true))
 }
@@ -311,12 +302,12 @@ fn canonical_text(field: &str, text: &str, namespace: Option<&str>) -> String {
     match field {
         "namespace" | "allowed_namespaces" => reference("namespaces"),
         "identity_provider" => reference("identityProviders"),
-        "issuer" | "certificate_issuer" => reference("certificateIssuers"),
+        "issuer" | "certificate_issuer" | "for_issuer" => reference("certificateIssuers"),
         "parent_agent" => reference("agents"),
         "disabled_rules" => reference("rules"),
         "key" => reference(&format!("{}/keys", parent(namespace))),
         "scope" => Scope::parse(text).map_or_else(|| text.to_owned(), |scope| scope.to_string()),
-        "dns_names" | "dns_patterns" | "dns_suffixes" | "federates_with" => host_name::normalize(text),
+        "dns_names" | "dns_patterns" | "dns_suffixes" | "federates_with" | "short_names" => host_name::normalize(text),
         "names" => address().map_or_else(|| host_name::normalize(text), |address| address.to_string()),
         "ip_ranges" | "allowed_ip_ranges" => range().map_or_else(|| text.to_owned(), |range| range.to_string()),
         "indicators" => match range() {

@@ -213,7 +213,10 @@ fn table() -> Option<Vec<Kind>> {
                 let url = text(fields, "url").trim_end_matches('/').to_owned();
                 fields.insert("url".into(), url.into());
                 let is_changed = |name: &&str| old.is_some_and(|old| old.get(*name) != fields.get(*name));
-                ["subject", "key_type"].into_iter().find(is_changed).map_or(Ok(()), |name| Err(immutable(name, old)))
+                ["subject", "hsm_key", "key_type", "path_length"]
+                    .into_iter()
+                    .find(is_changed)
+                    .map_or(Ok(()), |name| Err(immutable(name, old)))
             },
             status: |_| HOLDS_KEYS,
             ..kind!(
@@ -224,6 +227,7 @@ fn table() -> Option<Vec<Kind>> {
                 ca::CreateCertificateIssuerRequest
             )
         },
+        kind!("SvidRoot", "ca.v1.SetSvidRootRequest", Singleton, GetSvidRoot, ca::SetSvidRootRequest),
         Kind {
             required: &["type", "namespace"],
             update: Method::of::<compat::UpdateMountRequest>()?,
@@ -266,12 +270,14 @@ fn table() -> Option<Vec<Kind>> {
             required: &["issuer"],
             delete: Some(Method::of::<ca::DeleteCertificateProfileRequest>()?),
             defaults: json!({
-                "usages": ["server"],
                 "key_types": ["ecdsa", "rsa"],
-                "max_ttl": duration_value(limits::LEAF_TTL_MAX),
+                "max_ttl": duration_value(limits::LEAF_MAX_TTL_DEFAULT),
             }),
             complete: |fields, _, _| {
-                let max = duration(fields, "max_ttl").unwrap_or(limits::LEAF_TTL_MAX);
+                let max = duration(fields, "max_ttl").unwrap_or(limits::LEAF_MAX_TTL_DEFAULT);
+                if !fields.contains_key("usage_oids") {
+                    set_default(fields, "usages", json!(["server"]));
+                }
                 set_default(fields, "default_ttl", duration_value(max.min(limits::LEAF_TTL_DEFAULT)));
                 Ok(())
             },

@@ -1,11 +1,12 @@
 //! The JSON Schema of a document, for editors.
 
 use prost_reflect::{FieldDescriptor, Kind as Type};
+use proto::descriptors::comment;
 use serde_json::{Value, json};
 
 use crate::codec::{self, DURATION, Fields, TIMESTAMP};
 use crate::documents::SCOPE;
-use crate::kind::{Kind, comment};
+use crate::kind::Kind;
 use crate::kinds::KINDS;
 
 /// Returns a JSON Schema (draft 7) for one document or a list of them.

@@ -5,6 +5,10 @@ use crate::{Action, Cause, ClusterId, Reason, Refusal, Revision};
 /// Domain separator of approval signatures.
 const DOMAIN_SEPARATOR: &[u8] = b"chancery approval 1\0";
 
+/// Explains an approval whose signatures were reset.
+pub const RESET_NOTE: &str =
+    "another change has taken effect since this request, so its signers need only review it and sign again";
+
 /// Returns the bytes that are hashed to identify one request. The same request always yields the same bytes.
 #[must_use]
 pub fn change_bytes(action: Action, request: &[u8]) -> Vec<u8> {
@@ -22,7 +26,15 @@ pub fn plan_bytes<'a>(steps: impl IntoIterator<Item = (Action, &'a [u8])>) -> Ve
     bytes
 }
 
-/// Returns the message that an operator signs to approve a change. `change` is the SHA-256 of [`plan_bytes`].
+/// Returns the bytes whose hash identifies a change after the entry `reset` has reset its signatures. `steps` is the
+/// SHA-256 of [`plan_bytes`].
+#[must_use]
+pub fn reset_bytes(steps: &[u8; 32], reset: Revision) -> Vec<u8> {
+    [steps.as_slice(), &reset.0.to_be_bytes()].concat()
+}
+
+/// Returns the message that an operator signs to approve a change. `change` is the SHA-256 of [`plan_bytes`], or of
+/// [`reset_bytes`].
 #[must_use]
 pub fn signed_bytes(cluster: ClusterId, approval: Revision, change: &[u8; 32]) -> Vec<u8> {
     [DOMAIN_SEPARATOR, &cluster.0, &approval.0.to_be_bytes(), change].concat()

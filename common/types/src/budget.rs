@@ -119,7 +119,7 @@ mod tests {
         ("GenerateMac BatchGenerateMacs VerifyMac BatchVerifyMacs", "no plaintext"),
         ("UnmaskRedacted", "the result is a placeholder"),
         ("ExportKeyVersion CreateBackup", "whole keys, which only admins get, and which no count could limit"),
-        ("IssueSvid IssueJwtSvid IssueCertificate CreateAwsCredentials", "new credentials"),
+        ("IssueSvid IssueJwtSvid CreateAwsCredentials", "new credentials"),
         ("Unseal Seal AddSeal DeleteSeal TransferLeader DrainNode TcpConnect HttpRequest", "no tenant's key is used"),
     ];
 

@@ -274,8 +274,11 @@ pub const ENTRY_BATCH_MAX: usize = 1_000;
 pub const ENTRY_BATCH_AUDIT_BYTES_MAX: usize = 20 * AUDIT_TEXT_BYTES_MAX;
 /// Maximum size of an entry batch as encoded in the Raft log.
 pub const ENTRY_BATCH_BYTES_MAX: usize = 512 * 1_024;
-/// Lifetime of a JWT-SVID. It is short because a JWT is a bearer token.
+/// Lifetime of a JWT-SVID, unless its entry sets another. It is short because a JWT is a bearer token.
 pub const JWT_SVID_TTL: Millis = Millis::from_secs(300);
+/// Maximum lifetime that an entry can give its JWT-SVIDs. Signing keys and revocations are kept for [`SVID_TTL_MAX`],
+/// which must exceed this and [`JWT_LEEWAY`] together.
+pub const JWT_SVID_TTL_MAX: Millis = Millis::from_hours(24);
 /// Allowed clock skew when validating a JWT-SVID.
 pub const JWT_LEEWAY: Millis = Millis::from_secs(10);
 /// Maximum size of a JWT-SVID that is parsed.
@@ -373,6 +376,10 @@ pub const AUTHORITY_LIFETIME: Millis = Millis::from_days(7);
 pub const AUTHORITY_ACTIVE_PERIOD: Millis = Millis::from_hours(60);
 /// How long an authority stays in the bundle after it stops signing.
 pub const AUTHORITY_DRAIN_PERIOD: Millis = Millis::from_hours(28);
+/// Maximum number of certificates that issuers have signed for authorities and that are still stored.
+pub const AUTHORITY_CERTIFICATES_MAX: usize = 512;
+/// How long a new authority waits for the certificate of the lasting root's issuer, if no other authority has one.
+pub const AUTHORITY_CERTIFICATE_TIMEOUT: Millis = Millis::from_secs(30);
 /// Lifetime of a node's certificate under the API root. The node renews it at half of this.
 pub const API_CERTIFICATE_TTL: Millis = Millis::from_hours(24);
 /// Maximum number of extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
@@ -393,23 +400,33 @@ pub const PEER_CHAIN_MAX: usize = 8;
 /// KiB.
 pub const PKI_FILE_BYTES_MAX: usize = 2 * 1_024 * 1_024;
 /// Maximum size of a certificate signing request.
-pub const CSR_BYTES_MAX: usize = 4_096;
+pub const CSR_BYTES_MAX: usize = 12 * 1_024;
 /// Lifetime of an ordinary certificate, unless its profile or request sets another.
 pub const LEAF_TTL_DEFAULT: Millis = Millis::from_days(90);
 /// Minimum lifetime of an ordinary certificate.
 pub const LEAF_TTL_MIN: Millis = Millis::from_secs(300);
-/// Maximum lifetime of an ordinary certificate, including backdating.
-pub const LEAF_TTL_MAX: Millis = Millis::from_days(398);
-/// Maximum number of DNS names and IP addresses in an ordinary certificate.
+/// Maximum lifetime of an ordinary certificate, unless its profile sets another.
+pub const LEAF_MAX_TTL_DEFAULT: Millis = Millis::from_days(398);
+/// Maximum lifetime that a certificate profile can allow.
+pub const LEAF_TTL_MAX: Millis = ISSUER_ROOT_TTL_MAX;
+/// Maximum time by which a certificate profile can backdate its certificates.
+pub const LEAF_BACKDATE_MAX: Millis = Millis::from_days(30);
+/// Maximum length of a URI or email address in a certificate, and of a pattern in a certificate profile.
+pub const CERTIFICATE_NAME_BYTES_MAX: usize = 255;
+/// Maximum number of names in an ordinary certificate.
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
-/// Maximum number of DNS suffixes in a certificate profile, and of IP ranges.
+/// Maximum number of items in each list of a certificate profile.
 pub const PROFILE_RULES_MAX: usize = 32;
 /// Maximum size of the options of a Vault role, which its certificate profile stores.
 pub const VAULT_ROLE_BYTES_MAX: usize = 4 * 1_024;
 /// The longest lifetime of a certificate that skips the inventory.
 pub const UNSTORED_LEAF_TTL_MAX: Millis = Millis::from_days(7);
-/// Maximum number of entries in the CRL of an imported certificate issuer. They are stored in one row.
-pub const IMPORTED_CRL_ENTRIES_MAX: usize = 10_000;
+/// Maximum number of entries in the CRL of an imported CA. With 26 bytes each, they fit in one message.
+pub const IMPORTED_CRL_ENTRIES_MAX: usize = 150_000;
+/// Maximum number of entries in all imported CRLs together.
+pub const IMPORTED_REVOCATIONS_MAX: usize = 500_000;
+/// Maximum size of the file of a CRL to import.
+pub const CRL_FILE_BYTES_MAX: u64 = 32 * 1_024 * 1_024;
 /// Maximum size of a certificate request or a certificate, in PEM or DER, in a call to `PkiService`.
 pub const CERTIFICATE_FILE_BYTES_MAX: usize = 64 * 1_024;
 /// Lifetime of a self-signed certificate issuer, unless the request sets another.
@@ -432,6 +449,10 @@ pub const CRL_PERIOD: Millis = Millis::from_secs(15 * 60);
 pub const CRL_EXPIRED_RETENTION: Millis = Millis::from_days(1);
 /// Maximum memory of a node's outdated CRLs, which clients are still downloading. The oldest downloads fail beyond it.
 pub const CRL_OUTDATED_BYTES_MAX: usize = 128 * 1_024 * 1_024;
+/// Maximum size of an OCSP request.
+pub const OCSP_REQUEST_BYTES_MAX: usize = 8 * 1_024;
+/// Maximum memory of each of a node's three caches of OCSP responses.
+pub const OCSP_CACHE_BYTES_MAX: usize = 32 * 1_024 * 1_024;
 
 /// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
 /// records loses one. That principal's request IDs up to the evicted one are then refused as expired.
@@ -935,6 +956,8 @@ pub const CRL_LIFETIME_MAX: Millis = Millis::from_days(30);
 pub const CERTIFICATE_EXPIRY_WARNING: Millis = Millis::from_days(30);
 /// Maximum number of certificate profiles in the cluster.
 pub const CERTIFICATE_PROFILES_MAX: usize = 2_000;
+/// Maximum number of CA profiles in the cluster. Each is checked whenever names are granted.
+pub const CA_PROFILES_MAX: usize = 64;
 /// Maximum number of certificates in the inventory, including expired and revoked ones.
 pub const CERTIFICATES_MAX: usize = 200_000;
 /// Maximum number of certificates in one namespace's inventory.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::named_enum;
 
 named_enum! {
-    /// A kind of certificate or JWT (docs/spec/identities.md). Add new kinds at the end, because stored sets are sorted
+    /// A kind of SVID (docs/spec/identities.md). Add new kinds at the end, because stored sets are sorted
     /// by variant order.
     #[derive(Serialize, Deserialize)]
     pub enum Profile {
@@ -13,9 +13,5 @@ named_enum! {
         X509Svid = "x509-svid",
         /// A JWT-SVID, a token that identifies a workload.
         JwtSvid = "jwt-svid",
-        /// A TLS server certificate without a SPIFFE ID.
-        Server = "server",
-        /// A TLS client certificate without a SPIFFE ID.
-        Client = "client",
     }
 }

@@ -1,12 +1,14 @@
 //! Calls native operations with the credentials of one request.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::response::Response;
+use ca::pki::OcspError;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use http::request::Parts;
@@ -24,14 +26,27 @@ use prost::Message;
 use proto::rpc::Rpc;
 use types::{Action, CertificateIssuerName, Reason, Refusal, Time};
 
-/// Returns the CRL of one version of an issuer, as PEM if the last argument is true, and otherwise as DER.
-pub type ReadCrl = fn(Arc<Node>, CertificateIssuerName, u32, bool) -> BoxFuture<'static, Result<Vec<u8>, Refusal>>;
+/// The size of a file, and its chunks.
+pub type Download = (usize, Box<dyn Iterator<Item = std::io::Result<Bytes>> + Send>);
+
+/// Returns the CRL of one version of an issuer, or of all, as PEM if the last argument is true.
+pub type ReadCrl =
+    for<'a> fn(&'a Node, &'a CertificateIssuerName, Option<u32>, bool) -> BoxFuture<'a, Result<Download, Refusal>>;
+
+/// Answers an OCSP request from an address.
+pub type ReadOcsp = for<'a> fn(
+    &'a Node,
+    &'a CertificateIssuerName,
+    Option<SocketAddr>,
+    &'a [u8],
+) -> BoxFuture<'a, Result<Bytes, OcspError>>;
 
 /// A node as a translator sees it.
 pub struct Gateway {
     pub(crate) http: HttpApi,
     find_operation: FindOperation,
     pub(crate) read_crl: ReadCrl,
+    pub(crate) read_ocsp: ReadOcsp,
 }
 
 /// Serves one request in another product's protocol.
@@ -52,9 +67,9 @@ pub struct Client {
 }
 
 impl Gateway {
-    /// Wraps the node of a listener. The two functions come from the features.
-    pub fn new(http: HttpApi, find_operation: FindOperation, read_crl: ReadCrl) -> Self {
-        Self { http, find_operation, read_crl }
+    /// Wraps the node of a listener. The functions come from the features.
+    pub fn new(http: HttpApi, find_operation: FindOperation, read_crl: ReadCrl, read_ocsp: ReadOcsp) -> Self {
+        Self { http, find_operation, read_crl, read_ocsp }
     }
 
     /// Passes every request to `translate`, with the client that `identify` creates. If it refuses a request that has

@@ -8,8 +8,8 @@
 //!   call's result shows that the caller is authorized for that resource. A [`Key`] stands for that, and opens a
 //!   [`KeyView`].
 //! - The other `async` methods in [`vault`] and [`aws`] make a native call, and complete its response.
-//! - The node's status, CA certificates and CRLs need no authorization. Routing also sees the paths and engines of
-//!   mounts, which [`Client::refuse_in_mount`] hides from the caller.
+//! - The node's status, CA certificates, CRLs and OCSP responses need no authorization. Routing also sees the paths
+//!   and engines of mounts, which [`Client::refuse_in_mount`] hides from the caller.
 //!
 //! The gateway creates each client with the request's route, which all of its audit records then have. It also audits a
 //! request that the translator refuses without a native call.
@@ -25,7 +25,7 @@ mod lookup;
 mod request;
 pub mod vault;
 
-pub use self::client::{Client, Gateway, ReadCrl, Translate};
+pub use self::client::{Client, Download, Gateway, ReadCrl, ReadOcsp, Translate};
 pub use self::key::{Key, KeyKind, KeyRequest, KeyVersion, KeyView};
 pub use self::lookup::Failure;
 

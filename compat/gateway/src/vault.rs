@@ -28,7 +28,7 @@ use types::{
     Action, CertificateIssuerName, CertificateProfileName, ClusterId, FrontEnd, Millis, Reason, Refusal, Scope, Time,
 };
 
-use crate::client::{Client, Gateway, Translate, anonymous};
+use crate::client::{Client, Download, Gateway, Translate, anonymous};
 use crate::key::{Key, KeyAddress};
 use crate::lookup::{Lookup, Probe};
 use crate::request::{Request, requests};
@@ -62,6 +62,18 @@ pub struct TokenDetails {
     pub is_child: bool,
 }
 
+/// One version of a certificate issuer.
+pub struct CaVersion {
+    /// The version's number.
+    pub number: u32,
+    /// Its chain.
+    pub chain: Chain,
+    /// Whether its key was imported from another CA.
+    pub is_imported: bool,
+    /// The lifetime of its CRLs and OCSP responses.
+    pub crl_lifetime: Millis,
+}
+
 /// A mount. Routing needs its path and engine before the caller is authorized. Its namespace and settings are private.
 pub struct Mount {
     path: String,
@@ -83,6 +95,8 @@ pub struct PkiRole<'a> {
     mount: &'a Mount,
     issuer: &'a CertificateIssuerName,
     name: &'a str,
+    /// Whether it stands for the issuer's only CA profile in the mount's namespace.
+    is_for_cas: bool,
 }
 
 /// The certificate profile of a role, and the settings that limit it.
@@ -131,6 +145,7 @@ impl Gateway {
             None => Route::of_http(&head.method, &head.uri),
         };
         let mut connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault).with_route(route);
+        connection.source = ApiConnection::source(&head.extensions);
         if is_from_web_page(&head.headers) {
             // A browser presents its client certificate for any page.
             connection = anonymous(&connection);
@@ -318,23 +333,51 @@ impl Client {
         Ok(self.create_key(wire::CreateKeyRequest { parent, key_id, vault_name, labels, ..request }).await?.0)
     }
 
-    /// Returns the number and the chain of an issuer's active version. They are public.
+    /// Returns the CSR of the newest key of a mount's issuer, if a CA profile in its namespace is for that issuer.
+    /// Calls `ListCertificateProfiles`.
+    pub async fn renewal_request(&self, mount: &Mount) -> Result<Option<Vec<u8>>, Refusal> {
+        self.invoke_in(mount, pki::ListCertificateProfilesRequest { page_size: 1, ..Default::default() }).await?;
+        let state = self.state()?;
+        let profiles = state.certificate_profiles(&mount.row.namespace, None, usize::MAX).items;
+        let mut issuers = profiles.iter().filter_map(|(_, row)| row.spec.subordinate.as_ref()?.for_issuer.as_ref());
+        let issuer = issuers.find(|name| Some(*name) == mount.issuer()).and_then(|name| state.certificate_issuer(name));
+        let Some((_, version)) = issuer.and_then(|issuer| issuer.versions.last_key_value()) else { return Ok(None) };
+        state.check_protected(state::MaterialId::IssuerKey(version.key.id))?;
+        Ok(Some(version.key.csr.clone()))
+    }
+
+    /// Returns the versions of an issuer that have a chain, oldest first, so the last is active. They are public.
     ///
     /// # Errors
     /// Fails if the node has no lease.
-    pub fn active_ca(&self, issuer: &CertificateIssuerName) -> Result<Option<(u32, Chain)>, Refusal> {
+    pub fn ca_versions(&self, issuer: &CertificateIssuerName) -> Result<Vec<CaVersion>, Refusal> {
         self.node().unsealed()?.lease.check(ClockReading::now())?;
         let state = self.state()?;
-        let active = state.certificate_issuer(issuer).and_then(|issuer| issuer.active());
-        Ok(active.and_then(|(number, version)| Some((number, version.chain.clone()?))))
+        let Some(issuer) = state.certificate_issuer(issuer) else { return Ok(Vec::new()) };
+        let versions = issuer.versions.iter().filter_map(|(number, row)| {
+            let (is_imported, crl_lifetime) = (state.is_imported_key(&row.key.id), issuer.settings.crl_lifetime);
+            Some(CaVersion { number: *number, chain: row.chain.clone()?, is_imported, crl_lifetime })
+        });
+        Ok(versions.collect())
     }
 
-    /// Returns the CRL of one version of an issuer, as PEM or DER. It is public.
+    /// Returns the CRL of one version of an issuer, or of all, as PEM or DER. It is public.
     ///
     /// # Errors
     /// Fails if the node cannot sign it.
-    pub async fn crl(&self, issuer: &CertificateIssuerName, version: u32, is_pem: bool) -> Result<Vec<u8>, Refusal> {
-        (self.gateway.read_crl)(Arc::clone(self.node()), issuer.clone(), version, is_pem).await
+    pub async fn crl(
+        &self,
+        issuer: &CertificateIssuerName,
+        version: Option<u32>,
+        is_pem: bool,
+    ) -> Result<Download, Refusal> {
+        (self.gateway.read_crl)(self.node(), issuer, version, is_pem).await
+    }
+
+    /// Returns the response to an OCSP request in DER or base64. It is public.
+    pub async fn ocsp(&self, issuer: &CertificateIssuerName, request: &[u8]) -> Vec<u8> {
+        let response = (self.gateway.read_ocsp)(self.node(), issuer, self.connection.source, request).await;
+        response.map_or_else(ca::pki::OcspError::to_der, Vec::from)
     }
 }
 
@@ -423,7 +466,20 @@ impl<'a> PkiRole<'a> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let issuer = mount.issuer().filter(|_| name.len() <= VAULT_NAME_BYTES_MAX && name.bytes().all(is_allowed));
         let message = || format!("a role's name has at most {VAULT_NAME_BYTES_MAX} letters, digits and `-_.`");
-        Ok(Self { mount, issuer: issuer.ok_or_else(|| Refusal::new(Reason::InvalidArgument, message()))?, name })
+        Ok(Self {
+            mount,
+            issuer: issuer.ok_or_else(|| Refusal::new(Reason::InvalidArgument, message()))?,
+            name,
+            is_for_cas: false,
+        })
+    }
+
+    /// Selects the mount's CA profile, which signs subordinate CAs. The lookup finds none if there are several.
+    ///
+    /// # Errors
+    /// Fails if this is not a PKI mount.
+    pub fn for_cas(mount: &'a Mount) -> Result<Self, Refusal> {
+        Ok(Self { is_for_cas: true, ..Self::new(mount, "sign-intermediate")? })
     }
 }
 
@@ -435,12 +491,21 @@ impl Lookup for PkiRole<'_> {
     fn find(&self, state: &State) -> (ProfileAddress, RoleProfile) {
         let namespace = &self.mount.row.namespace;
         let row = |name: &str| state.certificate_profile(namespace, &CertificateProfileName::parse(name).ok()?);
-        let name =
+        let mut name =
             vault_role::profile_name(self.issuer.as_str(), self.name, |name| Some(row(name)?.issuer.to_string()));
+        let mut found = row(&name);
+        if self.is_for_cas {
+            let mut all = state.profiles_of_issuer(self.issuer);
+            let mut next = || all.find(|(owner, _, row)| *owner == namespace && row.spec.subordinate.is_some());
+            (name, found) = match (next(), next()) {
+                (Some((_, only, row)), None) => (only.to_string(), Some(row)),
+                _ => (name, None),
+            };
+        }
         let address = ProfileAddress(format!("{}/certificateProfiles/{name}", self.mount.parent()));
         let profile = RoleProfile {
             namespace: namespace.to_string(),
-            spec: row(&name).map(|row| Profile::clone(&row.spec)),
+            spec: found.map(|row| Profile::clone(&row.spec)),
             name,
             dns_suffixes: state.namespace(namespace).map(|row| row.settings.dns_suffixes.clone()).unwrap_or_default(),
             mount: self.mount.row.settings.clone(),

@@ -11,33 +11,41 @@ use std::collections::BTreeSet;
 use proto::ca::v1::{CertificateKeyType, CertificateUsage, PkiProfile};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use types::limits::{LEAF_TTL_MAX, UNSTORED_LEAF_TTL_MAX};
+use types::limits::{LEAF_TTL_MAX, PROFILE_RULES_MAX, UNSTORED_LEAF_TTL_MAX};
 use types::{CertificateProfileName, Millis};
 
 /// Vault's default and longest lifetime, unless the mount sets them.
 const VAULT_TTL: Millis = Millis::from_hours(768);
 
-/// The options that a profile cannot enforce, with advice. They must have their default values.
-const REFUSED: [(&str, &str); 5] = [
-    ("generate_lease", "certificates have no leases, so nothing would revoke them; use a short `ttl`"),
-    ("not_after", "use `max_ttl`"),
-    ("code_signing_flag", "certificates are only for TLS"),
-    ("email_protection_flag", "certificates are only for TLS"),
-    ("ext_key_usage_oids", "certificates are only for TLS"),
+/// Vault's default `not_before_duration`, in seconds.
+const VAULT_BACKDATE: u64 = 30;
+
+/// The key usages that a leaf can have, under Vault's names and ours.
+const KEY_USAGES: [(&str, &str); 5] = [
+    ("DigitalSignature", "digital-signature"),
+    ("ContentCommitment", "content-commitment"),
+    ("KeyEncipherment", "key-encipherment"),
+    ("DataEncipherment", "data-encipherment"),
+    ("KeyAgreement", "key-agreement"),
+];
+
+/// The extended key usages that have a name in Vault, and only an OID here.
+const USAGE_OIDS: [(&str, &str); 4] = [
+    ("IPSECEndSystem", "1.3.6.1.5.5.7.3.5"),
+    ("IPSECTunnel", "1.3.6.1.5.5.7.3.6"),
+    ("IPSECUser", "1.3.6.1.5.5.7.3.7"),
+    ("TimeStamping", "1.3.6.1.5.5.7.3.8"),
 ];
 
 /// The options that have no effect, with what happens instead.
-const IGNORED: [(&str, &str); 12] = [
-    ("allowed_uri_sans", "certificates have no URIs; for a SPIFFE ID, use an SVID"),
-    ("allowed_other_sans", "certificates have only DNS names and IP addresses"),
+const IGNORED: [(&str, &str); 9] = [
+    ("allowed_other_sans", "certificates have only DNS names, IP addresses, URIs and email addresses"),
     ("allowed_serial_numbers", "a request cannot add to the subject"),
     ("allowed_user_ids", "a request cannot add to the subject"),
     ("allow_token_displayname", "list the names in `allowed_domains`"),
-    ("enforce_hostnames", "every name must be a host name"),
     ("street_address", "subjects omit it"),
     ("postal_code", "subjects omit it"),
     ("policy_identifiers", "certificates name no policies"),
-    ("not_before_duration", "certificates are backdated by 60 seconds"),
     ("signature_bits", "the issuer's key decides the signature algorithm"),
     ("use_pss", "the issuer's key decides the signature algorithm"),
 ];
@@ -85,7 +93,8 @@ role! {
     enforce_hostnames: bool = true,
     ext_key_usage: Vec<String> = Vec::new(),
     ext_key_usage_oids: Vec<String> = Vec::new(),
-    generate_lease: bool = false,
+    /// Whether responses have a lease, with which the certificate can be revoked.
+    pub generate_lease: bool = false,
     /// The name or ID of the issuer in Vault.
     pub issuer_ref: String = "default".to_owned(),
     /// The size of a generated key, and the smallest size in a CSR. 0 means the default for the type.
@@ -98,7 +107,7 @@ role! {
     pub max_ttl: u64 = 0,
     no_store: bool = false,
     not_after: String = String::new(),
-    not_before_duration: u64 = 30,
+    not_before_duration: u64 = VAULT_BACKDATE,
     organization: Vec<String> = Vec::new(),
     ou: Vec<String> = Vec::new(),
     policy_identifiers: Vec<String> = Vec::new(),
@@ -200,11 +209,16 @@ impl Role {
             allow_bare_domains: true,
             allow_glob_domains: has_patterns,
             allow_ip_sans: !profile.ip_ranges.is_empty(),
-            allow_localhost: false,
+            allow_localhost: profile.short_names.iter().any(|name| name == "localhost"),
             allow_subdomains: !has_patterns,
             allow_wildcard_certificates: profile.allow_wildcards,
             allowed_domains: if has_patterns { profile.dns_patterns.clone() } else { profile.dns_suffixes.clone() },
+            allowed_uri_sans: profile.uris.clone(),
             client_flag: profile.usages().any(|usage| usage == CertificateUsage::Client),
+            code_signing_flag: profile.usages().any(|usage| usage == CertificateUsage::CodeSigning),
+            email_protection_flag: profile.usages().any(|usage| usage == CertificateUsage::Email),
+            enforce_hostnames: profile.common_names.is_empty(),
+            ext_key_usage_oids: profile.usage_oids.clone(),
             country: attribute("C="),
             key_bits,
             key_type: key_type.to_owned(),
@@ -224,7 +238,7 @@ impl Role {
     /// Returns the DNS suffixes that the namespace must own.
     #[must_use]
     pub fn required_suffixes(&self) -> Vec<String> {
-        let patterns = self.patterns();
+        let patterns = self.dns_patterns();
         let suffixes: BTreeSet<&str> = patterns.iter().filter_map(|pattern| suffix_of(pattern)).collect();
         suffixes.into_iter().map(str::to_owned).collect()
     }
@@ -237,13 +251,18 @@ impl Role {
         let Destination { namespace, profile, role, issuer, .. } = *destination;
         let (mut changed, defaults) = (self.to_json(), Self::default().to_json());
         changed.retain(|name, value| defaults.get(name) != Some(&*value));
-        if let Some((name, advice)) = REFUSED.iter().find(|(name, _)| changed.contains_key(*name)) {
-            return Err(format!("`{name}` is not supported: {advice}"));
+        if !self.not_after.is_empty() {
+            return Err("`not_after` is not supported: use `max_ttl`".to_owned());
         }
         let ignored = IGNORED.iter().filter(|(name, _)| changed.contains_key(*name));
         let mut warnings: Vec<String> = ignored.map(|(name, why)| format!("`{name}` has no effect: {why}")).collect();
         if !["default", issuer].contains(&self.issuer_ref.as_str()) {
             warnings.push(format!("`issuer_ref` has no effect: the mount's only issuer, `{issuer}`, signs"));
+        }
+        if self.generate_lease {
+            warnings.push(
+                "`generate_lease`: revoking a lease revokes its certificate, but revoking a token does not".to_owned(),
+            );
         }
         let mut profile = PkiProfile {
             name: format!("namespaces/{namespace}/certificateProfiles/{profile}"),
@@ -255,25 +274,35 @@ impl Role {
             ..PkiProfile::default()
         };
         self.set_names(&mut profile, destination, &mut warnings)?;
+        self.set_other_names(&mut profile, &mut warnings);
         self.set_keys(&mut profile)?;
         self.set_usages(&mut profile, &mut warnings)?;
         self.set_lifetimes(&mut profile, destination, &mut warnings)?;
         Ok((profile, warnings))
     }
 
-    /// Returns a DNS pattern for each way in which `allowed_domains` allows names.
+    /// Returns a pattern for each way in which `allowed_domains` allows names.
     fn patterns(&self) -> BTreeSet<String> {
         let mut patterns = BTreeSet::new();
         for domain in self.allowed_domains.iter().filter(|_| !self.allow_any_name) {
-            let (domain, is_glob) = (types::host_name::normalize(domain), domain.contains('*'));
+            let is_glob = domain.contains('*');
             if self.allow_subdomains && !is_glob {
                 patterns.insert(format!("*.{domain}"));
             }
             if (is_glob && self.allow_glob_domains) || (!is_glob && self.allow_bare_domains) {
-                patterns.insert(domain);
+                patterns.insert(domain.clone());
             }
         }
         patterns
+    }
+
+    /// Returns the patterns that can match a host name with a dot.
+    fn dns_patterns(&self) -> BTreeSet<String> {
+        self.patterns()
+            .iter()
+            .filter_map(|pattern| host_pattern(pattern))
+            .filter(|pattern| pattern.contains(['.', '*']))
+            .collect()
     }
 
     fn set_names(
@@ -282,15 +311,13 @@ impl Role {
         Destination { namespace, owned_suffixes, .. }: &Destination<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<(), String> {
-        if self.allowed_domains.iter().any(|domain| domain.contains("{{")) {
-            return Err(
-                "templates in `allowed_domains` are not supported: list the domains, and write a policy on the \
-                        names of CreateCertificate"
-                    .to_owned(),
-            );
+        if self.allowed_domains.iter().chain(&self.allowed_uri_sans).any(|name| name.contains('{')) {
+            return Err("identity templates are not supported: use `chancery ca profile create --caller`".to_owned());
         }
-        if !self.cn_validations.iter().any(|kind| ["hostname", "disabled"].contains(&kind.to_lowercase().as_str())) {
-            return Err("`cn_validations` must allow `hostname`: a common name is always a DNS name".to_owned());
+        if !has(&self.cn_validations, "hostname") && !has(&self.cn_validations, "disabled") {
+            return Err(
+                "`cn_validations` must allow `hostname`: the first DNS name is the default common name".to_owned()
+            );
         }
         if !self.allow_any_name
             && !self.allow_glob_domains
@@ -298,28 +325,17 @@ impl Role {
         {
             warnings.push("a domain with `*` has no effect without `allow_glob_domains`".to_owned());
         }
-        let (mut patterns, mut suffixes) = (self.patterns(), BTreeSet::from_iter(self.required_suffixes()));
+        let (patterns, mut suffixes) = (self.dns_patterns(), BTreeSet::from_iter(self.required_suffixes()));
         if self.allow_any_name || patterns.iter().any(|pattern| suffix_of(pattern).is_none()) {
-            if owned_suffixes.is_empty() {
-                return Err(format!(
-                    "the role can allow only names that namespace `{namespace}` owns, and it has none: run `chancery \
-                     namespace update {namespace} --dns-suffix SUFFIX`"
-                ));
-            }
             suffixes.extend(owned_suffixes.iter().cloned());
-            warnings.push(format!("the role allows only the DNS names under {}", owned_suffixes.join(", ")));
+            warnings.push(format!(
+                "a DNS name with a dot must be under a suffix that namespace `{namespace}` owns now ({}): after \
+                 `chancery namespace update {namespace} --dns-suffix SUFFIX`, write the role again",
+                if owned_suffixes.is_empty() { "none".to_owned() } else { owned_suffixes.join(", ") }
+            ));
         }
         let is_whole = |suffix: &String| patterns.contains(suffix) && patterns.contains(&format!("*.{suffix}"));
-        let needs_patterns = !self.allow_any_name && !suffixes.iter().all(is_whole);
-        let allows_localhost = self.allow_localhost && !suffixes.contains("localhost");
-        let owns_localhost = owned_suffixes.iter().any(|suffix| suffix == "localhost");
-        if allows_localhost && owns_localhost {
-            suffixes.insert("localhost".to_owned());
-            patterns.insert("localhost".to_owned());
-        } else if allows_localhost {
-            warnings.push(format!("`allow_localhost` has no effect: namespace `{namespace}` does not own `localhost`"));
-        }
-        if needs_patterns || (allows_localhost && owns_localhost) {
+        if !self.allow_any_name && !suffixes.iter().all(is_whole) {
             profile.dns_patterns = patterns.into_iter().collect();
         }
         profile.allow_wildcards = self.allow_wildcard_certificates && !suffixes.is_empty();
@@ -328,6 +344,39 @@ impl Role {
             profile.ip_ranges = texts(&["0.0.0.0/0", "::/0"]);
         }
         Ok(())
+    }
+
+    /// Sets the short names, common names, email addresses and URIs. Vault checks the first three against its domains.
+    fn set_other_names(&self, profile: &mut PkiProfile, warnings: &mut Vec<String>) {
+        let patterns = if self.allow_any_name { BTreeSet::from(["*".to_owned()]) } else { self.patterns() };
+        let (mut short_names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        for pattern in patterns {
+            let host = host_pattern(&pattern);
+            match &host {
+                Some(host) if host.contains('.') || host == "*" => addresses.extend([format!("*@{host}")]),
+                None if pattern.contains('@') => addresses.extend([pattern.clone()]),
+                None if self.enforce_hostnames => {
+                    warnings.push(format!("`{pattern:.64}` has no effect without `enforce_hostnames=false`"));
+                }
+                _ => {}
+            }
+            if !self.enforce_hostnames && host.as_ref().is_none_or(|host| !host.contains('.')) {
+                profile.common_names.push(pattern);
+            }
+            short_names.extend(host.filter(|host| !host.contains('.')));
+        }
+        short_names.extend(self.allow_localhost.then(|| "localhost".to_owned()));
+        if has(&self.cn_validations, "disabled") {
+            profile.common_names = texts(&["*"]);
+        } else if !has(&self.cn_validations, "email") {
+            addresses.clear();
+        }
+        if addresses.len() > PROFILE_RULES_MAX {
+            warnings.push("the role has too many domains to allow email addresses at all of them".to_owned());
+        }
+        profile.short_names = short_names.into_iter().collect();
+        profile.email_addresses = addresses.into_iter().take(PROFILE_RULES_MAX).collect();
+        profile.uris = BTreeSet::from_iter(self.allowed_uri_sans.clone()).into_iter().collect();
     }
 
     fn set_keys(&self, profile: &mut PkiProfile) -> Result<(), String> {
@@ -351,35 +400,38 @@ impl Role {
     }
 
     fn set_usages(&self, profile: &mut PkiProfile, warnings: &mut Vec<String>) -> Result<(), String> {
-        let has = |list: &[String], usage: &str| list.iter().any(|item| item.eq_ignore_ascii_case(usage));
-        let other = |list: &[String], known: &[&str]| {
-            list.iter().find(|item| !known.iter().any(|usage| item.eq_ignore_ascii_case(usage))).cloned()
-        };
-        // An empty list restricts nothing.
-        let allows = |usage: &str| self.key_usage.is_empty() || has(&self.key_usage, usage);
-        if !allows("DigitalSignature")
-            || (profile.key_types().any(|key| key == CertificateKeyType::Rsa) && !allows("KeyEncipherment"))
-        {
-            return Err("`key_usage` must have DigitalSignature and, if RSA keys are allowed, KeyEncipherment: \
-                        certificates always have those"
-                .to_owned());
-        }
-        if let Some(usage) = other(&self.key_usage, &["DigitalSignature", "KeyAgreement", "KeyEncipherment"]) {
+        let is_known = |usage: &&String| KEY_USAGES.iter().any(|(name, _)| usage.eq_ignore_ascii_case(name));
+        if let Some(usage) = self.key_usage.iter().find(|usage| !is_known(usage)) {
             warnings.push(format!("the key usage `{usage:.64}` has no effect: certificates omit it"));
         }
-        if let Some(usage) = other(&self.ext_key_usage, &["ServerAuth", "ClientAuth"]) {
-            return Err(format!(
-                "the extended key usage `{usage:.64}` is not supported: certificates are only for TLS"
-            ));
+        // Our default is a subset of Vault's, and an empty list restricts nothing.
+        if self.key_usage != Self::default().key_usage {
+            let chosen = KEY_USAGES.iter().filter(|(name, _)| has(&self.key_usage, name));
+            profile.key_usages = chosen.map(|(_, usage)| (*usage).to_owned()).collect();
         }
-        if self.server_flag || has(&self.ext_key_usage, "ServerAuth") {
-            profile.push_usages(CertificateUsage::Server);
+        let named = [
+            ("ServerAuth", self.server_flag, CertificateUsage::Server),
+            ("ClientAuth", self.client_flag, CertificateUsage::Client),
+            ("CodeSigning", self.code_signing_flag, CertificateUsage::CodeSigning),
+            ("EmailProtection", self.email_protection_flag, CertificateUsage::Email),
+        ];
+        let chosen = named.iter().filter(|(name, flag, _)| *flag || has(&self.ext_key_usage, name));
+        profile.usages = chosen.map(|(.., usage)| i32::from(*usage)).collect();
+        let mut oids = BTreeSet::from_iter(self.ext_key_usage_oids.clone());
+        for usage in
+            self.ext_key_usage.iter().filter(|usage| !named.iter().any(|(name, ..)| usage.eq_ignore_ascii_case(name)))
+        {
+            let known = USAGE_OIDS.iter().find(|(name, _)| usage.eq_ignore_ascii_case(name));
+            let (_, oid) = known.ok_or_else(|| {
+                format!("the extended key usage `{usage:.64}` is not supported: list its OID in `ext_key_usage_oids`")
+            })?;
+            oids.insert((*oid).to_owned());
         }
-        if self.client_flag || has(&self.ext_key_usage, "ClientAuth") {
-            profile.push_usages(CertificateUsage::Client);
-        }
-        if profile.usages.is_empty() {
-            return Err("certificates need a usage: set `server_flag`, `client_flag` or both".to_owned());
+        profile.usage_oids = oids.into_iter().collect();
+        if profile.usages.is_empty() && profile.usage_oids.is_empty() {
+            warnings
+                .push("the role has no extended key usage: certificates are for TLS servers and clients".to_owned());
+            profile.usages = vec![CertificateUsage::Server.into(), CertificateUsage::Client.into()];
         }
         Ok(())
     }
@@ -408,6 +460,9 @@ impl Role {
         let max_ttl = max_ttl.min(LEAF_TTL_MAX);
         profile.default_ttl = choose(self.ttl, destination.default_ttl).min(max_ttl).to_std().try_into().ok();
         profile.max_ttl = max_ttl.to_std().try_into().ok();
+        if ![0, VAULT_BACKDATE].contains(&self.not_before_duration) {
+            profile.backdate = std::time::Duration::from_secs(self.not_before_duration).try_into().ok();
+        }
         Ok(())
     }
 
@@ -432,6 +487,16 @@ fn suffix_of(pattern: &str) -> Option<&str> {
     let Some((_, tail)) = pattern.rsplit_once('*') else { return Some(pattern) };
     let (partial_label, suffix) = tail.split_once('.')?;
     (partial_label.is_empty() || suffix.contains('.')).then_some(suffix)
+}
+
+/// Returns the pattern in lowercase, if it has only the characters of host names.
+fn host_pattern(pattern: &str) -> Option<String> {
+    let is_host = pattern.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.*".contains(&byte));
+    is_host.then(|| types::host_name::normalize(pattern))
+}
+
+fn has(list: &[String], item: &str) -> bool {
+    list.iter().any(|listed| listed.eq_ignore_ascii_case(item))
 }
 
 fn texts(items: &[&str]) -> Vec<String> {

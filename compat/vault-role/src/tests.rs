@@ -30,34 +30,52 @@ fn domains_become_suffixes_and_patterns() {
         let actual = (profile.dns_suffixes.join(" "), profile.dns_patterns.join(" "));
         assert_eq!(actual, (suffixes.to_owned(), patterns.to_owned()), "{domains} with {flags}");
     }
-    let role = json!({"allowed_domains": ["a.org"], "allow_bare_domains": true, "allow_subdomains": true});
-    assert_eq!(translate(role, &["localhost"]).expect("valid").0.dns_patterns, ["*.a.org", "a.org", "localhost"]);
+}
+
+#[test]
+fn other_names_and_usages_are_translated() {
+    let role = json!({
+        "allowed_domains": ["billing_rw", "system:node:*", "etcd-1", "a.org", "alice@b.org"],
+        "allow_bare_domains": true, "allow_glob_domains": true, "enforce_hostnames": false,
+        "allowed_uri_sans": ["spiffe://*"], "key_usage": ["digitalsignature"], "ext_key_usage": ["IPSECUser"],
+        "not_before_duration": 600, "generate_lease": true, "max_ttl": 100_000_000,
+    });
+    let (profile, _) = translate(role.clone(), &[]).expect("valid");
+    let lists = [&profile.common_names, &profile.short_names, &profile.email_addresses, &profile.dns_patterns];
+    let expected = ["alice@b.org billing_rw etcd-1 system:node:*", "etcd-1 localhost", "*@a.org alice@b.org", "a.org"];
+    assert_eq!(lists.map(|list| list.join(" ")), expected);
+    let lists = [&profile.uris, &profile.key_usages, &profile.usage_oids];
+    assert_eq!(lists.map(|list| list.join(" ")), ["spiffe://*", "digital-signature", "1.3.6.1.5.5.7.3.7"]);
+    assert_eq!(
+        [profile.backdate, profile.max_ttl].map(|ttl| ttl.map(|ttl| ttl.seconds)),
+        [Some(600), Some(100_000_000)]
+    );
+
+    let mut strict = role;
+    strict["enforce_hostnames"] = json!(true);
+    assert_eq!(translate(strict, &[]).expect("valid").0.common_names, texts(&[]));
 }
 
 #[test]
 fn unenforceable_options_are_refused() {
     for role in [
-        json!({"generate_lease": true}),
         json!({"not_after": "2030-01-01T00:00:00Z"}),
         json!({"allowed_domains": ["{{identity.entity.name}}.a.org"]}),
-        json!({"allow_any_name": true}),
-        json!({"key_usage": ["DigitalSignature"]}),
-        json!({"ext_key_usage": ["CodeSigning"]}),
-        json!({"server_flag": false, "client_flag": false}),
+        json!({"ext_key_usage": ["OCSPSigning"]}),
         json!({"key_type": "ec", "key_bits": 2_048}),
         json!({"ttl": 7_200, "max_ttl": 3_600}),
     ] {
         assert!(translate(role.clone(), &[]).is_err(), "{role}");
     }
     let defaults = Role::default().to_json();
-    assert!(REFUSED.iter().chain(&IGNORED).all(|(name, _)| defaults.contains_key(*name)));
+    assert!(IGNORED.iter().all(|(name, _)| defaults.contains_key(*name)));
 }
 
 #[test]
 fn profile_returns_its_role() {
-    let role = json!({"organization": ["A, B"], "key_type": "ec", "allowed_uri_sans": ["spiffe://*"], "ou": null});
+    let role = json!({"organization": ["A, B"], "key_type": "ec", "allowed_user_ids": ["*"], "ou": null});
     let (profile, warnings) = translate(role.clone(), &[]).expect("valid");
-    assert!(warnings.iter().any(|warning| warning.contains("allowed_uri_sans")), "{warnings:?}");
+    assert!(warnings.iter().any(|warning| warning.contains("allowed_user_ids")), "{warnings:?}");
     assert_eq!(Ok(Role::from_profile(&profile)), Role::from_json(role));
 
     let derived = Role::from_profile(&PkiProfile { vault_settings: String::new(), ..profile });

@@ -24,6 +24,8 @@ pub(crate) struct Call<'a> {
     pub(crate) method: Method,
     /// The members of the body, or the query parameters of a read. Those that no handler takes cause a warning.
     pub(crate) fields: Fields,
+    /// The DER body or the base64 end of the path, if this may be an OCSP request.
+    pub(crate) ocsp_request: Vec<u8>,
     /// Sent with a successful response.
     pub(crate) warnings: Vec<String>,
 }

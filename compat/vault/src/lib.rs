@@ -28,7 +28,7 @@ use kernel::pipeline::operation::{Operation, mutation, query};
 use prometheus_client::registry::Registry;
 use proto::compat::v1 as wire;
 
-pub use self::router::{router, routes};
+pub use self::router::{public_router, router, routes};
 
 /// The mounts of the Vault-compatible API.
 #[derive(Debug)]

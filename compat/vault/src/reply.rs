@@ -1,5 +1,6 @@
 //! Responses and errors in the shapes that Vault's clients expect.
 
+use axum::body::Body;
 use bytes::Bytes;
 use http::StatusCode;
 use kernel::http::JSON;
@@ -13,12 +14,16 @@ pub(crate) enum Reply {
     Data(Value),
     /// The value of `data`, with another status.
     DataWithStatus(StatusCode, Value),
+    /// The value of `data` with status 200, and the ID and seconds of its lease.
+    Leased(Value, String, u64),
     /// The value of `auth`, with status 200.
     Auth(Value),
     /// JSON without the envelope.
     Bare(StatusCode, Value),
     /// A media type and a body, with status 200.
     Raw(&'static str, Vec<u8>),
+    /// A media type and a large body that shares its memory, with its size if that is known.
+    Stream(&'static str, Option<usize>, Body),
     /// Status 204, or 200 if there are warnings.
     Empty,
 }
@@ -45,19 +50,26 @@ impl Reply {
     }
 
     pub(crate) fn encode(self, warnings: Vec<String>) -> Encoded {
+        let (mut lease_id, mut seconds) = (Value::from(""), 0);
         let (status, data, auth) = match self {
             Self::Data(data) => (StatusCode::OK, data, Value::Null),
             Self::DataWithStatus(status, data) => (status, data, Value::Null),
+            Self::Leased(data, id, duration) => {
+                (lease_id, seconds) = (id.into(), duration);
+                (StatusCode::OK, data, Value::Null)
+            }
             Self::Auth(auth) => (StatusCode::OK, Value::Null, auth),
             Self::Bare(status, value) => return (status, JSON, format!("{value}\n").into()),
             Self::Raw(media_type, body) => return (StatusCode::OK, media_type, body.into()),
+            // The router sends such a body itself.
+            Self::Stream(media_type, ..) => return (StatusCode::OK, media_type, Bytes::new()),
             Self::Empty if warnings.is_empty() => return (StatusCode::NO_CONTENT, JSON, Bytes::new()),
             Self::Empty => (StatusCode::OK, Value::Null, Value::Null),
         };
         let warnings = if warnings.is_empty() { Value::Null } else { warnings.into() };
         let body = format!(
-            "{{\"request_id\":\"\",\"lease_id\":\"\",\"renewable\":false,\"lease_duration\":0,\"data\":{data},\
-             \"wrap_info\":null,\"warnings\":{warnings},\"auth\":{auth}}}\n"
+            "{{\"request_id\":\"\",\"lease_id\":{lease_id},\"renewable\":false,\"lease_duration\":{seconds},\
+             \"data\":{data},\"wrap_info\":null,\"warnings\":{warnings},\"auth\":{auth}}}\n"
         );
         (status, JSON, body.into())
     }

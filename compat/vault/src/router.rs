@@ -4,7 +4,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use gateway::{Client, Gateway};
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use kernel::http::has_media_type;
@@ -14,14 +14,20 @@ use types::limits::REQUEST_TIMEOUT;
 
 use crate::call::{Call, Method};
 use crate::fields::Fields;
-use crate::reply::{Encoded, Error, Reply};
+use crate::reply::{Error, Reply};
 use crate::{auth, pki, sys, transit};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Returns the routes of the Vault listener.
 pub fn router(gateway: Gateway) -> Router {
-    gateway.serve_vault(|client, head, body| Box::pin(serve(client, head, body)))
+    gateway.serve_vault(|client, head, body| Box::pin(serve(client, head, body, false)))
+}
+
+/// Returns the routes of PKI mounts that need no token, for a listener without TLS. Certificates that Vault issued
+/// often have `http` URLs.
+pub fn public_router(gateway: Gateway) -> Router {
+    gateway.serve_vault(|client, head, body| Box::pin(serve(client, head, body, true)))
 }
 
 /// Describes every route for tests, as in `Write transit ["encrypt", name]`. The first that matches a request serves
@@ -34,36 +40,47 @@ pub fn routes() -> impl Iterator<Item = String> {
     tables.into_iter().flat_map(describe)
 }
 
-async fn serve(client: &mut Client, head: &Parts, body: Body) -> Response {
-    let result =
-        tokio::time::timeout(REQUEST_TIMEOUT.to_std(), handle(client, head, body)).await.unwrap_or_else(|_| {
-            Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "the request timed out and may have taken effect"))
-        });
-    let ((status, media_type, body), retry_after) = match result {
-        Ok(encoded) => (encoded, None),
-        Err(error) => (error.encode(), error.retry_after),
-    };
-    let headers = [(CONTENT_TYPE, media_type), (CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
-    let mut response = (status, headers, body).into_response();
-    response.headers_mut().extend(retry_after.map(|value| (RETRY_AFTER, value)));
+async fn serve(client: &mut Client, head: &Parts, body: Body, is_public: bool) -> Response {
+    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), handle(client, head, body, is_public)).await;
+    let result = result.unwrap_or_else(|_| {
+        Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, "the request timed out and may have taken effect"))
+    });
+    let mut response = result.unwrap_or_else(|error| {
+        let (status, media_type, body) = error.encode();
+        let retry_after = error.retry_after.map(|value| [(RETRY_AFTER, value)]);
+        (status, [(CONTENT_TYPE, media_type)], retry_after, body).into_response()
+    });
+    let headers = [(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }
 
-async fn handle(client: &mut Client, head: &Parts, body: Body) -> Result<Encoded, Error> {
-    let body = client.read_body(body).await?;
+async fn handle(client: &mut Client, head: &Parts, body: Body, is_public: bool) -> Result<Response, Error> {
+    let mut body = client.read_body(body).await?;
     let _reservation = client.reserve(Fields::parsed_size(&body)?)?;
     let path = full_path(head)?;
+    let ocsp_request = match head.uri.path().rsplit_once("/ocsp/") {
+        // A DER sequence starts with this byte, and JSON fields do not.
+        _ if path.ends_with("/ocsp") && body.starts_with(&[0x30]) => std::mem::take(&mut body),
+        // Unlike `path`, this keeps the repeated slashes of base64.
+        Some((_, text)) => percent_decode_str(text).collect(),
+        None => Vec::new(),
+    };
     let (method, fields) = method_and_fields(head, &body)?;
     drop(body);
-    let mut call = Call { client, method, fields, warnings: Vec::new() };
-    let reply = route(&mut call, &path).await?;
+    let mut call = Call { client, method, fields, ocsp_request, warnings: Vec::new() };
+    let reply =
+        if is_public { Box::pin(route_public(&mut call, &path)).await? } else { route(&mut call, &path).await? };
+    if let Reply::Stream(media_type, size, body) = reply {
+        let length = size.map(|size| [(CONTENT_LENGTH, size)]);
+        return Ok(([(CONTENT_TYPE, media_type)], length, body).into_response());
+    }
     call.warnings.extend(call.fields.unused_warning());
     let (status, media_type, mut body) = reply.encode(call.warnings);
     if let Some(reservation) = call.client.reserve(body.len())? {
         body = reservation.attach(body);
     }
-    Ok((status, media_type, body))
+    Ok((status, [(CONTENT_TYPE, media_type)], body).into_response())
 }
 
 /// Returns the path below `/v1/`, without slashes at its ends. As in Vault, a namespace header is a prefix of the path.
@@ -142,6 +159,16 @@ async fn route(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
         }
     }
     result.map_err(|error| if matches!(call.method, Method::Read | Method::List) { error.for_read() } else { error })
+}
+
+/// Ignores any token. All refusals are alike, so they do not reveal which mounts exist.
+async fn route_public(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
+    call.client.use_no_credential();
+    call.client.check_accepting()?;
+    let hide = |error: Error| if error.status.is_server_error() { error } else { Error::not_found() };
+    let (mount, rest) = call.client.find_mount(path).await?.ok_or_else(Error::not_found)?;
+    let engine = pki::Engine { mount: &mount, issuer: mount.issuer().ok_or_else(Error::not_found)? };
+    pki::handle(call, &rest.split('/').collect::<Vec<_>>(), engine).await.map_err(hide)
 }
 
 async fn route_to_mount(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {

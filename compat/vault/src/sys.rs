@@ -38,6 +38,7 @@ routes! {
         Read ["mounts", path @ ..] => Ok(Reply::Data(describe(&find(call, &full(namespace, path)).await?))),
         Write ["mounts", path @ ..] => enable(call, namespace, full(namespace, path)).await,
         Delete ["mounts", path @ ..] => disable(call, full(namespace, path)).await,
+        Write ["leases", "revoke", id @ ..] => crate::pki::revoke_lease(call, id).await,
         // `vault kv` asks this first. After status 404, it would report that the secret does not exist.
         Read ["internal", "ui", "mounts", path @ ..]
             if !path.is_empty() && !call.client.has_mount(&full(namespace, path)) => Err(Error::invalid(NO_MOUNT)),
@@ -59,7 +60,7 @@ fn advice(rest: &[&str]) -> &'static str {
         "seal" | "unseal" | "rekey" | "rotate" | "key-status" => "use `chancery seal`",
         "init" => "use `chancery init`",
         "namespaces" => "use `chancery namespace` and `chancery cluster mount`",
-        "leases" => "keys and certificates have no leases: revoke a certificate at its mount's `revoke`",
+        "leases" => "a certificate's lease can only be revoked, one at a time: use `sys/leases/revoke`",
         "metrics" => "scrape `/metrics` on the health port",
         "wrapping" => "response wrapping is not supported: give the client its credential directly",
         _ => "`sys` serves health, seal-status, leader, init and mounts; manage the cluster with `chancery`",

@@ -56,6 +56,9 @@ pub struct Entry {
     /// (docs/spec/mesh.md).
     #[prost(enumeration = "MeshMode", tag = "15")]
     pub mesh: i32,
+    /// Lifetime of JWT-SVIDs, from 60 seconds to 24 hours. If unset, they last 5 minutes.
+    #[prost(message, optional, tag = "16")]
+    pub jwt_svid_ttl: ::core::option::Option<::prost_types::Duration>,
 }
 /// Request for `EntryService.CreateEntry`.
 #[derive(Debug)]
@@ -95,7 +98,7 @@ pub struct UpdateEntryRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `path`, `parent_agent`, `selectors`, `svid_ttl`, `dns_names`,
-    /// `hint`, `expire_time`, `labels`, `federates_with` and `mesh`.
+    /// `hint`, `expire_time`, `labels`, `federates_with`, `mesh` and `jwt_svid_ttl`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
@@ -815,7 +818,7 @@ pub struct IssueX509SvidRequest {
     /// Resource name of the entry: `namespaces/{ns}/entries/{entry}`.
     #[prost(string, tag = "1")]
     pub entry: ::prost::alloc::string::String,
-    /// DER-encoded PKCS#10 certificate signing request, at most 4,096 bytes. Only its public key is used.
+    /// DER-encoded PKCS#10 certificate signing request, at most 12 KiB. Only its public key is used.
     #[prost(bytes = "vec", tag = "2")]
     pub csr: ::prost::alloc::vec::Vec<u8>,
     /// Values of the entry's selector variables for this workload.
@@ -836,47 +839,6 @@ pub struct IssueX509SvidResponse {
     /// SPIFFE ID of the SVID.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
-    /// Time when the certificate expires.
-    #[prost(message, optional, tag = "3")]
-    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Serial number, in lowercase hexadecimal.
-    #[prost(string, tag = "4")]
-    pub serial: ::prost::alloc::string::String,
-}
-/// Request for `SvidService.IssueCertificate`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-pub struct IssueCertificateRequest {
-    /// Resource name of the namespace: `namespaces/{ns}`.
-    #[prost(string, tag = "1")]
-    pub parent: ::prost::alloc::string::String,
-    /// Required. Type of certificate to issue.
-    #[prost(enumeration = "CertificateProfile", tag = "2")]
-    pub profile: i32,
-    /// DNS names, at most 16. They must be under the namespace's `dns_suffixes`. The first is also the common name, if it
-    /// has at most 64 characters.
-    #[prost(string, repeated, tag = "3")]
-    pub dns_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// IP addresses. Namespaces do not own addresses, so only cluster admins can set this field.
-    #[prost(string, repeated, tag = "4")]
-    pub ip_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Lifetime, from 60 seconds to 28 hours. Defaults to 1 hour.
-    #[prost(message, optional, tag = "5")]
-    pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// DER-encoded PKCS#10 certificate signing request, at most 4,096 bytes. Only its public key is used. If empty, the
-    /// node generates a P-256 key and returns it without storing it.
-    #[prost(bytes = "vec", tag = "6")]
-    pub csr: ::prost::alloc::vec::Vec<u8>,
-}
-/// Response for `SvidService.IssueCertificate`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct IssueCertificateResponse {
-    /// DER-encoded certificate chain, leaf first.
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// DER-encoded PKCS#8 private key. Empty if the request had a `csr`.
-    #[prost(bytes = "vec", tag = "2")]
-    pub private_key: ::prost::alloc::vec::Vec<u8>,
     /// Time when the certificate expires.
     #[prost(message, optional, tag = "3")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
@@ -953,6 +915,10 @@ pub struct Bundle {
     /// SPIFFE bundle document with only the external authorities. Empty if there are none.
     #[prost(string, tag = "9")]
     pub external_document: ::prost::alloc::string::String,
+    /// DER-encoded lasting root, which `document` and the bundles of workloads include. Empty if there is none, or while
+    /// it is withheld (docs/spec/identities.md §16).
+    #[prost(bytes = "vec", tag = "10")]
+    pub lasting_root: ::prost::alloc::vec::Vec<u8>,
 }
 /// The roots and JWT keys of another issuer in the cluster's trust domain.
 #[derive(Debug)]
@@ -1092,6 +1058,48 @@ pub struct Authority {
     /// The first 20 of those agents, each as `agents/{id}`.
     #[prost(string, repeated, tag = "10")]
     pub pending_agents: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The certificate issuer whose chain the CA's SVIDs carry: `certificateIssuers/{id}`. Empty if they carry none.
+    #[prost(string, tag = "11")]
+    pub issuer: ::prost::alloc::string::String,
+}
+/// The lasting root to which SVIDs chain, for peers that have one fixed CA file (docs/spec/identities.md §16).
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SvidRoot {
+    /// The certificate issuer that certifies the voters' CAs: `certificateIssuers/{id}`. Empty if there is none.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// DER-encoded root of that issuer's chain.
+    #[prost(bytes = "vec", tag = "2")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    /// Time until which new SVIDs carry a chain, even if the issuer signs nothing more.
+    #[prost(message, optional, tag = "3")]
+    pub chain_end_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why a peer that trusts only the root may reject SVIDs, or why the bundle omits the root.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Request for `AuthorityService.GetSvidRoot`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetSvidRootRequest {}
+/// Request for `AuthorityService.SetSvidRoot`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SetSvidRootRequest {
+    /// The certificate issuer that certifies the voters' CAs: `certificateIssuers/{id}`. Its chain must allow one more CA
+    /// below it. If empty, SVIDs have no lasting root.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
 }
 /// Request for `AuthorityService.RotateAuthorities`.
 #[derive(Debug)]
@@ -1351,39 +1359,6 @@ impl AttestorStatus {
         }
     }
 }
-/// The extended key usage of a certificate without a SPIFFE ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum CertificateProfile {
-    /// Not specified.
-    Unspecified = 0,
-    /// TLS server authentication.
-    Server = 1,
-    /// TLS client authentication.
-    Client = 2,
-}
-impl CertificateProfile {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "CERTIFICATE_PROFILE_UNSPECIFIED",
-            Self::Server => "CERTIFICATE_PROFILE_SERVER",
-            Self::Client => "CERTIFICATE_PROFILE_CLIENT",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "CERTIFICATE_PROFILE_UNSPECIFIED" => Some(Self::Unspecified),
-            "CERTIFICATE_PROFILE_SERVER" => Some(Self::Server),
-            "CERTIFICATE_PROFILE_CLIENT" => Some(Self::Client),
-            _ => None,
-        }
-    }
-}
 /// The lifecycle state of a CA (docs/spec/identities.md §7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1515,10 +1490,6 @@ crate::rpc::method!(
     IssueJwtSvidResponse
 );
 crate::rpc::method!(
-    Unary, "/chancery.ca.v1.SvidService/IssueCertificate", IssueCertificateRequest,
-    IssueCertificateResponse
-);
-crate::rpc::method!(
     Unary, "/chancery.ca.v1.BundleService/GetBundle", GetBundleRequest, Bundle
 );
 crate::rpc::method!(
@@ -1548,6 +1519,12 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.ca.v1.AuthorityService/TaintAuthority", TaintAuthorityRequest,
     Authority
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/GetSvidRoot", GetSvidRootRequest, SvidRoot
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/SetSvidRoot", SetSvidRootRequest, SvidRoot
 );
 crate::rpc::method!(
     Unary, "/chancery.ca.v1.AuthorityService/GetApiTls", GetApiTlsRequest, ApiTls
@@ -2215,10 +2192,10 @@ pub struct CertificateIssuer {
     #[prost(enumeration = "IssuerKeyType", tag = "3")]
     pub key_type: i32,
     /// Base URL at which clients reach the nodes' `/pki/` paths, such as `<http://pki.example.org`.> If set, new
-    /// certificates name their CRL and their CA certificate under it.
+    /// certificates name their CRL, their CA certificate and their OCSP responder under it.
     #[prost(string, tag = "4")]
     pub url: ::prost::alloc::string::String,
-    /// Time from a CRL's `thisUpdate` to its `nextUpdate`, from 1 hour to 30 days. Defaults to 3 days.
+    /// Time from `thisUpdate` to `nextUpdate` in a CRL or an OCSP response, from 1 hour to 30 days. Defaults to 3 days.
     #[prost(message, optional, tag = "5")]
     pub crl_lifetime: ::core::option::Option<::prost_types::Duration>,
     /// Output only. Versions, oldest first.
@@ -2243,6 +2220,14 @@ pub struct CertificateIssuer {
     /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
     #[prost(string, tag = "12")]
     pub etag: ::prost::alloc::string::String,
+    /// Label of the newest version's key, if that is in the nodes' HSM. It starts with `chancery-`. The HSM generates the
+    /// key unless it has one with this label. Chancery never destroys it.
+    #[prost(string, tag = "13")]
+    pub hsm_key: ::prost::alloc::string::String,
+    /// Number of CAs that may follow the issuer in a chain, as the newest version requests it. SVIDs and subordinate CAs
+    /// need at least 1.
+    #[prost(uint32, tag = "14")]
+    pub path_length: u32,
 }
 /// One key of an issuer, with its CA certificate.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2277,6 +2262,9 @@ pub struct CertificateIssuerVersion {
     /// URL of the version's CRL. Empty if the issuer has no `url`, or the version is pending.
     #[prost(string, tag = "10")]
     pub crl_url: ::prost::alloc::string::String,
+    /// Label of the key, if it is in the nodes' HSM.
+    #[prost(string, tag = "11")]
+    pub hsm_key: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.CreateCertificateIssuer`.
 #[derive(Debug)]
@@ -2313,9 +2301,13 @@ pub struct ImportedCa {
     /// Required. Its chain, as in `ImportCertificateChainRequest.files`.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub files: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// Required. Its current and complete CRL, in PEM or DER, with at most 10,000 entries. The issuer's CRLs keep them.
+    /// Its current and complete CRL, in PEM or DER. The issuer's CRLs keep the entries. Set either this or `packed_crl`.
     #[prost(bytes = "vec", tag = "3")]
     pub crl: ::prost::alloc::vec::Vec<u8>,
+    /// The entries of a CRL that the client has verified, for one that is too large to send. Each of at most 150,000 has
+    /// 26 bytes: the serial number (20) and the Unix time (5), both big-endian, and the reason code (1).
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub packed_crl: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// Request for `PkiService.UpdateCertificateIssuer`.
 #[derive(Debug)]
@@ -2360,6 +2352,12 @@ pub struct RenewCertificateIssuerRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
+    /// Label of the new key, as in `CertificateIssuer.hsm_key`. Required if the issuer has a key in the HSM.
+    #[prost(string, tag = "8")]
+    pub hsm_key: ::prost::alloc::string::String,
+    /// As in `CertificateIssuer.path_length`. Defaults to that of the newest version.
+    #[prost(uint32, optional, tag = "9")]
+    pub path_length: ::core::option::Option<u32>,
 }
 /// Request for `PkiService.ImportCertificateChain`.
 #[derive(Debug)]
@@ -2459,24 +2457,12 @@ pub struct GetCrlRequest {
 }
 /// Response for `PkiService.GetCrl`.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct GetCrlResponse {
-    /// CRLs, ordered by version.
-    #[prost(message, repeated, tag = "1")]
-    pub crls: ::prost::alloc::vec::Vec<Crl>,
-}
-/// The certificate revocation list of one version of an issuer.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct Crl {
-    /// Version that signed the CRL.
-    #[prost(uint32, tag = "1")]
-    pub version: u32,
-    /// DER-encoded CRL (RFC 5280 §5).
-    #[prost(bytes = "vec", tag = "2")]
-    pub der: ::prost::alloc::vec::Vec<u8>,
+pub struct GetCrlResponse {
+    /// The next part of a PEM file with the CRLs, from the newest version to the oldest.
+    #[prost(bytes = "vec", tag = "1")]
+    pub pem: ::prost::alloc::vec::Vec<u8>,
 }
 /// A certificate profile: the certificates that a namespace may get from an issuer.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2496,7 +2482,7 @@ pub struct PkiProfile {
     /// Ranges of IP addresses that certificates may have, in CIDR notation.
     #[prost(string, repeated, tag = "5")]
     pub ip_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Extended key usages of every certificate. Defaults to SERVER.
+    /// Extended key usages of every certificate. Defaults to SERVER, unless there are `usage_oids`.
     #[prost(enumeration = "CertificateUsage", repeated, tag = "6")]
     pub usages: ::prost::alloc::vec::Vec<i32>,
     /// Accepted types of public keys. Defaults to RSA and ECDSA.
@@ -2505,7 +2491,7 @@ pub struct PkiProfile {
     /// Lifetime of a certificate whose request has none. Defaults to 90 days, or to `max_ttl` if that is shorter.
     #[prost(message, optional, tag = "8")]
     pub default_ttl: ::core::option::Option<::prost_types::Duration>,
-    /// Longest lifetime, at most 398 days. Defaults to that limit.
+    /// Longest lifetime, at most 30 years. Defaults to 398 days.
     #[prost(message, optional, tag = "9")]
     pub max_ttl: ::core::option::Option<::prost_types::Duration>,
     /// If true, ACME clients can order certificates with this profile.
@@ -2532,9 +2518,56 @@ pub struct PkiProfile {
     /// that it reports the profile's rules instead.
     #[prost(string, tag = "17")]
     pub vault_settings: ::prost::alloc::string::String,
+    /// Patterns of the common names that certificates may have, such as `system:node:*`. In every pattern, `*` matches any
+    /// characters, and a `{variable}` stands for its value in `caller`.
+    #[prost(string, repeated, tag = "18")]
+    pub common_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Patterns of the URIs that certificates may have, such as `spiffe://cluster.local/ns/pay/*`.
+    #[prost(string, repeated, tag = "19")]
+    pub uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Patterns of the email addresses that certificates may have, such as `*@example.org`.
+    #[prost(string, repeated, tag = "20")]
+    pub email_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Patterns of the host names without a dot that certificates may have, such as `etcd-*` or `localhost`.
+    #[prost(string, repeated, tag = "21")]
+    pub short_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If set, only the principals that match this template may use the profile, and its variables are filled into the
+    /// patterns. An example is `spiffe://example.org/ns/pay/{service}`.
+    #[prost(string, tag = "22")]
+    pub caller: ::prost::alloc::string::String,
+    /// Key usages: `digital-signature`, `content-commitment`, `key-encipherment`, `data-encipherment` or `key-agreement`.
+    /// A certificate gets those that its type of key supports. Defaults to `digital-signature`, with `key-encipherment`
+    /// for server and email certificates.
+    #[prost(string, repeated, tag = "23")]
+    pub key_usages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// More extended key usages, as object identifiers such as `1.3.6.1.5.5.7.3.17`.
+    #[prost(string, repeated, tag = "24")]
+    pub usage_oids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long before its issuance a certificate becomes valid, at most 30 days. If unset, that is 60 seconds.
+    #[prost(message, optional, tag = "25")]
+    pub backdate: ::core::option::Option<::prost_types::Duration>,
     /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
     #[prost(string, tag = "11")]
     pub etag: ::prost::alloc::string::String,
+    /// Output only. DER-encoded certificates of the issuer's active version, from its own to the root. Set only with
+    /// `include_chains`.
+    #[prost(bytes = "vec", repeated, tag = "26")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Output only. DER-encoded roots of the issuer's unexpired versions, oldest first, except retired versions
+    /// whose keys were exposed. Set only with `include_chains`.
+    #[prost(bytes = "vec", repeated, tag = "27")]
+    pub roots: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// If true, the certificates are subordinate CAs, whose name constraints are `dns_suffixes`, `ip_ranges` and `uris`.
+    /// Requires `caller`. Each URI pattern must be `spiffe://HOST/*` or `spiffe://*.DOMAIN/*`.
+    #[prost(bool, tag = "28")]
+    pub subordinate_ca: bool,
+    /// Number of CAs that may follow a subordinate CA in a chain.
+    #[prost(uint32, tag = "29")]
+    pub path_length: u32,
+    /// If set, the subordinate CA is this issuer of the cluster: `certificateIssuers/{issuer}`. The profile then certifies
+    /// only that issuer's newest key, and each certificate becomes its chain.
+    #[prost(string, tag = "30")]
+    pub for_issuer: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.SetCertificateProfile`.
 #[derive(Debug)]
@@ -2583,6 +2616,9 @@ pub struct GetCertificateProfileRequest {
     /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// If true, the response has `chain` and `roots`.
+    #[prost(bool, tag = "2")]
+    pub include_chains: bool,
 }
 /// Request for `PkiService.ListCertificateProfiles`.
 #[derive(Debug)]
@@ -2624,7 +2660,7 @@ pub struct Certificate {
     /// Serial number, in lowercase hexadecimal.
     #[prost(string, tag = "2")]
     pub serial: ::prost::alloc::string::String,
-    /// DNS names and IP addresses.
+    /// Subject alternative names, after the common name as `CN=billing` unless that is the first DNS name.
     #[prost(string, repeated, tag = "3")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the certificate is valid.
@@ -2678,8 +2714,8 @@ pub struct CreateCertificateRequest {
     /// `generated_key_type`.
     #[prost(bytes = "vec", tag = "2")]
     pub csr: ::prost::alloc::vec::Vec<u8>,
-    /// DNS names. If there are none and no `ip_addresses`, the names are the CSR's subject alternative names, or else its
-    /// common name.
+    /// DNS names. A request without names of any kind gets those of its CSR, or else the profile's patterns that have no
+    /// `*`.
     #[prost(string, repeated, tag = "3")]
     pub dns_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// IP addresses.
@@ -2701,6 +2737,16 @@ pub struct CreateCertificateRequest {
     /// Size of that key: 2,048 (the default), 3,072 or 4,096 for RSA, and 256 (the default), 384 or 521 for ECDSA.
     #[prost(uint32, tag = "9")]
     pub generated_key_bits: u32,
+    /// Common name of the subject. It is also an alternative name if the profile allows that. Defaults to the first DNS
+    /// name.
+    #[prost(string, tag = "10")]
+    pub common_name: ::prost::alloc::string::String,
+    /// URIs.
+    #[prost(string, repeated, tag = "11")]
+    pub uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Email addresses.
+    #[prost(string, repeated, tag = "12")]
+    pub email_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Request for `PkiService.GetCertificate`.
 #[derive(Debug)]
@@ -2825,6 +2871,12 @@ pub enum IssuerKeyType {
     Rsa3072 = 4,
     /// RSA with a 4,096-bit modulus.
     Rsa4096 = 5,
+    /// ML-DSA-44 (RFC 9881).
+    MlDsa44 = 6,
+    /// ML-DSA-65.
+    MlDsa65 = 7,
+    /// ML-DSA-87.
+    MlDsa87 = 8,
 }
 impl IssuerKeyType {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2839,6 +2891,9 @@ impl IssuerKeyType {
             Self::Rsa2048 => "ISSUER_KEY_TYPE_RSA_2048",
             Self::Rsa3072 => "ISSUER_KEY_TYPE_RSA_3072",
             Self::Rsa4096 => "ISSUER_KEY_TYPE_RSA_4096",
+            Self::MlDsa44 => "ISSUER_KEY_TYPE_ML_DSA_44",
+            Self::MlDsa65 => "ISSUER_KEY_TYPE_ML_DSA_65",
+            Self::MlDsa87 => "ISSUER_KEY_TYPE_ML_DSA_87",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2850,6 +2905,9 @@ impl IssuerKeyType {
             "ISSUER_KEY_TYPE_RSA_2048" => Some(Self::Rsa2048),
             "ISSUER_KEY_TYPE_RSA_3072" => Some(Self::Rsa3072),
             "ISSUER_KEY_TYPE_RSA_4096" => Some(Self::Rsa4096),
+            "ISSUER_KEY_TYPE_ML_DSA_44" => Some(Self::MlDsa44),
+            "ISSUER_KEY_TYPE_ML_DSA_65" => Some(Self::MlDsa65),
+            "ISSUER_KEY_TYPE_ML_DSA_87" => Some(Self::MlDsa87),
             _ => None,
         }
     }
@@ -2901,6 +2959,10 @@ pub enum CertificateUsage {
     Server = 1,
     /// TLS client authentication.
     Client = 2,
+    /// Code signing.
+    CodeSigning = 3,
+    /// Email protection (S/MIME).
+    Email = 4,
 }
 impl CertificateUsage {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2912,6 +2974,8 @@ impl CertificateUsage {
             Self::Unspecified => "CERTIFICATE_USAGE_UNSPECIFIED",
             Self::Server => "CERTIFICATE_USAGE_SERVER",
             Self::Client => "CERTIFICATE_USAGE_CLIENT",
+            Self::CodeSigning => "CERTIFICATE_USAGE_CODE_SIGNING",
+            Self::Email => "CERTIFICATE_USAGE_EMAIL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2920,6 +2984,8 @@ impl CertificateUsage {
             "CERTIFICATE_USAGE_UNSPECIFIED" => Some(Self::Unspecified),
             "CERTIFICATE_USAGE_SERVER" => Some(Self::Server),
             "CERTIFICATE_USAGE_CLIENT" => Some(Self::Client),
+            "CERTIFICATE_USAGE_CODE_SIGNING" => Some(Self::CodeSigning),
+            "CERTIFICATE_USAGE_EMAIL" => Some(Self::Email),
             _ => None,
         }
     }
@@ -2936,6 +3002,8 @@ pub enum CertificateKeyType {
     Ecdsa = 2,
     /// Ed25519.
     Ed25519 = 3,
+    /// ML-DSA-44, ML-DSA-65 or ML-DSA-87. Such a key needs a CSR.
+    MlDsa = 4,
 }
 impl CertificateKeyType {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2948,6 +3016,7 @@ impl CertificateKeyType {
             Self::Rsa => "CERTIFICATE_KEY_TYPE_RSA",
             Self::Ecdsa => "CERTIFICATE_KEY_TYPE_ECDSA",
             Self::Ed25519 => "CERTIFICATE_KEY_TYPE_ED25519",
+            Self::MlDsa => "CERTIFICATE_KEY_TYPE_ML_DSA",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2957,6 +3026,7 @@ impl CertificateKeyType {
             "CERTIFICATE_KEY_TYPE_RSA" => Some(Self::Rsa),
             "CERTIFICATE_KEY_TYPE_ECDSA" => Some(Self::Ecdsa),
             "CERTIFICATE_KEY_TYPE_ED25519" => Some(Self::Ed25519),
+            "CERTIFICATE_KEY_TYPE_ML_DSA" => Some(Self::MlDsa),
             _ => None,
         }
     }
@@ -3074,7 +3144,7 @@ crate::rpc::method!(
     ListCertificateIssuersRequest, ListCertificateIssuersResponse
 );
 crate::rpc::method!(
-    Unary, "/chancery.ca.v1.PkiService/GetCrl", GetCrlRequest, GetCrlResponse
+    ServerStreaming, "/chancery.ca.v1.PkiService/GetCrl", GetCrlRequest, GetCrlResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.ca.v1.PkiService/SetCertificateProfile",
@@ -3135,17 +3205,6 @@ impl ::core::fmt::Debug for RedeemTokenRequest {
         f.debug_struct("RedeemTokenRequest")
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("request_id", &self.request_id)
-            .finish()
-    }
-}
-/// Redacts fields marked `debug_redact`, showing at most their length.
-impl ::core::fmt::Debug for IssueCertificateResponse {
-    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-        f.debug_struct("IssueCertificateResponse")
-            .field("chain", &self.chain)
-            .field("private_key", &::core::format_args!("<{} bytes>", self.private_key.len()))
-            .field("expire_time", &self.expire_time)
-            .field("serial", &self.serial)
             .finish()
     }
 }

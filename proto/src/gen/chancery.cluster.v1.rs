@@ -26,7 +26,7 @@ pub struct Approval {
     /// out, except for one request of up to 2 KiB that is not a plan.
     #[prost(message, repeated, tag = "3")]
     pub steps: ::prost::alloc::vec::Vec<Step>,
-    /// Hash of all steps, as defined in docs/spec/approvals.md §2. Signatures cover it.
+    /// Hash of all steps and of `reset_index`, as defined in docs/spec/approvals.md §2. Signatures cover it.
     #[prost(bytes = "vec", tag = "4")]
     pub change_sha256: ::prost::alloc::vec::Vec<u8>,
     /// Principal that requested the approval, such as `operators/{name}`.
@@ -58,6 +58,10 @@ pub struct Approval {
     /// Whether the steps were requested as a plan. See `CreateApprovalRequest.plan`.
     #[prost(bool, tag = "13")]
     pub plan: bool,
+    /// Log index of the last other change that has reset the signatures, or 0 if none has. Signers must review the
+    /// request again after such a change.
+    #[prost(uint64, tag = "14")]
+    pub reset_index: u64,
 }
 /// One admin's signature on an approval.
 #[derive(Debug)]
@@ -202,7 +206,11 @@ pub struct DeleteApprovalRequest {
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct DeleteApprovalResponse {}
+pub struct DeleteApprovalResponse {
+    /// If true, the approval is still pending, and only the caller's signature was removed.
+    #[prost(bool, tag = "1")]
+    pub signature_withdrawn: bool,
+}
 /// Request for `ApprovalService.GetApproval`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2208,7 +2216,7 @@ pub struct Namespace {
     /// the cluster has approval rules.
     #[prost(bool, tag = "36")]
     pub require_approval: bool,
-    /// Credential types that cannot be issued in the namespace: `x509-svid`, `jwt-svid`, `server` or `client`.
+    /// Credential types that cannot be issued in the namespace: `x509-svid` or `jwt-svid`.
     #[prost(string, repeated, tag = "16")]
     pub denied_profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Maximum number of key versions, not counting first and destroyed versions. Automatic rotations may exceed it.

@@ -93,6 +93,9 @@ pub struct HelloResponse {
         ::prost::alloc::string::String,
         u64,
     >,
+    /// Why the node cannot use the HSM key of a certificate issuer. Empty if it can use all of them.
+    #[prost(string, tag = "21")]
+    pub hsm_problem: ::prost::alloc::string::String,
 }
 /// A node whose identity is claimed by more than one process.
 #[derive(Debug)]

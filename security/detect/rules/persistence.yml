@@ -52,6 +52,7 @@ detection:
     api.operation:
       - IdentityProviderService.SetIdentityProvider
       - AgentService.SetAttestor
+      - AuthorityService.SetSvidRoot
       - BundleService.SetExternalAuthorities
       - FederationService.SetRelationship
     outcome: allow

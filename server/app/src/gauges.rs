@@ -136,7 +136,7 @@ mod tests {
     fn metric_names() -> BTreeSet<String> {
         let locals = Locals::default();
         let metrics = Metrics::new(|registry| Chancery.register_metrics(&locals, registry));
-        let sample = PkiSample { certificates: [("valid", 0); 3], expiring: 0 };
+        let sample = PkiSample { certificates: [("valid", 0); 3], expiring: 0, lasting_root: Some((0, 0)) };
         locals.get::<PkiMetrics>().set_sample(Some(sample));
         let text = metrics.render().unwrap();
         let rendered = text.lines().filter_map(|line| line.strip_prefix("# TYPE chancery_")?.split(' ').next());

@@ -37,5 +37,6 @@
 - {kind: Entry, namespace: pay, name: web, parent_agent: agents/-, selectors: [unix:uid:1], dns_names: [A.pay.example]}
 - {kind: LoginRole, name: app, namespace: pay, role_id: app-role, allowed_ip_ranges: [10.0.0.1], token_ttl: 2d}
 - {kind: LoginRole, name: job, namespace: pay, identity_provider: corp, required_claims: [sub=job]}
+- {kind: SvidRoot, issuer: corp}
 - {kind: ApiNames, names: [KMS.example]}
 - {kind: ApprovalRules}

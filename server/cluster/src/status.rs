@@ -54,6 +54,7 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 instance: detector.own_instance,
                 peer_address: node.peer_address.clone(),
                 clones: clones.map(|(id, peer_addresses)| wire::ClonedNode { node: id.0, peer_addresses }).collect(),
+                hsm_problem: unsealed.keyring.hsm.problem.lock().clone().unwrap_or_default(),
                 certificate_expiries: certificates
                     .into_iter()
                     .map(|(setting, at)| (setting.to_owned(), at.0))

@@ -248,7 +248,7 @@ pub struct Config {
     pub seal: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup.
     pub passphrase_file: Option<PathBuf>,
-    /// The HSM for the pkcs11 seal. It may be set even if the node was created with another seal.
+    /// The HSM for the pkcs11 seal and for issuers' keys. It may be set even if the node was created with another seal.
     pub hsm: Option<Pkcs11Config>,
     /// The AWS KMS key for the awskms seal. It too may be set if the node was created with another seal.
     pub aws_kms: Option<AwsKmsConfig>,

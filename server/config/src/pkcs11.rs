@@ -1,4 +1,4 @@
-//! The `[seal.pkcs11]` section: the HSM that the pkcs11 seal uses.
+//! The `[seal.pkcs11]` section: the HSM that the pkcs11 seal and certificate issuers use.
 
 use std::path::PathBuf;
 

@@ -8,6 +8,6 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PkiSettings {
-    /// An address that serves `/pki/` without TLS, because most clients fetch CRLs only over HTTP. Disabled if unset.
+    /// An address that serves CRLs and OCSP without TLS, as most clients require. Disabled if unset.
     pub listen: Option<SocketAddr>,
 }

@@ -119,6 +119,7 @@ pub mod rows {
         AcmeOrder, AcmeStatus,
     };
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
+    pub use crate::model::{AuthorityCertificate, SvidRoot};
     pub use crate::model::{BudgetAccount, BudgetPeriod, BudgetSource};
     pub use crate::model::{
         Certificate, CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,

@@ -53,6 +53,8 @@ class Cluster:
         self.server_program = tools.chancery()
         # Called with a node as soon as a wait for its readiness ends.
         self.on_ready = lambda node: None
+        # Returns more environment variables for a node that is about to start.
+        self.node_env = lambda node: {}
         # These exist once `backup_config` has been called.
         self.backups, self.backup_key = self.directory / "backups", self.directory / "backup.key"
         self._recipient = None
@@ -282,7 +284,7 @@ class Node:
         command = [self._cluster.server_program, "server", *self.flags(), *flags]
         env = self._cluster.env | ({} if self._cluster.disk_size else {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20})
         env |= {} if self._cluster.drains else {"CHANCERY_DRAIN_PERIOD": "0s"}
-        self.process = self._cluster.spawn(str(self), command, env=env | self.env)
+        self.process = self._cluster.spawn(str(self), command, env=env | self._cluster.node_env(self) | self.env)
 
     def restart(self):
         self.process.stop()

@@ -112,7 +112,7 @@ class Company(contextlib.ExitStack):
     def issue(self, host, ttl="90d"):
         """Issues a certificate for a host under DNS_SUFFIX, and returns its serial number."""
         options = ["--dns", f"{host}.{DNS_SUFFIX}", "--ttl", ttl, "--out", self.cluster.directory / self.unique("tls")]
-        return self.cli("pki", "certificate", "issue", "web", *options)["serial"]
+        return self.cli("ca", "issue", "--profile", "web", *options)["serial"]
 
     def encrypt(self, agent_socket, key, namespace=NAMESPACE):
         """Encrypts as an agent's workload, and returns the file with the ciphertext."""
@@ -185,12 +185,12 @@ class Company(contextlib.ExitStack):
         """Adds two issuers, of which `legacy` is due for renewal, a profile, certificates and an ACME account."""
         cluster = self.cluster
         for name, *options in (("corp", "--url", "http://pki.example.org"), ("legacy", "--ttl", "20d")):
-            cluster.cli("pki", "issuer", "create", name, "--subject", f"CN={name},O=Example", "--self-signed", *options)
-        self.cli("pki", "profile", "create", "web", "--issuer", "corp", "--dns-suffix", DNS_SUFFIX, "--acme")
+            cluster.cli("ca", "issuer", "create", name, "--subject", f"CN={name},O=Example", "--self-signed", *options)
+        self.cli("ca", "profile", "create", "web", "--issuer", "corp", "--dns-suffix", DNS_SUFFIX, "--acme")
         for host, ttl in (("www", "10d"), ("wiki", "20d"), ("www", "90d")):
             self.issue(host, ttl)
-        self.cli("pki", "certificate", "revoke", self.issue("old", "60d"), "--reason", "superseded")
-        key = self.cli("pki", "acme-key", "create", "--profile", "web")
+        self.cli("ca", "certificate", "revoke", self.issue("old", "60d"), "--reason", "superseded")
+        key = self.cli("ca", "acme-key", "create", "--profile", "web")
         directory = f"https://{cluster.leader().address}/acme/{NAMESPACE}/web/directory"
         ca_file = cluster.write("acme-ca.pem", cluster.cli("ca", "root"))
         reply = Account(cluster, Binding(directory, ca_file, key["key_id"], key["hmac_key"])).register()

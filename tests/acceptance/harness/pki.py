@@ -53,9 +53,9 @@ class PkiCase(ClusterCase):
 
     @classmethod
     def pki(cls, *arguments, namespace="pay", **options):
-        """Runs a `pki` command and returns its parsed output."""
+        """Runs a `ca` command and returns its parsed output."""
         scope = [] if arguments[0] == "issuer" else ["--namespace", namespace]
-        return cls.cluster.json("pki", *arguments, *scope, **options)
+        return cls.cluster.json("ca", *arguments, *scope, **options)
 
     @classmethod
     def create_issuer(cls, name, *flags):
@@ -74,12 +74,12 @@ class PkiCase(ClusterCase):
         """Requests a certificate, by default for `www` under SUFFIX, and returns the file `cert.pem`."""
         out = Path(tempfile.mkdtemp(prefix="tls-", dir=self.cluster.directory))
         names = [] if {"--dns", "--ip", "--csr"} & set(flags) else ["--dns", f"www.{SUFFIX}"]
-        self.pki("certificate", "issue", profile, *names, *flags, "--out", out, **options)
+        self.pki("issue", "--profile", profile, *names, *flags, "--out", out, **options)
         return out / "cert.pem"
 
     def verify(self, certificate, issuer, node=None):
         """Verifies a certificate with only the root and the issuer's current CRLs."""
-        crls = self.cluster.write("crls.pem", self.cluster.cli("pki", "crl", issuer, node=node))
+        crls = self.cluster.write("crls.pem", self.cluster.cli("ca", "crl", issuer, node=node))
         trust = ["-trusted", self.root.certificate, "-untrusted", certificate.with_name("chain.pem")]
         run("openssl", "verify", "-x509_strict", *trust, "-crl_check", "-CRLfile", crls, certificate)
 

@@ -42,11 +42,11 @@ class PostgreSQL:
             "pid_file": self._data / "postmaster.pid",
         }
 
-    def start(self, role):
-        """Starts a server that accepts only certificate logins, with one role."""
+    def start(self, *roles, ca_file=None):
+        """Starts a server that accepts only certificate logins. By default it trusts the delivered `bundle.pem`."""
         self._initialize()
         command = [self._bin / "postgres", "--single", "-D", self._data, "postgres"]
-        run(*command, input=f'CREATE ROLE "{role}" LOGIN', **self._options)
+        run(*command, input="".join(f'CREATE ROLE "{role}" LOGIN\n' for role in roles), **self._options)
         wait_for(
             "PostgreSQL's files", lambda: all((self.files / name).exists() for name in ("identity.pem", "bundle.pem"))
         )
@@ -54,9 +54,9 @@ class PostgreSQL:
             ssl = on
             ssl_cert_file = '{self.files}/identity.pem'
             ssl_key_file = '{self.files}/identity.pem'
-            ssl_ca_file = '{self.files}/bundle.pem'
+            ssl_ca_file = '{ca_file or self.files / "bundle.pem"}'
             """
-        self._serve("hostssl all all 127.0.0.1/32 cert", settings)
+        self._serve("hostssl all all 127.0.0.1/32 cert clientcert=verify-full", settings)
 
     def start_without_tls(self):
         """Starts a server for `execute`, which needs no agent."""

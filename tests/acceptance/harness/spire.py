@@ -71,13 +71,12 @@ def new_ca(name, directory):
 class SpireServer:
     """A server that attests hosts by join token or machine certificate. With `upstream`, its CAs are intermediates."""
 
-    def __init__(self, cluster, name="spire", trust_domain=TRUST_DOMAIN, settings="", upstream=False):
+    def __init__(self, cluster, name="spire", trust_domain=TRUST_DOMAIN, settings="", upstream=False, plugins=""):
         self.cluster, self.name, self.port = cluster, name, free_port()
         self.directory = directory = cluster.directory / name
         self.socket = directory / "api.sock"
         directory.mkdir()
         new_ca("machines", directory)
-        plugins = ""
         if upstream:
             new_ca("upstream", directory)
             files = f'cert_file_path = "{directory}/upstream.pem" key_file_path = "{directory}/upstream.key"'

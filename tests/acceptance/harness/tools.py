@@ -23,6 +23,7 @@ SCHEMATHESIS_VERSION = "4.32.5"
 OPENAPI_GENERATOR_VERSION = "7.27.0"
 BUF_VERSION = "1.66.0"
 SEAWEEDFS_VERSION = "4.18"
+ETCD_VERSION = "3.4.16"
 MOTO_VERSION = "5.2.7"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
 JSONSCHEMA_VERSION = "4.25.1"
@@ -43,6 +44,8 @@ TRESTLE_VERSION = "5.2.0"
 CYCLONEDX_VERSION = "11.14.0"
 CERTBOT_VERSION = "5.9.0"
 PKILINT_VERSION = "0.13.3"
+OPENSSL_VERSION = "4.0.1"
+ZLINT_VERSION = "v3.7.3"
 # Only ends a hang. CI installs at the lowest priority, so a step may get no CPU time during the whole build.
 INSTALL_TIMEOUT = 3 * 3600
 
@@ -330,6 +333,12 @@ def moto():
 
 
 @functools.cache
+def etcd():
+    """The directory with `etcd` and `etcdctl`."""
+    return conda(f"etcd-{ETCD_VERSION}", f"etcd={ETCD_VERSION}") / "bin"
+
+
+@functools.cache
 def seaweedfs():
     return conda(f"seaweedfs-{SEAWEEDFS_VERSION}", f"seaweedfs={SEAWEEDFS_VERSION}") / "bin/weed"
 
@@ -371,12 +380,25 @@ def challtestsrv():
 
 
 @functools.cache
+def pkilint():
+    """The command that prints pkilint's findings. Tests call `lint` in lint.py."""
+    directory = venv(f"pkilint-{PKILINT_VERSION}", f"pkilint=={PKILINT_VERSION}")
+    return [directory / "bin/python", WORKLOADS / "pki/run_pkilint.py"]
+
+
+@functools.cache
+def zlint():
+    package = f"github.com/zmap/zlint/v3/cmd/zlint@{ZLINT_VERSION}"
+    return install_once(f"zlint-{ZLINT_VERSION}", lambda to: _go("install", package, GOBIN=to)) / "zlint"
+
+
+@functools.cache
 def certificate_verifiers():
     """The commands that check directories of certificates and CRLs, by name. The first also runs OpenSSL."""
-    directory, program = venv(f"pkilint-{PKILINT_VERSION}", f"pkilint=={PKILINT_VERSION}"), TARGET / "go/verify_chain"
+    program = TARGET / "go/verify_chain"
     _go("build", "-o", program, "verify_chain.go", module="pki")
     return {
-        "pkilint": [directory / "bin/python", REPOSITORY / "tests/interop/scripts/check_company_pki.py"],
+        "pkilint": [pkilint()[0], REPOSITORY / "tests/interop/scripts/check_company_pki.py"],
         "Go": [program],
         "Java": [require("java"), "-XX:TieredStopAtLevel=1", WORKLOADS / "pki/VerifyChain.java"],
     }

@@ -96,11 +96,7 @@ def _key_size(d):
 
 
 def _certificates(d):
-    if _refuses(d, "cannot issue `localhost`"):
-        return True
-    if "/sign/" in d.path and _refuses(d, "invalid DNS name `(192.0.2`|bad name)"):
-        return True
-    return (any(d.sent("uri_sans")) or "@" in "".join(d.sent("alt_names"))) and _refuses(d, "uri_sans|@")
+    return "/sign/" in d.path and _refuses(d, "invalid DNS name `(192.0.2`|bad name)")
 
 
 DIFFERENCES = {

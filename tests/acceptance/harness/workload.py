@@ -5,6 +5,7 @@ fetch-jwt AUDIENCE                         a JWT-SVID
 validate-jwt AUDIENCE TOKEN                the token's SPIFFE ID, checked against the JWT bundle
 listen CLIENT_ID                           the address of a new mTLS server that sends "hello" to that client
 dial ADDRESS SERVER_ID                     what that mTLS server sends
+dial-trusting FILE ADDRESS SERVER_ID       the same with only the roots in that PEM file; only in Go
 encrypt ADDRESS SERVER_ID KEY BASE64       the ciphertext from that node, in base64
 decrypt ADDRESS SERVER_ID NAMESPACE BASE64 the plaintext from that node, in base64
 """

@@ -39,17 +39,17 @@ class AcmeCase(ClusterCase):
         cluster.cli("ca", "root", "set-names", NODE_NAME)
         cluster.cli("namespace", "create", "shop", "--dns-suffix", SUFFIX)
         cluster.cli("namespace", "create", "pay", "--dns-suffix", FOREIGN_SUFFIX)
-        cluster.cli("pki", "issuer", "create", "internal", "--subject", "CN=Internal CA,O=Example", "--self-signed")
+        cluster.cli("ca", "issuer", "create", "internal", "--subject", "CN=Internal CA,O=Example", "--self-signed")
         names = ["--dns-suffix", SUFFIX, "--allow-wildcards", "--ip-range", "127.0.1.0/24", "--subject", "O=Example"]
         cls.pki("profile", "create", "web", "--issuer", "internal", *names, "--acme")
-        cls.root = cluster.write("root.pem", cluster.cli("pki", "issuer", "chain", "internal"))
+        cls.root = cluster.write("root.pem", cluster.cli("ca", "issuer", "chain", "internal"))
         cls.ca_file = cluster.write("api-ca.pem", cluster.cli("ca", "root"))
         port = start_load_balancer(cluster, [node.address for node in cluster.nodes])
         cls.directory = f"https://127.0.0.1:{port}/acme/shop/web/directory"
 
     @classmethod
     def pki(cls, *arguments):
-        return cls.cluster.json("pki", *arguments, "--namespace", "shop")
+        return cls.cluster.json("ca", *arguments, "--namespace", "shop")
 
     def binding(self, *flags):
         key = self.pki("acme-key", "create", "--profile", "web", *flags)
@@ -80,7 +80,7 @@ class AcmeCase(ClusterCase):
 
     def verify(self, chain, name):
         """Verifies a server's certificate against the root and the current CRL, and returns its serial number."""
-        crl = self.cluster.write("crl.pem", self.cluster.cli("pki", "crl", "internal"))
+        crl = self.cluster.write("crl.pem", self.cluster.cli("ca", "crl", "internal"))
         options = ["-x509_strict", "-purpose", "sslserver", "-verify_hostname", name, "-crl_check", "-CRLfile", crl]
         run("openssl", "verify", "-CAfile", self.root, "-untrusted", chain, *options, chain)
         return run("openssl", "x509", "-in", chain, "-noout", "-serial")

@@ -452,7 +452,7 @@ class Reports(SharedClusterTest):
         for algorithm in ("chacha20-poly1305", "hmac-sha-256", "ed25519", "rsa-oaep-2048-sha-256", "ml-dsa-65"):
             cluster.cli("key", "create", f"report-{algorithm}", "--algorithm", algorithm)
         cluster.cli("privacy", "subject", "create", "customer-2")
-        cluster.cli("pki", "issuer", "create", "corp", "--subject", "CN=Corp", "--self-signed")
+        cluster.cli("ca", "issuer", "create", "corp", "--subject", "CN=Corp", "--self-signed")
         exception = ["--check", "key-strength", "--owner", "pay", "--reason", "<b>PAY-1</b>", "--duration", "30d"]
         cluster.cli("security", "compliance", "exception", "create", "old-rsa", *exception)
         cls.reports = [cluster.directory / "report", cluster.directory / "report-hipaa"]
@@ -602,15 +602,15 @@ class Checks(AcceptanceTest):
 
     def test_certificates(self):
         self.cluster.init()
-        create = "pki issuer create corp --subject CN=Corp --self-signed --ttl 20d"
+        create = "ca issuer create corp --subject CN=Corp --self-signed --ttl 20d"
         self.break_and_fix("certificate-crl-url", create, ISSUER="corp", URL="http://pki.example.org")
         self.wait_for_status("certificate-issuer-renewal", "fail")
-        self.cli("pki issuer renew corp --self-signed")
+        self.cli("ca issuer renew corp --self-signed")
         self.wait_for_status("certificate-issuer-renewal", "pass")
         self.wait_for_status("certificate-renewal", "not-assessed")
         self.cli("namespace create web --dns-suffix web.example.org")
-        self.cli("pki profile create web --issuer corp --dns-suffix web.example.org --namespace web")
-        self.cli("pki certificate issue web --dns web.example.org --ttl 1d --out tls --namespace web")
+        self.cli("ca profile create web --issuer corp --dns-suffix web.example.org --namespace web")
+        self.cli("ca issue --profile web --dns web.example.org --ttl 1d --out tls --namespace web")
         self.wait_for_status("certificate-renewal", "pass")
 
     def test_access(self):

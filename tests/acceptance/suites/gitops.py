@@ -159,7 +159,7 @@ class Guide(GitOpsCase):
         self.file.write_text(EXAMPLE[2].replace("unix:uid:1000", "unix:uid:666"))
         self.merge()
         error = self.assert_job_fails(5, "apply", "config", "--prune")
-        self.assertIn(f"{approved['approval']} is void", error)
+        self.assertIn(f"{approved['approval']} has another diff", error)
         self.assertIn("is waiting for 2 admins", error)
         self.assertIn("unix:uid:1000", self.cluster.cli("entry", "describe", "billing", "--namespace", "pay"))
 

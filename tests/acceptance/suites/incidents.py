@@ -18,6 +18,7 @@ from harness.cluster import ClusterCase, Node
 from harness.curl import Curl
 from harness.faults import Load, SlowLink, corrupt_memory, frozen, slow_syncs, unusable
 from harness.file_server import FileServer
+from harness.hsm import SoftHsm
 from harness.process import CommandFailed, free_port, run, step, wait_for
 from harness.prometheus import Prometheus, runbook_urls
 from harness.runbook import Runbook
@@ -388,6 +389,25 @@ class Nodes(IncidentCase):
         self.assert_logged(survivor, "this node is not ready", "this node is ready")
 
 
+class Hsm(IncidentCase):
+    @classmethod
+    def prepare(cls):
+        cls.hsm = SoftHsm(cls.cluster)
+        super().prepare()
+
+    @proves("IssuerHsmUnavailable")
+    def test_the_leader_loses_its_hsm(self):
+        cluster = self.cluster
+        cluster.cli("ca", "issuer", "create", "corp", "--self-signed", "--subject=CN=Corp", "--hsm-key=chancery-1")
+        leader = cluster.leader()
+        with self.hsm.away(leader):
+            runbook = self.alert("IssuerHsmUnavailable", leader, f"{leader} cannot sign with issuer `corp`")
+            other = next(node for node in cluster.nodes if node is not leader)
+            runbook.fix("chancery cluster transfer-leader node-2", {"node-2": other})
+            cluster.cli("ca", "issuer", "renew", "corp", "--self-signed", "--hsm-key", "chancery-2")
+            runbook.says("The node reconnects by itself")
+
+
 class Services(IncidentCase):
     """The nodes stay healthy, while what they depend on fails."""
 
@@ -470,12 +490,12 @@ class Services(IncidentCase):
         runbook.fix("chancery auth operator renew NAME", {"NAME": "alice"})
 
     def expiring_issuer(self):
-        self.cluster.cli("pki", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp", "--ttl", "2d")
+        self.cluster.cli("ca", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp", "--ttl", "2d")
         yield
         labels = {"kind": "certificate_issuer", "name": "corp"}
         self.alert("ExpiresSoon", None, "corp .*expiring", labels=labels).says("Renew the issuer")
         self.alert("ExpiryImminent", None, 'name="corp"', labels=labels).says("Renew it now")
-        self.cluster.cli("pki", "issuer", "renew", "corp", "--self-signed")
+        self.cluster.cli("ca", "issuer", "renew", "corp", "--self-signed")
 
     def unreachable_partner(self):
         """A federated trust domain's endpoint fails while its root is about to expire."""
@@ -595,6 +615,18 @@ class Restarts(IncidentCase):
         author.start()
         wait_for("the record", lambda: audit.find(self.cluster, marker, others[0]))
 
+    @proves("SvidIssuerNotSigning")
+    def test_issuer_of_the_lasting_root_expires_before_a_new_authority(self):
+        cluster, lifetime = self.cluster, 7 * 24 * 3600 + 30
+        options = ["--self-signed", "--subject", "CN=Root", "--path-length", 1, "--ttl", f"{lifetime}s"]
+        cluster.cli("ca", "issuer", "create", "svids", *options)
+        cluster.cli("ca", "bundle", "root", "set", "svids")
+        dry_run = lambda: self.output("ca", "bundle", "root", "set", "svids", "--dry-run")
+        wait_for("the chain to become too short", lambda: "before a new authority" in dry_run())
+        cluster.cli("ca", "rotate", "--wait", "4m", timeout=300)
+        self.alert("SvidIssuerNotSigning", None, "renew the issuer").fix("chancery ca bundle root delete")
+        cluster.cli("ca", "issuer", "delete", "svids")
+
     @proves("AuditBudgetAlmostFull", "BackupOld", from_the_start=["BackupOld"])
     def test_flooded_audit_log_and_no_backup_schedule(self):
         cluster, node = self.cluster, self.cluster.nodes[0]
@@ -624,7 +656,7 @@ class RollingRestart(unittest.TestCase):
         cluster.form()
         cluster.cli("key", "create", "orders")
         cluster.cli("cluster", "mount", "create", "transit")
-        cluster.cli("pki", "issuer", "create", "apps", "--subject", "CN=Apps Root", "--self-signed")
+        cluster.cli("ca", "issuer", "create", "apps", "--subject", "CN=Apps Root", "--self-signed")
 
     def assert_no_failures(self, results):
         for name, result in sorted(results.items()):

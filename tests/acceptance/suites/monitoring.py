@@ -77,6 +77,20 @@ class Rules(unittest.TestCase):
             file.flush()
             run(tools.prometheus("promtool"), "test", "rules", file.name)
 
+    def test_the_hsm_alert_says_how_long_svids_keep_their_chain(self):
+        values = {"issuer_hsm_unavailable": "1x9", "sealed": "0x9", "svid_chain_remaining_seconds": "360000x9"}
+        series = [{"series": f'chancery_{name}{{instance="a"}}', "values": text} for name, text in values.items()]
+        summary = "Node a cannot use an issuer's key in the HSM. SVIDs keep their chain for at least 4d 4h 0m 0s."
+        name = "ChanceryIssuerHsmUnavailable"
+        annotations = {"summary": summary, "runbook_url": f"docs/runbooks/README.md#{name.lower()}"}
+        alert = {"exp_labels": {"instance": "a", "severity": "critical"}, "exp_annotations": annotations}
+        check = {"alertname": name, "eval_time": "5m", "exp_alerts": [alert]}
+        tests = [{"interval": "1m", "input_series": series, "alert_rule_test": [check]}]
+        with tempfile.NamedTemporaryFile("w") as file:
+            json.dump({"rule_files": [str(MONITORING / "alerts.yaml")], "tests": tests}, file)
+            file.flush()
+            run(tools.prometheus("promtool"), "test", "rules", file.name)
+
     def test_each_alert_has_a_complete_runbook(self):
         index = (tools.REPOSITORY / "docs/runbooks/README.md").read_text()
         for rule in (MONITORING / "alerts.yaml").read_text().split("- alert: ")[1:]:
@@ -108,7 +122,8 @@ class Metrics(ClusterCase):
         cluster.config = cluster.backup_config(every="1m") + Sink(cluster).config()
         cluster.form()
         cluster.cli("key", "create", "orders")
-        cluster.cli("pki", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp CA")
+        cluster.cli("ca", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp CA", "--path-length", 1)
+        cluster.cli("ca", "bundle", "root", "set", "corp")
         cluster.cli("entry", "create", "web", "--parent", "agents/-", "--selector", f"unix:uid:{os.getuid()}")
         cls.agent = f"127.0.0.1:{free_port()}"
         files = [{"directory": cluster.directory / "web", "user": str(os.getuid())}]

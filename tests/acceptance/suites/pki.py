@@ -15,8 +15,13 @@ from harness.curl import Curl
 from harness.pki import CA, SUFFIX, CompanyCa, PkiCase, make_csr, validity, x509
 from harness.process import CommandFailed, run, step, wait_for
 from suites.acme import AcmeClients, AcmeFailover, AcmeRefusals  # noqa: F401 (unittest runs imported classes)
+from suites.issuer_keys import HsmKeys, MlDsa  # noqa: F401
+from suites.pki_delivery import Delivery  # noqa: F401
 from suites.pki_guide import Guide  # noqa: F401
+from suites.pki_names import Names  # noqa: F401
+from suites.revocation import Revocation  # noqa: F401
 from suites.spire import SpireImport  # noqa: F401
+from suites.subordinate_cas import SubordinateCas  # noqa: F401
 
 
 class Chains(PkiCase):
@@ -126,7 +131,7 @@ class Chains(PkiCase):
         self.assert_refused("retired", self.pki, "issuer", "import", "aging", "--file", short, self.root.certificate)
 
         step("a longer chain for the same key adds no version")
-        longer = self.root.sign(self.cluster.write("again.csr", self.cluster.cli("pki", "issuer", "csr", "aging")))
+        longer = self.root.sign(self.cluster.write("again.csr", self.cluster.cli("ca", "issuer", "csr", "aging")))
         issuer = self.pki("issuer", "import", "aging", "--file", longer, self.root.certificate)
         self.assertEqual(len(issuer["versions"]), 2)
         for certificate in (kept, new, self.issue("aging", "--ttl", "398d")):
@@ -166,9 +171,9 @@ class Boundaries(PkiCase):
             ("asks for a CA certificate", name, "basicConstraints = critical, CA:TRUE"),
             ("asks for a CA certificate", name, "keyUsage = keyCertSign"),
             ("asks for a CA certificate", name, "keyUsage = cRLSign"),
-            ("URI .* is not allowed", f"{name}, URI:{spiffe_id('api')}"),
-            ("URI .* is not allowed", f"subjectAltName = URI:{SERVER_ID}"),
-            ("is not allowed", f"{name}, otherName:msUPN;UTF8:admin@example.org"),
+            ("none of the profile's URIs", f"{name}, URI:{spiffe_id('api')}"),
+            ("none of the profile's URIs", f"subjectAltName = URI:{SERVER_ID}"),
+            ("use only DNS names", f"{name}, otherName:msUPN;UTF8:admin@example.org"),
             ("invalid DNS name", f"subjectAltName = DNS:{SERVER_ID}"),
         ]:
             csr = make_csr(self.cluster, *extensions)
@@ -195,7 +200,7 @@ class Boundaries(PkiCase):
         reserved.append(f"kms.{nodes}.")
         foreign = [f"cards.{teams}", f"db.cards.{teams}", f"*.cards.{teams}", f"*.{teams}"]
         cases = [("is reserved", "DNS", name) for name in reserved]
-        cases += [("is reserved", "IP", address) for address in ("127.0.0.1", "10.0.0.7", "::ffff:10.0.0.7")]
+        cases += [("is reserved", "IP", address) for address in ("10.0.0.7", "::ffff:10.0.0.7")]
         cases += [("not entirely within", "DNS", name) for name in foreign]
         cases += [("none of the profile's", "DNS", name) for name in ("example.org", "*.example.org", f"x{SUFFIX}")]
         cases += [("invalid DNS name", "DNS", name) for name in (f"k*.{nodes}", f"*.*.{SUFFIX}")]
@@ -261,6 +266,7 @@ class Boundaries(PkiCase):
             return x509(files / "svid.pem", "-serial")
 
         wait_for("the first SVID", fetch)
+        self.pki("profile", "create", "brief", "--issuer", "wide", "--dns-suffix", SUFFIX, "--skip-inventory")
         self.issue("wide", node=survivor)
         for node in others:
             node.process.kill()
@@ -268,14 +274,13 @@ class Boundaries(PkiCase):
         for node in others:
             self.addCleanup(node.start)
 
-        step("without a quorum, an ordinary certificate is unavailable, but SVIDs and `ca issue` work")
+        step("without a quorum, a stored certificate is unavailable, but SVIDs and those that skip the inventory work")
         with self.assertRaisesRegex(CommandFailed, "exited with 8:"):
             self.issue("wide", "--timeout", "5s", node=survivor)
         index, serial = survivor.metric("raft_applied_index"), wait_for("an SVID", fetch)
         wait_for("a renewed SVID", lambda: fetch() != serial)
         cluster.cli("agent", "svid", "token", *socket, "--audience", "billing")
-        short_lived = ["server", "--dns", f"www.{SUFFIX}", "--namespace", "pay", "--out", cluster.directory / "short"]
-        cluster.cli("ca", "issue", *short_lived, node=survivor)
+        self.issue("brief", "--ttl", "1h", node=survivor)
         self.assertEqual(survivor.metric("raft_applied_index"), index)
 
 
@@ -330,7 +335,7 @@ class Verifiers(PkiCase):
     def write_cases(self, issuer, requests, reasons):
         """Yields a directory for each profile, with the files that the verifiers read."""
         step(f"issue and revoke under {issuer}")
-        chain, empty = self.cluster.cli("pki", "issuer", "chain", issuer), self.cluster.cli("pki", "crl", issuer)
+        chain, empty = self.cluster.cli("ca", "issuer", "chain", issuer), self.cluster.cli("ca", "crl", issuer)
         for profile, (flags, _) in self.PROFILES.items():
             name = f"{issuer}-{profile}"
             case = self.cluster.directory / name
@@ -341,7 +346,7 @@ class Verifiers(PkiCase):
             self.pki("certificate", "revoke", "--file", case / "revoked.pem", "--reason", next(reasons))
             (case / "chain.pem").write_text(chain)
             (case / "empty.crl").write_text(empty)
-            self.cluster.cli("pki", "crl", issuer, "--out", case / "full.crl")
+            self.cluster.cli("ca", "crl", issuer, "--out", case / "full.crl")
             yield case
 
 
@@ -397,7 +402,7 @@ class Recovery(PkiCase):
         self.assert_revoked(unlisted, "corp")
 
     def crl_number(self):
-        output = run("openssl", "crl", "-noout", "-crlnumber", input=self.cluster.cli("pki", "crl", "corp"))
+        output = run("openssl", "crl", "-noout", "-crlnumber", input=self.cluster.cli("ca", "crl", "corp"))
         return int(output.split("=")[1], 16)
 
 

@@ -55,15 +55,16 @@ class Guide(ClusterCase):
         for options in self.crl_sources():
             self.connect("-crl_check", *options)
         self.assertRaisesRegex(CommandFailed, "unable to get certificate CRL", self.connect, "-crl_check")
-        issuer_url = x509(certificate, "-ext", "authorityInfoAccess").split("URI:")[1]
+        issuer_url = x509(certificate, "-ext", "authorityInfoAccess").split("CA Issuers - URI:")[1]
         self.assertEqual(self.download(issuer_url).read_bytes(), der(self.work / "corp.pem"))
         for address in self.listeners.values():
             self.assertRaisesRegex(CommandFailed, "error: 404", self.download, f"http://{address}/v1/whoami")
 
         self.follow("Find certificates that expire soon", credentials="alice")
-        listing = ["pki", "certificate", "list", "--namespace", "pay", "--expires-within"]
+        listing = ["ca", "certificate", "list", "--namespace", "pay", "--expires-within"]
         self.assertEqual(cluster.json(*listing, "30d"), [])
-        self.assertEqual([row["requester"] for row in cluster.json(*listing, "91d")], ["operators/alice"])
+        requesters = sorted(row["requester"] for row in cluster.json(*listing, "91d"))
+        self.assertEqual(requesters, ["operators/alice", "operators/root"])
 
         with self.assertRaisesRegex(CommandFailed, "exited with 4:"):
             self.follow("Revoke a certificate", credentials="alice")

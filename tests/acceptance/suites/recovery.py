@@ -50,11 +50,11 @@ class CompromisedNode(unittest.TestCase):
         self.ciphertext = self.path("old.bin")
         cli("namespace", "create", "pay", "--dns-suffix", SUFFIX)
         self.company = CompanyCa(cluster, "/O=Example/CN=Example Root CA")
-        cli("pki", "issuer", "create", "corp", "--subject", "CN=Corp")
+        cli("ca", "issuer", "create", "corp", "--subject", "CN=Corp")
         self.import_chain()
-        cli("pki", "profile", "create", "web", "--issuer", "corp", "--dns-suffix", SUFFIX, "--namespace", "pay")
-        cli("pki", "issuer", "create", "lab", "--subject", "CN=Lab", "--self-signed")
-        self.old_chains = {name: cli("pki", "issuer", "chain", name) for name in ("corp", "lab")}
+        cli("ca", "profile", "create", "web", "--issuer", "corp", "--dns-suffix", SUFFIX, "--namespace", "pay")
+        cli("ca", "issuer", "create", "lab", "--subject", "CN=Lab", "--self-signed")
+        self.old_chains = {name: cli("ca", "issuer", "chain", name) for name in ("corp", "lab")}
 
         cluster.add_operator("tenant", "key-admin", "pay")
         self.socket = cluster.add_agent("web")
@@ -145,9 +145,9 @@ class CompromisedNode(unittest.TestCase):
         self.wait_for_steps("certificate-issuers")
         self.assertEqual([name for name in self.exposed() if name in expected], [])
         for name, chain in self.old_chains.items():
-            self.assertNotEqual(public_key(cli("pki", "issuer", "chain", name)), public_key(chain), name)
+            self.assertNotEqual(public_key(cli("ca", "issuer", "chain", name)), public_key(chain), name)
         out = self.path("tls")
-        cli("pki", "certificate", "issue", "web", "--dns", f"www.{SUFFIX}", "--namespace", "pay", "--out", out)
+        cli("ca", "issue", "--profile", "web", "--dns", f"www.{SUFFIX}", "--namespace", "pay", "--out", out)
         run("openssl", "verify", "-trusted", self.company.certificate, "-untrusted", "chain.pem", "cert.pem", cwd=out)
 
     def finish(self):
@@ -296,8 +296,8 @@ class CompromisedNode(unittest.TestCase):
         return self.cluster.json("key", "identify", "--in", self.path(name))["version"]
 
     def import_chain(self):
-        csr = self.cluster.write("corp.csr", self.cluster.cli("pki", "issuer", "csr", "corp"))
-        self.cluster.cli("pki", "issuer", "import", "corp", "--file", self.company.sign(csr), self.company.certificate)
+        csr = self.cluster.write("corp.csr", self.cluster.cli("ca", "issuer", "csr", "corp"))
+        self.cluster.cli("ca", "issuer", "import", "corp", "--file", self.company.sign(csr), self.company.certificate)
 
     def start_agent(self, pins):
         self.cluster.agents["web"].stop()

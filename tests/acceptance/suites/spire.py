@@ -1,6 +1,6 @@
-"""Workloads that keep the SPIFFE IDs that they had in SPIRE. The `pki` suite includes these classes.
+"""Workloads that keep the SPIFFE IDs that they had in SPIRE. The `pki` suite includes `SpireImport`.
 
-docs/operate/spire-migration.md describes `entry import` for users. SPIRE itself runs only in `spire_migration`.
+docs/operate/spire-migration.md describes `entry import` for users. That test does not run SPIRE itself.
 """
 
 import json
@@ -10,6 +10,8 @@ import unittest
 from harness import tools
 from harness.cluster import TRUST_DOMAIN, Cluster
 from harness.process import CommandFailed, run, step, wait_for
+from suites.lasting_root import LastingRoot  # noqa: F401 (unittest runs imported classes)
+from suites.subordinate_cas import SpireUpstream  # noqa: F401
 
 ID = f"spiffe://{TRUST_DOMAIN}/billing/api"
 ALIAS = f"spiffe://{TRUST_DOMAIN}/hosts/web"

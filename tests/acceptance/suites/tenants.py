@@ -113,15 +113,14 @@ class Attacks(TenantCase):
     def test_names_of_the_victim_are_refused_on_every_route(self):
         cli, name = self.cluster.cli, "db.pay.example.org"
         cli("namespace", "update", "evil", "--dns-suffix", "example.org")
-        cli("pki", "issuer", "create", "corp", "--subject", "CN=Test", "--self-signed")
+        cli("ca", "issuer", "create", "corp", "--subject", "CN=Test", "--self-signed")
         profile = ["--namespace", "evil", "--issuer", "corp", "--dns-suffix", "example.org"]
-        cli("pki", "profile", "create", "web", *profile)
+        cli("ca", "profile", "create", "web", *profile)
         cli("namespace", "update", "pay", "--dns-suffix", "pay.example.org")
-        for number, command in enumerate((["ca", "issue", "server"], ["pki", "certificate", "issue", "web"])):
-            out = ["--out", self.cluster.directory / f"issued-{number}"]
-            for spelling in (name, name.upper(), f"{name}."):
-                self.assertRaises(CommandFailed, self.evil, *command, *out, "--dns", spelling)
-            self.evil(*command, *out, "--dns", "www.example.org")
+        issue = ["ca", "issue", "--out", self.cluster.directory / "issued", "--dns"]
+        for spelling in (name, name.upper(), f"{name}."):
+            self.assertRaisesRegex(CommandFailed, name, self.evil, *issue, spelling)
+        self.evil(*issue, "www.example.org")
         entry = lambda name: {"named": {"selectors": ["unix:uid:1"], "dns_names": [name]}}
         self.assertRaisesRegex(CommandFailed, name, self.create_entries, entry(name))
         self.create_entries(entry("www.example.org"))
@@ -213,13 +212,13 @@ class Attacks(TenantCase):
                 self.tenants.svid_cli("east", "fetch", uid=uid)
 
         with self.bounded_memory("east"):
-            self.assertRaisesRegex(CommandFailed, "fill its 8 MiB on this shared agent", fetch_as_many_users)
+            self.assertRaisesRegex(CommandFailed, "fill its 8 MiB on this agent", fetch_as_many_users)
             self.assert_victim_gets_a_new_identity()
 
     def test_traffic_records_fill_only_her_share_of_an_agent(self):
         self.create_templates(mesh="enforce")
-        # The cluster then defers her records, so that they pile up in the agent.
-        self.set_limit("namespace_calls_per_second", 1)
+        # The cluster then defers nearly all her records, so that they pile up in the agent however slow the flood is.
+        self.set_limit("namespace_audit_bytes_per_second", "1KiB")
         request = lambda uid, n: {"X-Chancery-Destination": workload_id(f"evil/t{n}/{uid}"), "X-Forwarded-Uri": "/"}
         flood = {uid: [request(uid, n) for n in range(IDENTITIES_MAX)] for uid in range(EVIL_ID + 1, EVIL_ID + 129)}
         with self.bounded_memory("east"):

@@ -50,7 +50,7 @@ def setUpModule():
     admin = Server(LoadBalancer(cluster, *nodes).address, ca_file, token.strip())
     cluster.cli("cluster", "mount", "create", "apps")
     cluster.cli("namespace", "update", "default", "--dns-suffix", DOMAIN)
-    cluster.cli("pki", "issuer", "create", "apps", "--subject", "CN=Apps Root", "--self-signed")
+    cluster.cli("ca", "issuer", "create", "apps", "--subject", "CN=Apps Root", "--self-signed")
     cluster.cli("cluster", "mount", "create", "pki", "--issuer", "apps")
     admin.write("pki/roles/web", **WEB_ROLE)
     VaultTest.failure = None

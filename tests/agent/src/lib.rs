@@ -19,8 +19,9 @@ use std::time::{Duration, SystemTime};
 use access::mesh::MeshChange;
 use agent::ServeConfig;
 use agent::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, Registration, Snapshot, SnapshotStream,
-    TrafficReceipt, TrafficRecord, TrafficReport, Trust, TrustPolicy, Upstream, UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, ProfileCall, ProfileStatus, Registration,
+    Snapshot, SnapshotStream, TrafficReceipt, TrafficRecord, TrafficReport, Trust, TrustPolicy, Upstream,
+    UpstreamError, Workload,
 };
 use ca::{
     Authority, Bundle, DnsName, Entry, EntrySpec, Identity, Issuer, NamespaceGrant, Parent, Pattern, RequestedKey,
@@ -32,6 +33,9 @@ use launcher::WAIT_TIMEOUT;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use types::{MeshMode, Millis, NamespaceName, NodeId, Posture, Revision, SpiffeId, Time, TrustDomain};
+
+/// Stands for the root of every profile. The agent passes it on without parsing it.
+pub const PROFILE_ROOT: &[u8] = b"root";
 
 pub fn now() -> Time {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("system clock should be after 1970");
@@ -57,6 +61,8 @@ struct ClusterState {
     mesh_changes: Vec<MeshChange>,
     traffic: Vec<(TrafficRecord, u64)>,
     postures: Vec<Posture>,
+    /// The certificates from profiles, each with whether it is revoked.
+    certificates: Vec<(Vec<u8>, bool)>,
 }
 
 /// The fake cluster. Clones share the same state.
@@ -94,6 +100,7 @@ impl Cluster {
                 mesh_changes: Vec::new(),
                 traffic: Vec::new(),
                 postures: Vec::new(),
+                certificates: Vec::new(),
             })),
             changed: Arc::new(watch::channel(0).0),
             ttl,
@@ -270,6 +277,23 @@ impl Cluster {
         self.change(|cluster| cluster.state.trust_policy = Arc::new(trust_policy));
     }
 
+    /// Returns the certificates that were issued from profiles.
+    pub fn certificates(&self) -> Vec<Vec<u8>> {
+        self.state.lock().certificates.iter().map(|(der, _)| der.clone()).collect()
+    }
+
+    pub fn revoke_certificates(&self) {
+        self.state.lock().certificates.iter_mut().for_each(|(_, is_revoked)| *is_revoked = true);
+    }
+
+    /// Only the workload `api` may use a profile, and only `db`.
+    fn authorize(&self, call: ProfileCall<'_>) -> Result<(), UpstreamError> {
+        let chain: Vec<_> = call.svid_chain.iter().map(|der| der.as_slice().into()).collect();
+        let caller = ca::verify_peer(&chain, &ca::Bundles::new([self.bundle()]), self.now()).ok();
+        let is_allowed = caller == Some(self.id("api")) && call.profile == "namespaces/default/certificateProfiles/db";
+        if is_allowed { Ok(()) } else { Err(UpstreamError::Refused("permission denied".to_owned())) }
+    }
+
     pub fn swap_keys(&self) {
         self.change(|cluster| cluster.state.use_wrong_key = true);
     }
@@ -436,6 +460,33 @@ impl Upstream for Cluster {
         self.sign(workload, &csr)
     }
 
+    async fn check_profile(
+        &self,
+        call: ProfileCall<'_>,
+        serial: Option<Serial>,
+    ) -> Result<ProfileStatus, UpstreamError> {
+        self.authorize(call)?;
+        let state = self.state.lock();
+        let is_revoked =
+            state.certificates.iter().any(|(der, revoked)| *revoked && Serial::from_certificate(der) == serial);
+        Ok(ProfileStatus { revision: [0; 32], roots: vec![PROFILE_ROOT.to_vec()], names_caller: true, is_revoked })
+    }
+
+    async fn issue_certificate(
+        &self,
+        call: ProfileCall<'_>,
+        _: &[DnsName],
+        csr: Vec<u8>,
+    ) -> Result<IssuedCertificate, UpstreamError> {
+        self.authorize(call)?;
+        let key = RequestedKey::from_csr(&csr).expect("invalid CSR");
+        let point: &[u8; 65] = key.spki_der().last_chunk().expect("a P-256 key");
+        let expires = self.now().after(Millis::from_days(90));
+        let der = ca::certificate_for_key(point, &P256Signer::generate(), "api", self.now(), expires).expect("signs");
+        self.state.lock().certificates.push((der.clone(), false));
+        Ok(IssuedCertificate { chain: vec![der], expires })
+    }
+
     async fn issue_jwt(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
         self.sign_token(workload, audience)
     }
@@ -497,6 +548,19 @@ impl Upstream for UnreachableUpstream {
     }
 
     async fn issue_x509(&self, _workload: &Workload, _csr: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
+    }
+
+    async fn check_profile(&self, _: ProfileCall<'_>, _: Option<Serial>) -> Result<ProfileStatus, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
+    }
+
+    async fn issue_certificate(
+        &self,
+        _: ProfileCall<'_>,
+        _: &[DnsName],
+        _: Vec<u8>,
+    ) -> Result<IssuedCertificate, UpstreamError> {
         Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
     }
 

@@ -6,6 +6,7 @@ import (
 	"crypto"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -42,8 +43,9 @@ var chancerySetup = []string{
 	"key create p256 --algorithm ecdsa-p256-sha-256",
 	"cluster mount create transit",
 	"key create transit-aes --algorithm vault-aes-256-gcm --vault-name transit/aes",
-	"pki issuer create bench --subject CN=bench --self-signed",
-	"pki profile create stored --issuer bench --dns-suffix " + dnsSuffix,
+	"ca issuer create bench --subject CN=bench --self-signed",
+	"ca profile create stored --issuer bench --dns-suffix " + dnsSuffix,
+	"ca profile create unstored --issuer bench --skip-inventory --dns-suffix " + dnsSuffix,
 	"auth operator enroll app --public-key-file app.pub --role key-user --namespace default",
 	"role grant operators/app key-admin --namespace default",
 	"role grant operators/app entry-admin --namespace default",
@@ -102,15 +104,18 @@ func (s *chanceryServer) configure(work *workspace, program string) error {
 			return err
 		}
 	}
-	// The node creates its CA shortly after `init`.
+	// The node creates its authority shortly after `init`.
 	err := work.retry(func() error {
-		_, err := cli("admin", "ca issue server --out first --dns "+dnsName)
+		status, err := cli("admin", "ca status -o json")
+		if err == nil && !strings.Contains(status, "ACTIVE") {
+			return errors.New("no authority is active")
+		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	for _, command := range []string{"ca root", "ca bundle show --format pem", "pki issuer chain bench"} {
+	for _, command := range []string{"ca root", "ca bundle show --format pem", "ca issuer chain bench"} {
 		roots, err := cli("admin", command)
 		if err != nil {
 			return err

@@ -18,7 +18,6 @@ const (
 	signMethod              = "/chancery.kms.v1.CryptoService/Sign"
 	createKeyMethod         = "/chancery.kms.v1.KeyService/CreateKey"
 	getPublicKeyMethod      = "/chancery.kms.v1.KeyService/GetPublicKey"
-	issueCertificateMethod  = "/chancery.ca.v1.SvidService/IssueCertificate"
 	createCertificateMethod = "/chancery.ca.v1.PkiService/CreateCertificate"
 	issueSVIDMethod         = "/chancery.ca.v1.SvidService/IssueX509Svid"
 	createEntryMethod       = "/chancery.ca.v1.EntryService/CreateEntry"
@@ -66,9 +65,10 @@ func (s *chanceryServer) workload(c benchmarkCase) (workload, error) {
 			func(r chanceryResponse) (string, error) { return "", verifySignature(key.PEM, r.Signature) }), err
 	case issue:
 		csr, err := newCertificateRequest()
-		fields := object{"parent": namespace, "profile": "CERTIFICATE_PROFILE_SERVER", "dns_names": []string{dnsName},
+		fields := object{"profile": namespace + "/certificateProfiles/unstored", "dns_names": []string{dnsName},
 			"ttl": "3600s", "csr": csr.der}
-		return s.repeated(issueCertificateMethod, fields, contains(dnsName, 1), s.verifyChain(csr)), err
+		return s.repeated(createCertificateMethod, fields, contains(dnsName, 1),
+			func(r chanceryResponse) (string, error) { return csr.verify(r.Certificate, s.rootsPEM) }), err
 	case issueSVID:
 		csr, err := newCertificateRequest()
 		fields := object{"entry": namespace + "/entries/" + generatorAgent, "csr": csr.der}

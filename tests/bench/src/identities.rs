@@ -372,6 +372,7 @@ pub(crate) async fn run_agent(dir: &Path, users: usize) -> Result<(), BoxError> 
         user: format!("{0}:{0}", FIRST_UID + n),
         spiffe_id: None,
         hint: None,
+        profile: None,
         pkcs12_password_file: None,
         signal: None,
         pid_file: None,

@@ -34,7 +34,7 @@ pub fn check_certificates_and_crls() {
 
     let key = IssuerKey::generate(IssuerKeyType::EcdsaP384).expect("generates");
     let subject = Subject::parse("CN=Example CA,O=Example,C=US,DC=example,DC=org").expect("valid subject");
-    let chain = key.self_signed(&subject, serial(9), Millis::from_days(25 * 365), NOW).expect("signs");
+    let chain = key.self_signed(&subject, 0, serial(9), Millis::from_days(25 * 365), NOW).expect("signs");
     write_case(&dir.join("self-signed"), &(key, chain), [("p256-sha512", "example.org"), ("rsa2048", "example.org")]);
 
     let time = NOW.as_unix_seconds().to_string();
@@ -51,7 +51,7 @@ fn write_case(dir: &Path, (key, chain): &(IssuerKey, Chain), leaves: [(&str, &st
         dns_suffixes: vec![DnsName::parse("example.org").expect("valid name")],
         allow_wildcards: true,
         ip_ranges: ["10.0.0.0/8", "fd00::/8"].map(|range| IpRange::parse(range).expect(range)).to_vec(),
-        usages: Usage::ALL.to_vec(),
+        usages: vec![Usage::Server, Usage::Client],
         key_types: LeafKeyType::ALL.to_vec(),
         ..Profile::default()
     };

@@ -18,9 +18,22 @@ pub fn check_jwt_relying_party(dev: &DevCluster, files: &Path, id: &str) {
 /// non-SPIFFE server and client certificates.
 pub fn lint_certificates(dev: &DevCluster, files: &Path) {
     dev.admin(&["namespace", "update", "default", "--dns-suffix", "shop.example"]);
+    dev.admin(&["ca", "issuer", "create", "lint", "--subject", "CN=Lint", "--self-signed"]);
     for profile in ["server", "client"] {
+        dev.admin(&[
+            "ca",
+            "profile",
+            "create",
+            profile,
+            "--issuer",
+            "lint",
+            "--dns-suffix",
+            "shop.example",
+            "--usage",
+            profile,
+        ]);
         let dir = files.join(profile).display().to_string();
-        dev.admin(&["ca", "issue", profile, "--dns", "db.shop.example", "--out", &dir]);
+        dev.admin(&["ca", "issue", "--profile", profile, "--dns", "db.shop.example", "--out", &dir]);
     }
     let sources = ["bundle.pem", "svid.pem", "server/cert.pem", "client/cert.pem", dev.address(), &dev.web_address()];
     let stdout = run_script("lint_certificates.py", &sources, "", files);

@@ -35,6 +35,7 @@ mod revocations;
 pub mod rng;
 mod root_keys;
 pub mod sites;
+mod svid_root;
 mod unseal;
 mod usage;
 pub mod world;

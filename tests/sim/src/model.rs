@@ -92,6 +92,7 @@ impl Model {
             if !is_set_back {
                 data_subjects::check(&entry.proposal.command, before, after)?;
                 pki::check(&entry.proposal.command, before, after)?;
+                crate::svid_root::check(before, after)?;
             }
             if access::is_access_command(&entry.proposal.command) {
                 access::check(&entry.proposal.command, before, after)?;

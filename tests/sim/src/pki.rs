@@ -17,20 +17,15 @@ pub(crate) fn command(rng: &mut Rng, view: &State, namespace: NamespaceName) -> 
     let (name, profile) = (valid(CertificateIssuerName::parse("corp")), valid(CertificateProfileName::parse("web")));
     let now = view.time();
     let Some(issuer) = view.certificate_issuer(&name) else {
-        let subject = valid(Subject::parse("CN=Corp"));
-        let settings = CertificateIssuerSettings { url: None, crl_lifetime: CRL_LIFETIME_DEFAULT };
-        return CertificateIssuerCommand::Create {
-            name,
-            subject,
-            settings,
-            key: key(rng),
-            chain: Some(chain(now)),
-            imported_crl: None,
-        }
-        .into();
+        return create_issuer(rng, name, *chain(now));
     };
     if view.certificate_profile(&namespace, &profile).is_none() && view.namespace(&namespace).is_some() {
-        let spec = Box::new(Profile { ip_ranges: vec![valid(IpRange::parse("127.0.0.0/8"))], ..Profile::default() });
+        let spec = Box::new(Profile {
+            ip_ranges: vec![valid(IpRange::parse("127.0.0.0/8"))],
+            common_names: vec!["*".to_owned()],
+            usages: vec![ca::pki::Usage::Client],
+            ..Profile::default()
+        });
         return CertificateProfileCommand::Set { namespace, name: profile, issuer: name, spec }.into();
     }
     let keys: Vec<SpkiHash> = issuer.versions.values().map(|version| version.key.id).collect();
@@ -38,7 +33,11 @@ pub(crate) fn command(rng: &mut Rng, view: &State, namespace: NamespaceName) -> 
         // There are few serial numbers, so that revocations find them.
         serial: Serial::from_random([*rng.pick(&[1, 2, 3]); 32]),
         issuer_key: *rng.pick(&keys),
-        names: vec![valid(CertificateName::parse(rng.pick::<&str>(&["127.0.0.1", "127.9.9.9", "127.9.9.8"])))],
+        names: vec![valid(CertificateName::parse(rng.pick::<&str>(&[
+            "CN=spiffe.chancery.internal",
+            "127.9.9.9",
+            "127.9.9.8",
+        ])))],
         not_before: now,
         not_after: now.after(Millis::from_hours(1)),
         der: vec![0x30],
@@ -56,6 +55,21 @@ pub(crate) fn command(rng: &mut Rng, view: &State, namespace: NamespaceName) -> 
         14 => CertificateProfileCommand::Delete { namespace, name: profile }.into(),
         _ => view.certificate_cleanup_due().unwrap_or(CertificateCommand::Prune).into(),
     }
+}
+
+/// Returns the command that creates an active issuer.
+pub(crate) fn create_issuer(rng: &mut Rng, name: CertificateIssuerName, chain: Chain) -> Command {
+    let subject = valid(Subject::parse("CN=Corp"));
+    let settings = CertificateIssuerSettings { url: None, crl_lifetime: CRL_LIFETIME_DEFAULT };
+    CertificateIssuerCommand::Create {
+        name,
+        subject,
+        settings,
+        key: key(rng),
+        chain: Some(Box::new(chain)),
+        imported_crl: None,
+    }
+    .into()
 }
 
 /// Whether the command changes only issuers, profiles or certificates.
@@ -79,7 +93,7 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> Result<
         }
         let state = before.certificate_issuer_key(&new.issuer_key).map(|(_, _, version)| version.state);
         ensure!(state == Some(CertificateIssuerState::Active), "{serial:?} is from a key that is not active");
-        let is_reserved = new.names.iter().any(|name| before.is_reserved_name(&name.to_string()));
+        let is_reserved = new.names.iter().any(|name| before.is_reserved_name(&name.value()));
         ensure!(!is_reserved && before.check_usable(&new.namespace).is_ok(), "{command:?} must not be accepted");
     }
     for (name, issuer) in after.certificate_issuers() {
@@ -91,7 +105,14 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> Result<
 
 fn key(rng: &mut Rng) -> Box<CertificateIssuerKey> {
     let (id, key_type) = (SpkiHash(rng.bytes()), IssuerKeyType::EcdsaP256);
-    Box::new(CertificateIssuerKey { id, key_type, spki: vec![1], key_wrapped: vec![1; 81], csr: vec![1] })
+    Box::new(CertificateIssuerKey {
+        id,
+        key_type,
+        spki: vec![1],
+        key_wrapped: vec![1; 81],
+        csr: vec![1],
+        hsm_key: None,
+    })
 }
 
 /// Returns a placeholder that lasts a day. It is decoded from the stored form, because a real chain needs a random key.

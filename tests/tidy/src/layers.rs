@@ -112,7 +112,7 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("aes-siv", "crypto"),
     ("fpe", "crypto"),
     ("blahaj", "crypto"),
-    ("cryptoki", "cluster-service"),
+    ("cryptoki", "kernel"),
     ("openraft", "raft"),
     ("raft-log", "raft"),
     ("sled", "audit-store"),

@@ -48,7 +48,6 @@ pub const LAYERS: &[(&str, Layers)] = &[
                 "entry",
                 "key",
                 "namespace",
-                "pki",
                 "policy",
                 "privacy",
                 "role",

@@ -18,6 +18,7 @@ permit (
         Action::"ListMounts", Action::"CreateMount", Action::"UpdateMount", Action::"DeleteMount",
         Action::"ListCertificateIssuers", Action::"CreateCertificateIssuer", Action::"UpdateCertificateIssuer",
         Action::"ListCertificateProfiles", Action::"SetCertificateProfile", Action::"DeleteCertificateProfile",
+        Action::"GetSvidRoot", Action::"SetSvidRoot",
         Action::"ListAttestors", Action::"SetAttestor", Action::"DeleteAttestor",
         Action::"ListRelationships", Action::"SetRelationship", Action::"DeleteRelationship",
         Action::"ListRules", Action::"SetRule", Action::"DeleteRule",

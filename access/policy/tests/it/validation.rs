@@ -81,7 +81,7 @@ fn attribute_that_is_never_set_is_rejected() {
         ("CreateKey", names, "never set for CreateKey"),
         ("CreateCertificate GrantRole", names, "never set for GrantRole"),
         ("CreateEntry", "context.settings.exportable", "never set for CreateEntry"),
-        ("IssueCertificate", "context.settings has profile", "never set for IssueCertificate"),
+        ("CreateEntry", "context.settings has profile", "never set for CreateEntry"),
         ("CreateCertificate", r#"context.settings.labels.hasTag("env")"#, "never set for CreateCertificate"),
         ("RevokeRole", ttl, "never set for RevokeRole"),
         ("CreateJoinToken", ttl, "never set for this statement's actions"),
@@ -97,7 +97,7 @@ fn attribute_that_is_never_set_is_rejected() {
         check_rejected(None, &forbid(actions, condition), "p:", reason);
     }
     for (actions, condition) in [
-        ("CreateEntry UpdateEntry IssueCertificate CreateCertificate", names),
+        ("CreateEntry UpdateEntry CreateCertificate", names),
         ("manage-entries", ttl),
         ("use-keys", r#"context.encryption_context.hasTag("Tenant")"#),
         ("TcpConnect HttpRequest", "context has path"),

@@ -72,9 +72,9 @@ impl Mutation<AccessFeature> for wire::DeleteApprovalRequest {
     fn response(
         &self,
         _context: &mutation::MutationContext<'_>,
-        _reply: &Reply,
+        reply: &Reply,
     ) -> Result<wire::DeleteApprovalResponse, Refusal> {
-        Ok(wire::DeleteApprovalResponse {})
+        Ok(wire::DeleteApprovalResponse { signature_withdrawn: matches!(reply, Reply::Done) })
     }
 }
 

@@ -192,7 +192,7 @@ impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
         Ok(Target::Cluster)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         let settings = policy::Settings { ttl: aws_credentials_ttl(self).ok(), ..policy::Settings::default() };
         vec![Access::new(Self::ACTION, target).with_settings(settings)]
     }

@@ -111,7 +111,13 @@ impl Ca {
     }
 
     fn identity(&self, name: &str) -> Identity {
-        Identity { spiffe_id: self.id(name), dns_names: Vec::new(), svid_ttl: Millis::from_hours(1), expires: None }
+        Identity {
+            spiffe_id: self.id(name),
+            dns_names: Vec::new(),
+            svid_ttl: Millis::from_hours(1),
+            jwt_svid_ttl: types::limits::JWT_SVID_TTL,
+            expires: None,
+        }
     }
 
     /// Returns the SVID of `gateway`, delivered by the agent `host`, as a proxy passes it.

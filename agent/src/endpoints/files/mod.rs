@@ -3,7 +3,8 @@
 //!
 //! Each file is replaced atomically, and the program is notified after all files are written. The files contain only
 //! SVIDs that any process of the same user could fetch itself. A registration entry therefore does not match if it
-//! requires more of a process than its user and groups. See `docs/spec/workload-api.md`.
+//! requires more of a process than its user and groups. A program can get a certificate from a profile instead of its
+//! SVID. See `docs/spec/workload-api.md`.
 
 mod account;
 mod reload;
@@ -32,6 +33,8 @@ use crate::upstream::{BundleProgress, Snapshot};
 
 /// The certificate chain, leaf first.
 const CHAIN_FILE: &str = "svid.pem";
+/// The chain of a certificate from a profile, leaf first.
+const PROFILE_CHAIN_FILE: &str = "fullchain.pem";
 const KEY_FILE: &str = "key.pem";
 const BUNDLE_FILE: &str = "bundle.pem";
 /// The key and chain in one file, so that a reader always gets a matching pair.
@@ -105,14 +108,20 @@ impl FileWriter {
             self.remove_files()?;
             return Ok(Some(BundleProgress { sequence: snapshot.bundle().sequence, replaced: true }));
         };
-        views.mark_read(view, [&selected.workload]);
+        // A certificate from a profile is requested with the SVID.
+        let delivered = selected.workload.with_profile(self.delivery.profile.clone());
+        views.mark_read(view, [&selected.workload, &delivered]);
         // Sending fails only while the agent is stopping.
-        let _ = context.svid_requests.send([selected.workload.clone()].into()).await;
-        let (svid, replaced) = match view.svid_status(&selected.workload) {
+        let _ = context.svid_requests.send([selected.workload.clone(), delivered.clone()].into()).await;
+        let (svid, replaced) = match view.svid_status(&delivered) {
             SvidStatus::Ready(svid) => (svid, true),
             SvidStatus::Replacing(svid) => (svid, false),
             // Keep the existing files, which stay usable until their certificate expires.
-            SvidStatus::Pending | SvidStatus::Failed(_) => return Ok(None),
+            SvidStatus::Pending | SvidStatus::Failed(_) => {
+                // The files of a profile do not contain the bundle, so its acknowledgment need not wait for them.
+                let progress = BundleProgress { sequence: snapshot.bundle().sequence, replaced: true };
+                return Ok(delivered.profile.map(|_| progress));
+            }
         };
         let content = self.build_file_set(svid, &matched, snapshot)?;
         let this = Arc::clone(self);
@@ -120,7 +129,7 @@ impl FileWriter {
         result.map_err(|join_error| join_error.to_string())??;
         if self.is_reload_pending() {
             let (dir, id) = (self.delivery.directory.display(), &selected.identity.spiffe_id);
-            tracing::info!(%dir, spiffe_id = %id, "updated the SVID files");
+            tracing::info!(%dir, spiffe_id = %id, "updated the certificate files");
             self.reload.notify(&self.delivery.directory).await?;
             fs::remove_file(self.delivery.directory.join(RELOAD_MARKER_FILE))
                 .map_err(|error| format!("`{dir}`: {error}"))?;
@@ -149,21 +158,23 @@ impl FileWriter {
         let bytes = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
         let key_and_chain = Zeroizing::new([key.as_bytes(), chain.as_bytes()].concat());
         let password = self.delivery.pkcs12_password_file.as_deref().map(read_password).transpose()?;
-        Ok(FileSet {
-            // Write the key first, so that it is in place when a reader sees the new certificate.
-            files: vec![
-                (KEY_FILE, bytes(&key), false),
-                (CHAIN_FILE, bytes(&chain), true),
-                (IDENTITY_FILE, key_and_chain, false),
-                (BUNDLE_FILE, bytes(&local_bundle.roots_pem()), true),
-                (BUNDLE_MAP_FILE, bytes(&ca::Bundle::map_json(bundles)), true),
-            ],
-            keystore: password.map(|password| KeystoreInput {
-                svid: Arc::clone(svid),
-                roots: local_bundle.roots.clone(),
-                password,
-            }),
-        })
+        // Write the key first, so that it is in place when a reader sees the new certificate.
+        let mut files = vec![
+            (KEY_FILE, bytes(&key), false),
+            (if svid.profile().is_some() { PROFILE_CHAIN_FILE } else { CHAIN_FILE }, bytes(&chain), true),
+            (IDENTITY_FILE, key_and_chain, false),
+        ];
+        let roots = if let Some(profile) = svid.profile() {
+            files.push((BUNDLE_FILE, bytes(&profile.roots_pem()), true));
+            &profile.roots
+        } else {
+            files.push((BUNDLE_FILE, bytes(&local_bundle.roots_pem()), true));
+            files.push((BUNDLE_MAP_FILE, bytes(&ca::Bundle::map_json(bundles)), true));
+            &local_bundle.roots
+        };
+        let keystore =
+            password.map(|password| KeystoreInput { svid: Arc::clone(svid), roots: roots.clone(), password });
+        Ok(FileSet { files, keystore })
     }
 
     /// Replaces the files that are out of date. Writing the first file marks a reload as pending, even if a later write
@@ -232,9 +243,16 @@ impl FileWriter {
             }
             _ => {}
         }
-        for name in
-            [KEY_FILE, IDENTITY_FILE, KEYSTORE_FILE, CHAIN_FILE, BUNDLE_MAP_FILE, RELOAD_MARKER_FILE, BUNDLE_FILE]
-        {
+        for name in [
+            KEY_FILE,
+            IDENTITY_FILE,
+            KEYSTORE_FILE,
+            CHAIN_FILE,
+            PROFILE_CHAIN_FILE,
+            BUNDLE_MAP_FILE,
+            RELOAD_MARKER_FILE,
+            BUNDLE_FILE,
+        ] {
             match fs::remove_file(self.delivery.directory.join(name)) {
                 Ok(()) => removed = true,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -242,7 +260,7 @@ impl FileWriter {
             }
         }
         if removed {
-            tracing::warn!(dir = %self.delivery.directory.display(), "removed the SVID files because no entry matches their user anymore");
+            tracing::warn!(dir = %self.delivery.directory.display(), "removed the certificate files because no entry matches their user anymore");
         }
         Ok(())
     }

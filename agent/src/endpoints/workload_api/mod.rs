@@ -84,7 +84,7 @@ impl<U: Upstream> WorkloadApi<U> {
         let (mut svids, mut failure) = (Vec::new(), None);
         for (item, hint) in with_unique_hints(&matched).into_iter().filter(|(item, _)| is_requested(item)) {
             let admit = || self.context.rate_limits.admit_jwt(peer.uid(), &item.identity.spiffe_id, &audience);
-            match self.jwt_svids.get(&item.workload, &item.identity.spiffe_id, &audience, snapshot, admit).await {
+            match self.jwt_svids.get(&item.workload, &item.identity, &audience, snapshot, admit).await {
                 Ok(token) => svids.push(wire::Jwtsvid {
                     spiffe_id: item.identity.spiffe_id.to_string(),
                     svid: token.token,

@@ -13,8 +13,8 @@ use super::watch::watch_once;
 use super::*;
 use crate::common::backoff::Backoff;
 use crate::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, SnapshotStream, TrafficReceipt,
-    TrafficReport, Upstream, UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, ProfileCall, ProfileStatus, SnapshotStream,
+    TrafficReceipt, TrafficReport, Upstream, UpstreamError, Workload,
 };
 
 const PERMIT: &str = r#"permit (principal, action == Action::"TcpConnect", resource);"#;
@@ -35,6 +35,17 @@ impl Upstream for ScriptedUpstream {
         std::future::pending().await
     }
     async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn check_profile(&self, _: ProfileCall<'_>, _: Option<ca::Serial>) -> Result<ProfileStatus, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn issue_certificate(
+        &self,
+        _: ProfileCall<'_>,
+        _: &[ca::DnsName],
+        _: Vec<u8>,
+    ) -> Result<IssuedCertificate, UpstreamError> {
         std::future::pending().await
     }
     async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {

@@ -8,7 +8,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
 use super::Thumbprint;
-use crate::parsed::encode_tlv;
+use crate::der::encode_tlv;
 use crate::pki::CertificateName;
 
 /// The OID of the extension id-pe-acmeIdentifier, 1.3.6.1.5.5.7.1.31 (RFC 8737 §6.1).
@@ -35,6 +35,7 @@ impl ChallengeKind {
             CertificateName::Wildcard(_) => &[Self::Dns01],
             CertificateName::Dns(_) => &[Self::Http01, Self::Dns01, Self::TlsAlpn01],
             CertificateName::Ip(_) => &[Self::Http01, Self::TlsAlpn01],
+            CertificateName::Uri(_) | CertificateName::Email(_) | CertificateName::Common(_) => &[],
         }
     }
 

@@ -130,7 +130,7 @@ impl Binding {
     pub fn rejected() -> Refusal {
         ProblemType::Unauthorized.refusal(
             "the external account binding is not valid for this directory: check the key ID and the HMAC key, or get \
-             new ones with `chancery pki acme-key create`",
+             new ones with `chancery ca acme-key create`",
         )
     }
 

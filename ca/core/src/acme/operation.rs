@@ -100,7 +100,7 @@ impl SignedRequest {
     pub fn new_account(&self, key: &AccountKey) -> Result<(Binding, Vec<String>), Refusal> {
         let payload: AccountPayload = parse_json("account", &self.jws.payload)?;
         let binding = payload.external_account_binding.ok_or_else(|| {
-            let detail = "an external account binding is required: get one with `chancery pki acme-key create`";
+            let detail = "an external account binding is required: get one with `chancery ca acme-key create`";
             ProblemType::ExternalAccountRequired.refusal(detail)
         })?;
         let binding: EncodedJws = serde_json::from_value(binding)

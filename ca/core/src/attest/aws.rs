@@ -8,7 +8,8 @@ use types::{Millis, Refusal, Time};
 use x509_parser::der_parser::asn1_rs::{Any, Class, FromBer as _};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size, claim_values};
-use crate::parsed::{encode_tlv, rsa_numbers};
+use crate::der::encode_tlv;
+use crate::parsed::rsa_numbers;
 
 /// Maximum size of an identity document or its signature. Real ones are under 2 KiB.
 const EVIDENCE_BYTES_MAX: usize = 16 * 1_024;

@@ -6,10 +6,9 @@ use serde::{Deserialize, Serialize};
 use types::limits::PEER_CHAIN_MAX;
 use types::{ClusterId, Refusal, SpkiHash, Time};
 use webpki::{EndEntityCert, KeyUsage};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
-use crate::parsed::ParsedCertificate as Certificate;
+use crate::parsed::{AltName, ParsedCertificate, parse_x509};
 
 /// The root CAs to which machine certificates must chain.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -77,8 +76,7 @@ impl EvidenceVerifier for MachineRoots {
 
 /// Extracts the `cn`, `dns`, `uri`, `serial` and `sha256` attributes from a leaf certificate.
 fn leaf_attributes(leaf: &[u8]) -> Result<Attributes, String> {
-    let parsed = Certificate::parse(leaf)?;
-    let (_, certificate) = X509Certificate::from_der(leaf).map_err(|error| error.to_string())?;
+    let (parsed, certificate) = (ParsedCertificate::parse(leaf)?, parse_x509(leaf)?);
     let to_hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let common_names =
         certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).map(str::to_owned);
@@ -87,9 +85,11 @@ fn leaf_attributes(leaf: &[u8]) -> Result<Attributes, String> {
         ("serial".to_owned(), [to_hex(&parsed.serial)].into()),
         ("sha256".to_owned(), [to_hex(&crypto::hash::sha256(leaf))].into()),
     ]);
-    if let Some(names) = parsed.alt_names {
-        attributes.insert("dns".to_owned(), names.dns.iter().map(|name| name.to_ascii_lowercase()).collect());
-        attributes.insert("uri".to_owned(), names.uris.into_iter().collect());
+    if !parsed.names.is_empty() {
+        let dns_name =
+            |name: &AltName| if let AltName::Dns(name) = name { Some(name.to_ascii_lowercase()) } else { None };
+        attributes.insert("dns".to_owned(), parsed.names.iter().filter_map(dns_name).collect());
+        attributes.insert("uri".to_owned(), parsed.uris().into_iter().map(str::to_owned).collect());
     }
     Ok(attributes)
 }

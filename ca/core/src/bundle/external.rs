@@ -76,9 +76,17 @@ impl Bundle {
         Self { roots: roots.into_iter().collect(), jwt_keys, ..Self::empty(self.trust_domain) }
     }
 
-    /// Adds the authorities of `external` after this bundle's own.
+    /// Adds the lasting root, if there is one, after this bundle's authorities.
+    #[must_use]
+    pub fn with_lasting_root(mut self, root: Option<&[u8]>) -> Self {
+        self.roots.extend(root.map(<[u8]>::to_vec));
+        self
+    }
+
+    /// Adds the authorities of `external` after this bundle's own. One of them may be the lasting root.
     #[must_use]
     pub fn with_external(mut self, external: &Self) -> Self {
+        self.roots.retain(|root| !external.roots.contains(root));
         self.roots.extend_from_slice(&external.roots);
         self.jwt_keys.extend_from_slice(&external.jwt_keys);
         self
@@ -89,6 +97,10 @@ impl Bundle {
     /// A revocation lasts [`SVID_TTL_MAX`], so the SVID is accepted for at most that long, whatever its lifetime.
     #[must_use]
     pub fn verify_external_x509(&self, chain: &[CertificateDer<'_>], now: Time) -> Option<(SpiffeId, Range<Time>)> {
+        // An external root may also be above our own authorities. Their SVIDs must not outlive a taint in this way.
+        if chain.iter().skip(1).any(|certificate| is_own_root(certificate)) {
+            return None;
+        }
         let id = crate::verify_peer(chain, &self.unexpired_anchors(now), now).ok().filter(is_id_allowed)?;
         let Range { start, end } = crate::keys::validity(chain.first()?).ok()?;
         let limit = start.after(SVID_TTL_MAX);
@@ -132,6 +144,11 @@ impl JwtSvid {
 fn is_id_allowed(id: &SpiffeId) -> bool {
     let path = id.path();
     !path.is_empty() && !is_under(path, "/chancery") && !is_under(path, "/spire") && id.login_role().is_none()
+}
+
+/// Returns whether a certificate issuer's root can be in the bundle without passing for one of our authorities.
+pub(crate) fn is_usable_lasting_root(root: &[u8]) -> bool {
+    is_well_formed(root) && !is_own_root(root)
 }
 
 /// Checks what webpki ignores in a root, but for which Go or OpenSSL would reject the whole bundle.

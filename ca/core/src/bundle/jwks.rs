@@ -183,7 +183,7 @@ fn key(root: &[u8]) -> Result<Jwk, CaError> {
         KeyKind::P256 => curve("P-256"),
         KeyKind::P384 => curve("P-384"),
         KeyKind::P521 => curve("P-521"),
-        KeyKind::Rsa | KeyKind::RsaPss | KeyKind::Ed25519 | KeyKind::Other => {
+        KeyKind::Rsa | KeyKind::RsaPss | KeyKind::Ed25519 | KeyKind::MlDsa(_) | KeyKind::Other => {
             let (modulus, exponent) =
                 rsa_numbers(root).ok_or_else(|| bundle_error("a root's key is not RSA, P-256, P-384 or P-521"))?;
             ("RSA", KeyParams::Rsa { n: URL_SAFE_NO_PAD.encode(modulus), e: URL_SAFE_NO_PAD.encode(exponent) })

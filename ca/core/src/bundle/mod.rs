@@ -1,7 +1,7 @@
 //! Trust bundles. A bundle holds the X.509 roots and JWT keys of one trust domain. It always carries that domain's name
 //! and is never merged with another domain's bundle (SPIFFE Trust Domain and Bundle §3; Federation §7.3).
 
-mod external;
+pub(crate) mod external;
 pub(crate) mod jwks;
 
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl JwtKey {
             KeyKind::P384 => PublicKey::P384(point),
             KeyKind::P521 => PublicKey::P521(point),
             KeyKind::Rsa => rsa_key_numbers(&spki).map(|(modulus, exponent)| PublicKey::Rsa { modulus, exponent })?,
-            KeyKind::RsaPss | KeyKind::Ed25519 | KeyKind::Other => return None,
+            KeyKind::RsaPss | KeyKind::Ed25519 | KeyKind::MlDsa(_) | KeyKind::Other => return None,
         };
         Some(Self { key_id: key_id.to_owned(), key })
     }
@@ -140,8 +140,7 @@ impl Bundle {
 /// Encodes a DER certificate as PEM.
 #[must_use]
 pub fn certificate_pem(der: &[u8]) -> String {
-    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    pem::encode_config(&pem::Pem::new("CERTIFICATE", der), config)
+    crate::der::to_pem("CERTIFICATE", der)
 }
 
 /// Trust anchors by trust domain. A peer is verified only against the anchors of its own trust domain.
@@ -187,7 +186,7 @@ impl std::fmt::Debug for Bundles {
 /// Returns true if the certificate is a CA certificate. This check is needed because webpki accepts any certificate as
 /// an anchor.
 pub(crate) fn is_ca_certificate(der: &[u8]) -> bool {
-    ParsedCertificate::parse(der).is_ok_and(|parsed| parsed.basic_constraints.is_some_and(|basic| basic.is_ca))
+    ParsedCertificate::parse(der).is_ok_and(|parsed| parsed.is_ca)
 }
 
 /// Returns whether a DER certificate can be a root for TLS connections. It need not be marked as a CA.

@@ -1,19 +1,18 @@
 //! The API root: a long-lived CA that signs only the nodes' serving certificates (`docs/spec/identities.md` §5).
 
 use crypto::sign::P256Signer;
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyIdMethod, KeyUsagePurpose, SerialNumber,
-};
 use types::{Reason, Refusal, Time};
 
 use super::{IssueError, IssuedCertificate, Issuer, NodeSigningRequest};
-use crate::keys::RcgenKey;
-use crate::parsed::ParsedCertificate;
-use crate::{CaError, Serial, profile};
+use crate::der::{self, UTF8_STRING, attribute};
+use crate::keys::spki_hash;
+use crate::parsed::{ParsedCertificate, usage};
+use crate::spec::CertificateSpec;
+use crate::{CaError, RequestedKey, Serial};
 
 /// The end of every API root's validity: 9999-12-31T23:59:59Z, which means no expiry (RFC 5280 §4.1.2.5).
 /// Clients keep a copy of the root, so the cluster could not renew it for them.
-pub const API_ROOT_NOT_AFTER: Time = Time(253_402_300_799_000);
+pub const API_ROOT_NOT_AFTER: Time = der::NO_EXPIRY;
 /// The start of every API root's validity: 2000-01-01T00:00:00Z. A wrong clock therefore cannot affect a root.
 const NOT_BEFORE: Time = Time(946_684_800_000);
 
@@ -26,15 +25,15 @@ pub struct ApiRootIssuer<'a>(Issuer<&'a P256Signer>);
 /// # Errors
 /// Returns an error if the certificate cannot be encoded.
 pub fn generate_api_root(signer: &P256Signer, serial: Serial) -> Result<Vec<u8>, CaError> {
-    let key = RcgenKey::new(signer);
-    let mut params = root_params(&key);
-    params.serial_number = Some(SerialNumber::from_slice(serial.as_bytes()));
-    params.not_before = profile::x509_time(NOT_BEFORE);
-    params.not_after = profile::x509_time(API_ROOT_NOT_AFTER);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.use_authority_key_identifier_extension = true;
-    Ok(params.self_signed(&key)?.der().to_vec())
+    let key = RequestedKey::from_spki(&signer.spki_der())?;
+    // The subject has part of the key identifier, so that two roots in one CA file have different names.
+    let suffix: String = key.key_identifier().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let subject = der::name([
+        (attribute::ORGANIZATION, UTF8_STRING, "Chancery"),
+        (attribute::COMMON_NAME, UTF8_STRING, format!("Chancery API root {suffix}").as_str()),
+    ]);
+    let spec = CertificateSpec::ca(&key, serial, NOT_BEFORE..API_ROOT_NOT_AFTER, subject, 0);
+    Ok(CertificateSpec { key_usage: usage::SIGNS_CERTIFICATES, ..spec }.self_sign(signer)?.into_der())
 }
 
 impl<'a> ApiRootIssuer<'a> {
@@ -47,12 +46,7 @@ impl<'a> ApiRootIssuer<'a> {
         if parsed.spki != signer.spki_der() {
             return Err(CaError::KeyMismatch);
         }
-        let key = RcgenKey::new(signer);
-        Ok(Self(Issuer {
-            key: key.spki_hash(),
-            rcgen: rcgen::Issuer::new(root_params(&key), key),
-            certificate: parsed,
-        }))
+        Ok(Self(Issuer { key: spki_hash(&parsed.spki), signer, certificate: parsed }))
     }
 
     /// Issues a node's serving certificate.
@@ -71,18 +65,6 @@ impl<'a> ApiRootIssuer<'a> {
         }
         self.0.issue_node(request)
     }
-}
-
-/// Returns the certificate parameters of an API root. The subject contains part of the key identifier, so that two
-/// roots in one CA file have different names.
-fn root_params(key: &RcgenKey<&P256Signer>) -> CertificateParams {
-    let suffix: String = key.key_identifier().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "Chancery");
-    params.distinguished_name.push(DnType::CommonName, format!("Chancery API root {suffix}"));
-    params.key_identifier_method = KeyIdMethod::PreSpecified(key.key_identifier());
-    params
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::process::Command;
 
 use expect_test::{Expect, expect};
+use rcgen::{CertificateParams, DnType, DnValue};
 use types::Revision;
 use types::limits::SVID_TTL_DEFAULT;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -11,7 +12,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
 use crate::testkit::{NOW, TestCa, dns, requested_key, serial, sole_identity};
-use crate::{Entry, EntrySpec, Parent, Selector, Step};
+use crate::{Entry, EntrySpec, Parent, RcgenKey, Selector, Step};
 
 #[test]
 fn p18_p21_p22_p23_p24_svid_profile() {
@@ -22,7 +23,7 @@ fn p18_p21_p22_p23_p24_svid_profile() {
     check_profile(
         issued.certificate.der(),
         expect![[r#"
-        issuer: O=Chancery, CN=node-1, serialNumber=(key id)
+        issuer: O=Chancery, CN=node-1 authority, serialNumber=(key id)
         subject: CN=api.pay.example
         serial: 20 bytes
         validity: -60 s to 3600 s from now
@@ -47,7 +48,8 @@ fn svid_without_common_name_has_empty_subject() {
             SvidSigningRequest { identity, agent: None, grant: test_ca.grant(), key, serial: serial(), now: NOW };
         let issued = test_ca.issuer(NOW).issue_svid(&request).expect("issues");
         let parsed = ParsedCertificate::parse(issued.certificate.der()).expect("reads");
-        assert!(parsed.subject_is_empty && parsed.alt_names.is_some_and(|names| names.critical));
+        assert_eq!(parsed.subject, der::EMPTY_NAME);
+        assert!(parsed.extensions.contains(&(der::SUBJECT_ALT_NAME.to_vec(), true)));
     }
 }
 
@@ -56,7 +58,7 @@ fn svid_names_its_agent_and_ignores_the_csr() {
     let (test_ca, workload) = (TestCa::new("example.org"), P256Signer::generate());
     let mut params = CertificateParams::default();
     let forged = DnValue::PrintableString("trusted-host".try_into().expect("printable"));
-    params.distinguished_name.push(DnType::CustomDnType(DN_QUALIFIER_OID.to_vec()), forged);
+    params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 46]), forged);
     let csr = params.serialize_request(&RcgenKey::new(&workload)).expect("encodes");
     let key = &RequestedKey::from_csr(csr.der()).expect("valid CSR");
     let host = AgentName::parse("host-1").expect("valid name");
@@ -66,7 +68,7 @@ fn svid_names_its_agent_and_ignores_the_csr() {
         let issued = test_ca.issuer(NOW).issue_svid(&request).expect("issues");
         assert_eq!(delivering_agent(issued.certificate.der()).as_ref(), agent);
         let parsed = ParsedCertificate::parse(issued.certificate.der()).expect("reads");
-        assert_eq!(parsed.alt_names.map(|names| names.critical), Some(agent.is_none()));
+        assert!(parsed.extensions.contains(&(der::SUBJECT_ALT_NAME.to_vec(), agent.is_none())));
     }
 }
 
@@ -75,8 +77,8 @@ fn p13_p19_p91_authority_profile() {
     check_profile(
         &TestCa::new("example.org").authority.certificate,
         expect![[r#"
-        issuer: O=Chancery, CN=node-1, serialNumber=(key id)
-        subject: O=Chancery, CN=node-1, serialNumber=(key id)
+        issuer: O=Chancery, CN=node-1 authority, serialNumber=(key id)
+        subject: O=Chancery, CN=node-1 authority, serialNumber=(key id)
         serial: 20 bytes
         validity: -60 s to 604800 s from now
         authority key id: 20 bytes
@@ -100,7 +102,7 @@ fn node_profile() {
     check_profile(
         issued.certificate.der(),
         expect![[r#"
-        issuer: O=Chancery, CN=node-1, serialNumber=(key id)
+        issuer: O=Chancery, CN=node-1 authority, serialNumber=(key id)
         subject: CN=node-1
         serial: 20 bytes
         validity: -60 s to 86400 s from now
@@ -184,6 +186,24 @@ fn invariant_13_revoked_grant_applies_immediately() {
 }
 
 #[test]
+fn invariant_13_svid_has_only_an_id_of_its_namespace() {
+    let (test_ca, key) = (TestCa::new("example.org"), &requested_key(&P256Signer::generate()));
+    let own = sole_identity(&test_ca.entry(&[], SVID_TTL_DEFAULT));
+    for outside in [
+        "spiffe://example.org",
+        "spiffe://example.org/ns/other/api",
+        "spiffe://example.org/ns/pay",
+        "spiffe://example.org/chancery/node/1",
+        "spiffe://other.org/ns/pay/api",
+    ] {
+        let identity = &Identity { spiffe_id: SpiffeId::parse(outside).expect("valid SPIFFE ID"), ..own.clone() };
+        let request =
+            SvidSigningRequest { identity, agent: None, grant: test_ca.grant(), key, serial: serial(), now: NOW };
+        assert!(test_ca.issuer(NOW).issue_svid(&request).is_err(), "{outside}");
+    }
+}
+
+#[test]
 fn p12_longest_id_is_not_truncated() {
     let test_ca = TestCa::new("example.org");
     let path = format!("/ns/pay/{}", "a".repeat(2_048 - "spiffe://example.org/ns/pay/".len()));
@@ -261,55 +281,6 @@ fn p53_bundle_endpoint_svid_has_reserved_id() {
     let workload = test_ca.id();
     let request = NodeSigningRequest { spiffe_id: Some(&workload), ..request };
     assert!(test_ca.issuer(NOW).issue_node(&request).is_err(), "a node cannot get a workload's ID");
-}
-
-#[test]
-fn host_certificate_has_one_purpose_and_granted_names() {
-    let test_ca = TestCa::new("example.org");
-    let (signer, names) = (P256Signer::generate(), [dns("db.pay.example")]);
-    let (key, address) = (requested_key(&signer), [IpAddr::from([10, 0, 0, 7])]);
-    let request = HostSigningRequest {
-        purpose: Purpose::Server,
-        dns_names: &names,
-        addresses: &address,
-        grant: test_ca.grant(),
-        key: &key,
-        ttl: Millis::from_hours(24),
-        serial: serial(),
-        now: NOW,
-    };
-    let issued = test_ca.issuer(NOW).issue_host(&request).expect("issues");
-    check_profile(
-        issued.certificate.der(),
-        expect![[r#"
-        issuer: O=Chancery, CN=node-1, serialNumber=(key id)
-        subject: CN=db.pay.example
-        serial: 20 bytes
-        validity: -60 s to 86400 s from now
-        authority key id: 20 bytes
-        alternative names: DNSName(db.pay.example), IPAddress(0a:00:00:07)
-        key usage: Digital Signature (critical)
-        extended key usage: server true, client false
-        subject key id: 20 bytes
-        basic constraints: CA false, path length None (critical)
-    "#]],
-    );
-    let client = HostSigningRequest { purpose: Purpose::Client, addresses: &[], ..request };
-    let issued = test_ca.issuer(NOW).issue_host(&client).expect("issues");
-    let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
-    assert!(
-        crate::verify_peer(&chain, &crate::Bundles::from(test_ca.bundle()), NOW).is_err(),
-        "a host certificate is not an SVID"
-    );
-    let (foreign, many) = ([dns("db.other.example")], [address[0]; types::limits::DNS_NAMES_MAX]);
-    for (case, invalid) in [
-        ("too many names", HostSigningRequest { addresses: &many, ..request }),
-        ("name outside the grant", HostSigningRequest { dns_names: &foreign, ..request }),
-        ("no name", HostSigningRequest { dns_names: &[], addresses: &[], ..request }),
-        ("TTL too long", HostSigningRequest { ttl: Millis::from_days(30), ..request }),
-    ] {
-        assert!(matches!(test_ca.issuer(NOW).issue_host(&invalid), Err(IssueError::Refused(_))), "{case}");
-    }
 }
 
 /// Compares a text description of the certificate with a snapshot. Keys, serial numbers and signatures are omitted.

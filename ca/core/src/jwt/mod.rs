@@ -9,7 +9,7 @@ use crypto::sign::P256Signer;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use types::limits::{
-    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL, SVID_BACKDATE,
+    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, SVID_BACKDATE,
 };
 use types::{AgentName, Reason, Refusal, SpiffeId, Time};
 
@@ -126,7 +126,7 @@ pub fn issue(
     check_audience(audience)?;
     grant.check_id(&identity.spiffe_id)?;
     let max_expiry = identity.expires.unwrap_or(Time::NEVER).min(authority.not_after);
-    let expires = Time(now.after(JWT_SVID_TTL).min(max_expiry).as_unix_seconds().saturating_mul(1_000));
+    let expires = Time(now.after(identity.jwt_svid_ttl).min(max_expiry).as_unix_seconds().saturating_mul(1_000));
     if expires <= now {
         return Err(Refusal::new(Reason::NotFound, "the entry has expired").into());
     }

@@ -24,6 +24,16 @@ fn sign_token(signer: &P256Signer, header: &Value, claims: &Value) -> String {
 }
 
 #[test]
+fn token_lasts_as_long_as_its_entry_says() {
+    let (test_ca, jwt_svid_ttl) = (TestCa::new("example.org"), Millis::from_hours(2));
+    let identity = &Identity { jwt_svid_ttl, ..sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT)) };
+    let (grant, audience, serial) = (test_ca.grant(), &[DB.to_owned()], Serial::from_random([1; 32]));
+    let request = JwtSigningRequest { identity, agent: None, grant, audience, issuer: None, serial, now: NOW };
+    let issued = issue(&test_ca.authority, &test_ca.jwt_signer, &request).expect("issues");
+    assert_eq!(issued.expires, NOW.after(jwt_svid_ttl));
+}
+
+#[test]
 fn token_names_its_agent() {
     let (test_ca, host) = (TestCa::new("example.org"), AgentName::parse("host-1").expect("valid name"));
     let identity = &sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT));

@@ -7,6 +7,9 @@ use types::{Cause, Reason, Refusal, Time};
 use super::path::{self, CaCertificate};
 use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der};
 use crate::CaError;
+use crate::lint::LintedCertificate;
+use crate::parsed::ParsedCertificate;
+use crate::spec::CertificateSpec;
 
 /// A certificate issuer's CA certificate, followed by the certificates above it up to a self-signed root.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,6 +64,19 @@ impl Chain {
         }
     }
 
+    /// Returns the root's DER certificate.
+    #[must_use]
+    pub fn root(&self) -> &[u8] {
+        self.certificates.last().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns how many CAs the whole chain allows below the issuer, or `None` if there is no limit.
+    #[must_use]
+    pub fn path_length(&self) -> Option<u32> {
+        let Ok(certificates) = self.parse() else { return Some(0) };
+        certificates.iter().zip(0..).filter_map(|(ca, below)| Some(ca.path_length?.saturating_sub(below))).min()
+    }
+
     /// Returns all certificates as PEM.
     #[must_use]
     pub fn to_pem(&self) -> String {
@@ -101,7 +117,13 @@ impl Chain {
     /// Returns true if the DER certificate is a leaf that this issuer signed. Its validity period is not checked.
     #[must_use]
     pub fn has_issued(&self, der: &[u8]) -> bool {
-        CaCertificate::parse(self.certificate()).is_ok_and(|issuer| issuer.has_issued_leaf(der))
+        CaCertificate::parse(der).is_ok_and(|leaf| !leaf.x509.is_ca()) && self.has_signed(der)
+    }
+
+    /// Like [`Chain::has_issued`], but the certificate may also be a CA's.
+    #[must_use]
+    pub fn has_signed(&self, der: &[u8]) -> bool {
+        CaCertificate::parse(self.certificate()).is_ok_and(|issuer| issuer.has_signed(der))
     }
 
     /// Checks names against the name constraints of every certificate in the chain.
@@ -128,8 +150,16 @@ impl Chain {
     /// # Errors
     /// Returns `InvalidArgument` with the setting and the certificate that forbids it.
     pub fn check_profile(&self, profile: &Profile) -> Result<(), Refusal> {
-        self.check_usages(&profile.usages)?;
+        self.check_purposes(profile)?;
         self.check_subject(profile)?;
+        if let Some((ca, limit)) = profile.subordinate.as_ref().zip(self.path_length())
+            && limit <= u32::from(ca.path_length)
+        {
+            return Err(Refusal::invalid(format!(
+                "the issuer's chain has path length {limit}, which must be more than the CA profile's: create or renew \
+                 the issuer with a higher `--path-length`"
+            )));
+        }
         for certificate in self.parse()? {
             let constraints = &certificate.constraints;
             let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
@@ -159,7 +189,23 @@ impl Chain {
         Ok(())
     }
 
-    pub(super) fn check_usages(&self, usages: &[Usage]) -> Result<(), Refusal> {
+    /// Checks that the chain allows the profile's usages, both those with a name and those with only an OID.
+    pub(super) fn check_purposes(&self, profile: &Profile) -> Result<(), Refusal> {
+        self.check_usages(&profile.usages)?;
+        for certificate in self.parse()?.iter().filter(|_| !profile.usage_oids.is_empty()) {
+            let Some(allowed) = ParsedCertificate::from_x509(&certificate.x509).0.purposes else { continue };
+            let is_allowed = |oid: &&String| super::profile::encode_oid(oid).is_some_and(|oid| allowed.contains(&oid));
+            if let Some(oid) = profile.usage_oids.iter().find(|oid| !is_allowed(oid)) {
+                let label = certificate.label();
+                return Err(Refusal::invalid(format!(
+                    "{label} does not allow the usage {oid}: remove it from the profile"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_usages(&self, usages: &[Usage]) -> Result<(), Refusal> {
         for certificate in self.parse()? {
             if let Some(usage) = usages.iter().find(|usage| !certificate.usages.contains(usage)) {
                 return Err(Refusal::invalid(format!(
@@ -170,6 +216,14 @@ impl Chain {
             }
         }
         Ok(())
+    }
+
+    /// Signs and lints a certificate under this chain. The caller has checked its names and usages against the chain.
+    pub(crate) fn sign(&self, spec: &CertificateSpec<'_>, key: &IssuerKey) -> Result<LintedCertificate, CaError> {
+        // Validation accepts an issuer with a malformed extension that restricts nothing.
+        let (issuer, _) = ParsedCertificate::from_x509(&self.signer(key)?.x509);
+        // An issuer's key verifies each of its own signatures.
+        spec.sign_with(Some(&issuer), key, false)
     }
 
     /// Returns the issuer's certificate, after checking that it is for `key`.

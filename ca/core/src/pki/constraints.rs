@@ -1,6 +1,6 @@
 //! The name constraints of one CA certificate (RFC 5280 §4.2.1.10).
 //!
-//! Only DNS names, IP addresses and directory names are kept. Other constraints apply to names that leaves never have.
+//! Constraints on the kinds of names that leaves never have are not kept.
 
 use std::fmt;
 
@@ -9,9 +9,10 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
+use super::name::uri_host;
 use super::{CertificateName, excerpt};
 use crate::DnsName;
-use crate::parsed::parse_ip_address;
+use crate::parsed::parse_ip_range;
 
 /// The permitted and excluded subtrees. If no subtree of a type is permitted, every name of that type is.
 #[derive(Default, Debug)]
@@ -23,10 +24,14 @@ pub(super) struct NameConstraints {
 impl NameConstraints {
     /// Converts the extension. Returns `None` if a subtree is malformed.
     pub(super) fn new(extension: &x509_parser::extensions::NameConstraints<'_>) -> Option<Self> {
-        Some(Self {
-            permitted: Subtrees::new(extension.permitted_subtrees.as_deref().unwrap_or_default())?,
-            excluded: Subtrees::new(extension.excluded_subtrees.as_deref().unwrap_or_default())?,
-        })
+        let [permitted, excluded] =
+            [&extension.permitted_subtrees, &extension.excluded_subtrees].map(|all| all.as_deref().unwrap_or_default());
+        let mut result = Self { permitted: Subtrees::new(permitted)?, excluded: Subtrees::new(excluded)? };
+        // AD CS writes an empty range if it is given none. OpenSSL then rejects every certificate with an IP address.
+        if permitted.iter().chain(excluded).any(|subtree| matches!(subtree.base, GeneralName::IPAddress([]))) {
+            result.excluded.ip = vec![IpNet::V4(ipnet::Ipv4Net::default()), IpNet::V6(ipnet::Ipv6Net::default())];
+        }
+        Some(result)
     }
 
     /// Returns true if every host for which the name is valid is allowed.
@@ -35,6 +40,13 @@ impl NameConstraints {
             CertificateName::Ip(address) => self.allows_range(IpNet::from(*address)),
             CertificateName::Dns(_) | CertificateName::Wildcard(_) => {
                 self.allows_dns(&name.to_string()) && !self.excluded.dns.iter().any(|subtree| name.covers(subtree))
+            }
+            // OpenSSL applies DNS constraints to a common name that looks like a host name.
+            CertificateName::Common(text) => name.host().is_none_or(|host| !text.contains('.') || self.allows(&host)),
+            CertificateName::Uri(uri) => allows_host(&self.permitted.uri, &self.excluded.uri, uri_host(uri), uri),
+            CertificateName::Email(address) => {
+                let domain = address.split_once('@').map(|(_, domain)| domain);
+                allows_host(&self.permitted.email, &self.excluded.email, domain, address)
             }
         }
     }
@@ -84,7 +96,9 @@ impl fmt::Display for NameConstraints {
         let lists = [("permitted", &self.permitted), ("excluded", &self.excluded)].map(|(label, subtrees)| {
             let domains = subtrees.dns.iter().map(|domain| if domain.is_empty() { "*" } else { domain.as_str() });
             let ranges = subtrees.ip.iter().map(ToString::to_string);
-            let names: Vec<String> = domains.map(str::to_owned).chain(ranges).collect();
+            let others = subtrees.uri.iter().map(|host| format!("URI:{host}"));
+            let others = others.chain(subtrees.email.iter().map(|host| format!("email:{host}")));
+            let names: Vec<String> = domains.map(str::to_owned).chain(ranges).chain(others).collect();
             (!names.is_empty()).then(|| format!("{label}: {}", excerpt(&names.join(", "))))
         });
         f.write_str(&lists.into_iter().flatten().collect::<Vec<_>>().join("; "))
@@ -98,6 +112,8 @@ type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 struct Subtrees {
     dns: Vec<String>,
     ip: Vec<IpNet>,
+    uri: Vec<String>,
+    email: Vec<String>,
     directory: Vec<Vec<Attributes>>,
 }
 
@@ -107,11 +123,9 @@ impl Subtrees {
         for subtree in subtrees {
             match &subtree.base {
                 GeneralName::DNSName(name) => result.dns.push(name.to_ascii_lowercase()),
-                GeneralName::IPAddress(bytes) => {
-                    let (address, mask) = bytes.split_at(bytes.len() / 2);
-                    let range = IpNet::with_netmask(parse_ip_address(address)?, parse_ip_address(mask)?).ok()?;
-                    result.ip.push(range.trunc());
-                }
+                GeneralName::IPAddress(bytes) if !bytes.is_empty() => result.ip.push(parse_ip_range(bytes)?),
+                GeneralName::URI(host) => result.uri.push(host.to_ascii_lowercase()),
+                GeneralName::RFC822Name(host) => result.email.push(host.to_ascii_lowercase()),
                 GeneralName::DirectoryName(name) => result.directory.push(normalize(name)),
                 GeneralName::Invalid(..) => return None,
                 _ => {}
@@ -123,6 +137,17 @@ impl Subtrees {
 
 fn is_allowed<T>(permitted: &[T], excluded: &[T], contains: impl Fn(&T) -> bool) -> bool {
     (permitted.is_empty() || permitted.iter().any(&contains)) && !excluded.iter().any(&contains)
+}
+
+/// Matches the host of a URI or email address, or a whole mailbox. Clients disagree on whether a subtree without a
+/// leading dot has subdomains, so only an excluded one does. A URI without a host satisfies no constraint.
+fn allows_host(permitted: &[String], excluded: &[String], host: Option<&str>, whole: &str) -> bool {
+    let Some(host) = host.map(str::to_ascii_lowercase) else { return permitted.is_empty() && excluded.is_empty() };
+    let contains = |subtree: &String| {
+        let is_domain = subtree.is_empty() || subtree.starts_with('.');
+        host == *subtree || (is_domain && host.ends_with(subtree.as_str())) || whole.eq_ignore_ascii_case(subtree)
+    };
+    is_allowed(permitted, excluded, contains) && !excluded.iter().any(|subtree| host.ends_with(&format!(".{subtree}")))
 }
 
 /// Prepares a name for comparison as OpenSSL does: string types, ASCII case and extra spaces do not matter.

@@ -7,8 +7,9 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::path::CaCertificate;
 use super::{Chain, IssuerKey, der, excerpt};
-use crate::parsed::{encode_tlv, time_from_seconds};
-use crate::{CaError, RequestedKey, Serial};
+use crate::der::encode_tlv;
+use crate::parsed::time_from_seconds;
+use crate::{CaError, RequestedKey, Serial, Signer as _};
 
 named_enum! {
     /// Why a certificate was revoked: the reasons of RFC 5280 §5.3.1 that are permanent and apply to leaves.
@@ -54,13 +55,84 @@ pub struct CrlContents {
     pub revoked: Vec<RevokedCertificate>,
 }
 
+/// The entries of an imported CRL, in a form that lets a large CRL fit in one message and one log entry. They are
+/// ordered by serial number, and each has 26 bytes: that number (20), the Unix time (5) and the reason code (1).
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RevocationList(Vec<u8>);
+
+const ENTRY_BYTES: usize = 26;
+
+impl RevocationList {
+    /// Packs the entries.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if there are too many.
+    pub fn new(entries: &[RevokedCertificate]) -> Result<Self, Refusal> {
+        let packed = entries.iter().flat_map(|entry| {
+            let [_, _, _, time @ ..] = entry.revoked_at.as_unix_seconds().to_be_bytes();
+            entry.serial.as_bytes().iter().copied().chain(time).chain([entry.reason.code()])
+        });
+        Self::from_bytes(packed.collect())
+    }
+
+    /// Reads packed entries in any order.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if there are too many, or one is malformed.
+    pub fn from_bytes(mut bytes: Vec<u8>) -> Result<Self, Refusal> {
+        let (entries, rest) = bytes.as_chunks_mut::<ENTRY_BYTES>();
+        if entries.len() > IMPORTED_CRL_ENTRIES_MAX {
+            return Err(Refusal::invalid(format!(
+                "invalid CRL: it has more than {IMPORTED_CRL_ENTRIES_MAX} entries; have the CA remove the expired \
+                 certificates"
+            )));
+        }
+        if !rest.is_empty() || entries.iter().any(|entry| unpack(entry).is_none()) {
+            return Err(Refusal::invalid("invalid CRL: an entry of `packed_crl` is malformed"));
+        }
+        entries.sort_unstable();
+        Ok(Self(bytes))
+    }
+
+    /// Returns the packed entries.
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        self.0
+    }
+
+    /// Returns the number of entries.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.0.len() / ENTRY_BYTES
+    }
+
+    /// Returns the entries.
+    pub fn entries(&self) -> impl Iterator<Item = RevokedCertificate> {
+        self.0.as_chunks().0.iter().filter_map(unpack)
+    }
+
+    /// Returns the entry with this serial number.
+    #[must_use]
+    pub fn get(&self, serial: &Serial) -> Option<RevokedCertificate> {
+        let entries = self.0.as_chunks::<ENTRY_BYTES>().0;
+        let position = entries.partition_point(|entry| entry.as_slice() < serial.as_bytes().as_slice());
+        unpack(entries.get(position)?).filter(|entry| entry.serial == *serial)
+    }
+
+    /// Splits the list into one or more lists of at most `count` entries.
+    pub fn split(&self, count: usize) -> impl Iterator<Item = Self> {
+        let parts = self.0.chunks(count * ENTRY_BYTES).map(|part| Self(part.to_vec()));
+        parts.chain(self.0.is_empty().then(Self::default))
+    }
+}
+
 /// Signs a version 2 CRL and returns it as DER.
 ///
 /// # Errors
 /// Returns [`CaError::KeyMismatch`] if the chain does not certify the key.
 pub fn sign_crl(key: &IssuerKey, chain: &Chain, contents: &CrlContents) -> Result<Vec<u8>, CaError> {
     let signer = chain.signer(key)?;
-    let entries: Vec<u8> = contents.revoked.iter().flat_map(encode_entry).collect();
+    let entries = contents.revoked.iter().map(encode_entry).collect::<Vec<_>>().concat();
     // RFC 5280 §5.1.2.6: an empty list must be absent.
     let entries = if entries.is_empty() { entries } else { der::sequence(&[&entries]) };
     let extensions = der::sequence(&[
@@ -104,11 +176,6 @@ pub fn read_crl(file: &[u8], chain: &Chain, now: Time) -> Result<Vec<RevokedCert
     if crl.extensions().iter().any(|extension| extension.critical) {
         return Err(refuse("it has a critical extension, so it may be partial; pass the complete CRL"));
     }
-    if crl.iter_revoked_certificates().count() > IMPORTED_CRL_ENTRIES_MAX {
-        return Err(refuse(&format!(
-            "it has more than {IMPORTED_CRL_ENTRIES_MAX} entries; have the CA remove the expired certificates"
-        )));
-    }
     let entries = crl.iter_revoked_certificates().map(|entry| {
         let serial = Serial::from_integer(entry.raw_serial());
         let serial = serial.ok_or_else(|| refuse("a serial number is not positive, or has more than 20 bytes"))?;
@@ -144,6 +211,11 @@ impl RevocationReason {
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|reason| reason.code() == code)
     }
+
+    /// Encodes the CRLReason. An unspecified reason should be absent (RFC 5280 §5.3.1).
+    pub(super) fn to_der(self) -> Option<Vec<u8>> {
+        (self != Self::Unspecified).then(|| encode_tlv(der::ENUMERATED, &[self.code()]))
+    }
 }
 
 impl std::str::FromStr for RevocationReason {
@@ -154,12 +226,15 @@ impl std::str::FromStr for RevocationReason {
 }
 
 fn encode_entry(entry: &RevokedCertificate) -> Vec<u8> {
-    let extensions = match entry.reason {
-        // RFC 5280 §5.3.1: the extension should be absent instead.
-        RevocationReason::Unspecified => Vec::new(),
-        reason => {
-            der::sequence(&[&der::extension(der::REASON_CODE, false, &encode_tlv(der::ENUMERATED, &[reason.code()]))])
-        }
-    };
-    der::sequence(&[&der::integer(entry.serial.as_bytes()), &der::time(entry.revoked_at), &extensions])
+    let reason = entry.reason.to_der().map(|code| der::sequence(&[&der::extension(der::REASON_CODE, false, &code)]));
+    der::sequence(&[&der::integer(entry.serial.as_bytes()), &der::time(entry.revoked_at), &reason.unwrap_or_default()])
+}
+
+fn unpack(entry: &[u8; ENTRY_BYTES]) -> Option<RevokedCertificate> {
+    let [serial @ .., a, b, c, d, e, reason] = *entry;
+    Some(RevokedCertificate {
+        serial: Serial::from_bytes(&serial).filter(|serial| *serial != Serial::MIN)?,
+        revoked_at: Time(u64::from_be_bytes([0, 0, 0, a, b, c, d, e]) * 1_000),
+        reason: RevocationReason::from_code(reason)?,
+    })
 }

@@ -2,11 +2,10 @@
 
 use types::{Refusal, Time};
 use x509_parser::extensions::ParsedExtension;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{CertificateName, LeafKeyType};
 use crate::Serial;
-use crate::parsed::{key_kind, time_from_seconds};
+use crate::parsed::{key_kind, parse_x509, time_from_seconds};
 
 /// The fields of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,8 +16,10 @@ pub struct CertificateInfo {
     pub subject: String,
     /// The issuer as text.
     pub issuer: String,
-    /// The DNS names and IP addresses among the subject alternative names.
+    /// The subject alternative names that a profile could allow.
     pub names: Vec<CertificateName>,
+    /// The common name, if a profile could allow it.
+    pub common_name: Option<CertificateName>,
     /// The start of the validity period.
     pub not_before: Time,
     /// The end of the validity period.
@@ -36,7 +37,7 @@ pub struct CertificateInfo {
 /// # Errors
 /// Returns `InvalidArgument` if the input is not exactly one certificate.
 pub fn inspect(der: &[u8]) -> Result<CertificateInfo, Refusal> {
-    let Ok(([], certificate)) = X509Certificate::from_der(der) else {
+    let Ok(certificate) = parse_x509(der) else {
         return Err(Refusal::invalid("invalid certificate: it is not one X.509 certificate in DER encoding"));
     };
     let mut names = Vec::new();
@@ -45,11 +46,13 @@ pub fn inspect(der: &[u8]) -> Result<CertificateInfo, Refusal> {
             names.extend(alternative.general_names.iter().flat_map(CertificateName::from_general_name));
         }
     }
+    let common_name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
     Ok(CertificateInfo {
         serial: Serial::from_integer(certificate.raw_serial()),
         subject: certificate.subject().to_string(),
         issuer: certificate.issuer().to_string(),
         names,
+        common_name: common_name.and_then(|text| CertificateName::parse_common(text).ok()),
         not_before: time_from_seconds(certificate.validity().not_before.timestamp()),
         not_after: time_from_seconds(certificate.validity().not_after.timestamp()),
         spki: certificate.public_key().raw.to_vec(),

@@ -10,12 +10,13 @@ use std::ops::Range;
 use types::Time;
 use types::limits::ISSUER_CHAIN_LENGTH_MAX;
 use x509_parser::extensions::ParsedExtension;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::X509Certificate;
 
 use super::constraints::NameConstraints;
 use super::{Usage, der, excerpt, inspect};
 use crate::RequestedKey;
-use crate::parsed::{encode_tlv, time_from_seconds};
+use crate::der::encode_tlv;
+use crate::parsed::{parse_x509, time_from_seconds};
 
 /// Limits the search, because certificates that sign each other form exponentially many paths.
 const LINKS_CHECKED_MAX: usize = 128;
@@ -35,7 +36,7 @@ pub(super) struct CaCertificate<'a> {
     pub(super) constraints: NameConstraints,
     /// The authority key identifier, or empty.
     issuer_key_id: &'a [u8],
-    path_length: Option<u32>,
+    pub(super) path_length: Option<u32>,
     /// The key usage, or `None` if the extension is absent.
     key_usage: Option<x509_parser::extensions::KeyUsage>,
     /// Why its extensions make it unusable, worded to follow its name: "repeats the extension …".
@@ -92,9 +93,7 @@ pub(super) fn build(certificates: &[Vec<u8>], spki: &[u8], now: Time) -> Result<
 impl<'a> CaCertificate<'a> {
     /// Parses exactly one certificate. Defects are reported only if it becomes part of a path.
     pub(super) fn parse(der: &'a [u8]) -> Result<Self, String> {
-        let Ok(([], x509)) = X509Certificate::from_der(der) else {
-            return Err("one of the certificates is malformed".to_owned());
-        };
+        let x509 = parse_x509(der).map_err(|_| "one of the certificates is malformed")?;
         let (mut key_id, mut issuer_key_id): (&[u8], &[u8]) = (&[], &[]);
         let (mut usages, mut constraints) = (Usage::ALL.to_vec(), Some(NameConstraints::default()));
         let (mut path_length, mut key_usage, mut defect, mut seen) = (None, None, None, BTreeSet::<Vec<u8>>::new());
@@ -112,6 +111,8 @@ impl<'a> CaCertificate<'a> {
                 ParsedExtension::ExtendedKeyUsage(purposes) => usages.retain(|usage| match usage {
                     Usage::Server => purposes.server_auth,
                     Usage::Client => purposes.client_auth,
+                    Usage::CodeSigning => purposes.code_signing,
+                    Usage::Email => purposes.email_protection,
                 }),
                 ParsedExtension::NameConstraints(names) => constraints = NameConstraints::new(names),
                 ParsedExtension::PolicyConstraints(policy) if policy.require_explicit_policy.is_some() => {
@@ -148,10 +149,9 @@ impl<'a> CaCertificate<'a> {
         format!("`{}`", excerpt(&self.x509.subject().to_string()))
     }
 
-    /// Returns true if the DER certificate is a leaf that names this certificate as its issuer and is signed by it.
-    pub(super) fn has_issued_leaf(&self, der: &[u8]) -> bool {
-        CaCertificate::parse(der)
-            .is_ok_and(|leaf| !leaf.x509.is_ca() && leaf.names_issuer(self) && leaf.verify(self) == Some(true))
+    /// Returns true if the DER certificate names this certificate as its issuer and is signed by it.
+    pub(super) fn has_signed(&self, der: &[u8]) -> bool {
+        CaCertificate::parse(der).is_ok_and(|below| below.names_issuer(self) && below.verify(self) == Some(true))
     }
 
     fn der(&self) -> &[u8] {
@@ -199,17 +199,14 @@ impl<'a> CaCertificate<'a> {
 
     /// Verifies the signature. Returns `None` if its algorithm is not supported.
     fn verify(&self, issuer: &CaCertificate<'_>) -> Option<bool> {
-        let X509Certificate { tbs_certificate, signature_algorithm, signature_value, .. } = &self.x509;
-        let key = RequestedKey::new(issuer.x509.public_key());
-        let is_valid = key.verify(self.der(), tbs_certificate.as_ref(), signature_algorithm, &signature_value.data)?;
-        Some(is_valid && tbs_certificate.signature.algorithm == signature_algorithm.algorithm)
+        RequestedKey::new(issuer.x509.public_key()).has_signed(self.der())
     }
 
     fn check_signature(&self, issuer: &CaCertificate<'_>) -> Result<(), String> {
         if !RequestedKey::new(issuer.x509.public_key()).is_supported() {
             return Err(format!(
-                "{} has a weak or unsupported key; use a CA with RSA of at least 2048 bits, P-256, P-384, P-521 or \
-                 Ed25519",
+                "{} has a weak or unsupported key; use a CA with RSA of at least 2048 bits, P-256, P-384, P-521, \
+                 Ed25519 or ML-DSA",
                 issuer.label()
             ));
         }
@@ -256,7 +253,10 @@ fn check_constraints(path: &[&CaCertificate<'_>]) -> Result<(), String> {
             }
         }
     }
-    if !Usage::ALL.iter().any(|usage| path.iter().all(|certificate| certificate.usages.contains(usage))) {
+    if ![Usage::Server, Usage::Client]
+        .iter()
+        .any(|usage| path.iter().all(|certificate| certificate.usages.contains(usage)))
+    {
         return Err(
             "its extended key usages allow neither serverAuth nor clientAuth; have one of them added".to_owned()
         );

@@ -1,78 +1,83 @@
 //! Certificate signing requests for ordinary certificates. Only the public key and the names are used.
 
 use types::Refusal;
-use types::limits::{CERTIFICATE_NAMES_MAX, CSR_BYTES_MAX};
+use types::limits::CERTIFICATE_NAMES_MAX;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
-use x509_parser::prelude::FromDer;
 
-use super::{CertificateName, excerpt};
-use crate::RequestedKey;
+use super::CertificateName;
+use crate::csr::{RequestedKey, invalid_csr, parse};
 
-const ASKS_FOR_CA: &str = "it asks for a CA certificate, which profiles do not issue";
+const ASKS_FOR_CA: &str = "it asks for a CA certificate, which only a CA profile issues";
 
 /// The parts of a CSR that are used for issuance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CertificateRequest {
     /// The public key, whose possession the CSR's signature proved.
     pub key: RequestedKey,
-    /// The subject alternative names without duplicates or, if there are none, the common name. May be empty.
+    /// The subject alternative names without duplicates. May be empty.
     pub names: Vec<CertificateName>,
-    /// The common name, if it is a DNS name or an IP address. ACME treats it as a requested name.
-    pub common_name: Option<CertificateName>,
+    /// The subject's common name, which is not checked.
+    pub common_name: Option<String>,
 }
 
 impl CertificateRequest {
     /// Parses a CSR (PKCS#10, DER) and verifies its signature.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, has too many names, or has a name
-    /// that is neither a DNS name nor an IP address. Its common name counts only if it has no alternative names.
+    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, has too many names, or has an
+    /// alternative name that no profile can allow.
     pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
-        let key = RequestedKey::from_csr(der)?;
-        let (names, common_name) = parse_names(der, true)?;
-        Ok(Self { key, names: or_common_name(names, common_name.clone()), common_name })
+        let request = parse(der)?;
+        let key = RequestedKey::from_request(der, &request)?;
+        let (names, common_name) = parse_names(&request, true)?;
+        Ok(Self { key, names, common_name })
     }
 
-    /// Like [`Self::from_csr`], for a certificate that gets `names` instead of the CSR's names, whatever those are.
+    /// Returns the key of a leaf's CSR, and ignores its names.
     ///
     /// # Errors
     /// Returns `InvalidArgument` if the CSR is invalid or asks for a CA certificate.
-    pub fn with_names(der: &[u8], names: Vec<CertificateName>) -> Result<Self, Refusal> {
-        let key = RequestedKey::from_csr(der)?;
-        parse_names(der, false)?;
-        Ok(Self { key, names, common_name: None })
+    pub fn leaf_key(der: &[u8]) -> Result<RequestedKey, Refusal> {
+        let request = parse(der)?;
+        let key = RequestedKey::from_request(der, &request)?;
+        parse_names(&request, false)?;
+        Ok(key)
     }
 
-    /// Returns the names that [`Self::from_csr`] would return, without the cost of verifying the signature.
+    /// Returns the key of a subordinate CA's CSR, and ignores its names and extensions.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if the CSR is invalid.
+    pub fn ca_key(der: &[u8]) -> Result<RequestedKey, Refusal> {
+        RequestedKey::from_request(der, &parse(der)?)
+    }
+
+    /// Returns the alternative names and the common name, without the cost of verifying the signature.
     ///
     /// # Errors
     /// Fails like [`Self::from_csr`], except that the key and the signature are not checked.
-    pub fn unverified_names(der: &[u8]) -> Result<Vec<CertificateName>, Refusal> {
-        parse_names(der, true).map(|(names, common_name)| or_common_name(names, common_name))
-    }
-
-    /// Like [`Self::unverified_names`], but returns the subject alternative names and the common name separately.
-    ///
-    /// # Errors
-    /// Fails like [`Self::unverified_names`].
-    pub fn unverified_parts(der: &[u8]) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
-        parse_names(der, true)
+    pub fn unverified_names(der: &[u8]) -> Result<(Vec<CertificateName>, Option<String>), Refusal> {
+        parse_names(&parse(der)?, true)
     }
 }
 
-fn or_common_name(names: Vec<CertificateName>, common_name: Option<CertificateName>) -> Vec<CertificateName> {
-    if names.is_empty() { common_name.into_iter().collect() } else { names }
+/// Returns the path length that a CA's CSR asks for, or 0.
+#[must_use]
+pub fn requested_path_length(csr: &[u8]) -> u8 {
+    let length = |extension: &ParsedExtension<'_>| match extension {
+        ParsedExtension::BasicConstraints(basic) => u8::try_from(basic.path_len_constraint?).ok(),
+        _ => None,
+    };
+    parse(csr).ok().and_then(|request| request.requested_extensions()?.find_map(length)).unwrap_or(0)
 }
 
 /// Checks the extensions, and returns the alternative names and the common name if `uses_names` is set.
-fn parse_names(der: &[u8], uses_names: bool) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
-    let refuse = |problem: &str| Refusal::invalid(format!("invalid certificate request: {problem}"));
-    if der.len() > CSR_BYTES_MAX {
-        return Err(refuse(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
-    }
-    let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| refuse("it is malformed"))?;
+fn parse_names(
+    request: &X509CertificationRequest<'_>,
+    uses_names: bool,
+) -> Result<(Vec<CertificateName>, Option<String>), Refusal> {
     let info = &request.certification_request_info;
     let mut names = Vec::new();
     for attribute in info.iter_attributes() {
@@ -82,34 +87,24 @@ fn parse_names(der: &[u8], uses_names: bool) -> Result<(Vec<CertificateName>, Op
                 ParsedExtension::SubjectAlternativeName(alternative) if uses_names => {
                     for name in &alternative.general_names {
                         let name = CertificateName::from_general_name(name);
-                        let name = name.map_err(|refusal| refuse(&refusal.message))?;
+                        let name = name.map_err(|refusal| invalid_csr(&refusal.message))?;
                         if !names.contains(&name) {
                             names.push(name);
                         }
                         if names.len() > CERTIFICATE_NAMES_MAX {
-                            return Err(refuse(&format!("it has more than {CERTIFICATE_NAMES_MAX} names")));
+                            return Err(invalid_csr(&format!("it has more than {CERTIFICATE_NAMES_MAX} names")));
                         }
                     }
                 }
-                ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(refuse(ASKS_FOR_CA)),
+                ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(invalid_csr(ASKS_FOR_CA)),
                 ParsedExtension::KeyUsage(usage) if usage.key_cert_sign() || usage.crl_sign() => {
-                    return Err(refuse(ASKS_FOR_CA));
+                    return Err(invalid_csr(ASKS_FOR_CA));
                 }
-                ParsedExtension::ParseError { .. } => return Err(refuse("one of its extensions is malformed")),
+                ParsedExtension::ParseError { .. } => return Err(invalid_csr("one of its extensions is malformed")),
                 _ => {}
             }
         }
     }
     let common_name = info.subject.iter_common_name().next().and_then(|name| name.as_str().ok());
-    let common_name = match common_name.filter(|_| uses_names).map(|text| (text, CertificateName::parse(text))) {
-        Some((text, Err(_))) if names.is_empty() => {
-            return Err(refuse(&format!(
-                "it has no alternative names, and its common name `{}` is not a DNS name of letters, digits and \
-                 hyphens: pass the names separately, or create another request",
-                excerpt(text)
-            )));
-        }
-        parsed => parsed.and_then(|(_, name)| name.ok()),
-    };
-    Ok((names, common_name))
+    Ok((names, common_name.filter(|text| !text.is_empty()).map(str::to_owned)))
 }

@@ -1,16 +1,17 @@
-//! Decides which namespace owns a name. The rule is the same for SVIDs, host certificates and ordinary certificates.
+//! Decides which namespace owns a name. The rule is the same for SVIDs and ordinary certificates.
 
 use std::net::IpAddr;
 
 use types::{Cause, Reason, Refusal};
 
-use super::{CertificateName, IpRange};
+use super::{CertificateName, IpRange, NameClaim};
 use crate::DnsName;
 
 /// The names that belong to one namespace, to the other namespaces and to the cluster.
 ///
 /// A DNS name belongs to the namespaces that have the longest suffix that matches it. An IP address belongs to
-/// those that have the narrowest range that contains it, unless that range is `/0`.
+/// those that have the narrowest range that contains it, unless that range is `/0`. Any other name belongs to
+/// those that have the most specific pattern that matches it. No namespace owns `localhost` or a loopback address.
 #[derive(Clone, Default, Debug)]
 pub struct NameScope {
     /// The DNS suffixes that are granted to the namespace.
@@ -21,6 +22,10 @@ pub struct NameScope {
     pub granted_ranges: Vec<IpRange>,
     /// The IP ranges of other namespaces' certificate profiles.
     pub foreign_ranges: Vec<IpRange>,
+    /// The patterns of the namespace's certificate profiles under one root.
+    pub granted_patterns: Vec<NameClaim>,
+    /// The patterns of other namespaces' certificate profiles under that root.
+    pub foreign_patterns: Vec<NameClaim>,
     /// The host names and IP addresses under which nodes are reached.
     pub reserved: Vec<String>,
 }
@@ -32,15 +37,22 @@ impl NameScope {
     /// # Errors
     /// Returns `PermissionDenied` for a reserved name, and `OutsideNamespace` for one that is not the namespace's.
     pub fn check(&self, names: &[CertificateName]) -> Result<(), Refusal> {
-        for name in names {
-            let is_granted = name.dns_name().is_none() || self.granted.iter().any(|suffix| name.is_under(suffix));
+        for name in names.iter().filter(|name| !name.repeats_alternative(names)) {
+            let host = name.host();
+            let is_granted = matches!(name, CertificateName::Ip(_))
+                || host.is_some_and(|host| self.granted.iter().any(|suffix| host.is_under(suffix)))
+                || self.owns_by_pattern(name) == Some(true);
             if !is_granted || self.is_foreign(name) {
                 let message = match name {
                     CertificateName::Ip(_) => format!(
                         "`{name}` is in an IP range of another namespace: use another address, or request it in that \
                          namespace"
                     ),
-                    CertificateName::Dns(_) | CertificateName::Wildcard(_) => format!(
+                    _ if self.owns_by_pattern(name) == Some(false) => format!(
+                        "`{name}` belongs to another namespace: use another name, or ask an admin to list it in the \
+                         profile"
+                    ),
+                    _ => format!(
                         "`{name}` is not entirely within the DNS names of this namespace: use another name, or ask an \
                          admin to grant its suffix"
                     ),
@@ -55,6 +67,16 @@ impl NameScope {
         Ok(())
     }
 
+    /// Returns whether the patterns give the name to the namespace, or `None` if none of them matches it.
+    #[must_use]
+    pub fn owns_by_pattern(&self, name: &CertificateName) -> Option<bool> {
+        let text = name.is_granted_by_pattern().then(|| name.value().to_ascii_lowercase())?;
+        let [own, foreign]: [Vec<&NameClaim>; 2] = [&self.granted_patterns, &self.foreign_patterns]
+            .map(|claims| claims.iter().filter(|claim| claim.matches(&text)).collect());
+        let prevails = |own: &&NameClaim| name.is_loopback() || foreign.iter().all(|other| own.prevails_over(other));
+        (!own.is_empty() || !foreign.is_empty()).then(|| own.iter().any(prevails))
+    }
+
     /// Returns whether a certificate with this name would be valid for a host that only other namespaces own.
     #[must_use]
     pub fn is_foreign(&self, name: &CertificateName) -> bool {
@@ -65,6 +87,9 @@ impl NameScope {
             longest(&self.foreign) > longest(&self.granted)
         };
         match name {
+            _ if name.is_loopback() => false,
+            CertificateName::Uri(_) | CertificateName::Email(_) => false,
+            CertificateName::Common(_) => name.host().is_some_and(|host| self.is_foreign(&host)),
             CertificateName::Dns(host) => is_foreign_host(host),
             CertificateName::Wildcard(base) => {
                 let mut covered = self.foreign.iter().filter(|suffix| name.covers(suffix.as_str()));

@@ -7,7 +7,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::der::{self, IA5_STRING, PRINTABLE_STRING, UTF8_STRING};
 use super::excerpt;
-use crate::parsed::encode_tlv;
 
 /// A distinguished name. As in RFC 4514, the text lists the most specific attribute first, and the
 /// encoding lists it last. A backslash escapes a comma.
@@ -83,11 +82,7 @@ impl Subject {
 
     /// Returns the name in DER encoding.
     pub(super) fn to_der(&self) -> Vec<u8> {
-        let attributes = self.0.iter().rev().flat_map(|(kind, value)| {
-            let pair = der::sequence(&[&encode_tlv(der::OID, kind.oid), &encode_tlv(kind.tag, value.as_bytes())]);
-            encode_tlv(der::SET, &pair)
-        });
-        der::sequence(&[&attributes.collect::<Vec<u8>>()])
+        der::name(self.0.iter().rev().map(|(kind, value)| (kind.oid, kind.tag, value.as_str())))
     }
 }
 

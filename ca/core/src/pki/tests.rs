@@ -1,7 +1,7 @@
 //! Tests of chains, names and issuance on company hierarchies that OpenSSL made (`tests/fixtures/pki/generate.sh`).
 
 use crypto::pki_file;
-use types::limits::{LEAF_TTL_MAX, SVID_BACKDATE};
+use types::limits::{LEAF_MAX_TTL_DEFAULT, LEAF_TTL_MAX, SVID_BACKDATE};
 use types::{Millis, Reason, Refusal, Time};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
@@ -61,6 +61,41 @@ fn bad_chains_are_rejected_with_the_reason() {
         let refusal = Chain::validate(&files(names), issuer_key().spki_der(), NOW).expect_err(names);
         assert!(refusal.message.contains(reason), "{names}: {refusal}");
     }
+}
+
+#[test]
+fn svids_chain_to_the_root_of_an_issuer_that_certifies_their_authority() {
+    let (ca, issuer) = (crate::testkit::TestCa::new("example.org"), chain("pss root"));
+    let (trust_domain, now) = (&ca.trust_domain, crate::testkit::NOW);
+    assert_eq!(issuer.check_certifies_authorities(trust_domain, now), Ok(()));
+    let certified = issuer.certify_authority(&issuer_key(), &ca.authority, serial(1), None).expect("signs");
+    let leaf = ca.issue(&crypto::sign::P256Signer::generate()).certificate.into_der();
+    let presented = [leaf, certified, issuer.certificate().to_vec()].map(rustls::pki_types::CertificateDer::from);
+    let root = crate::Bundle::empty(trust_domain.clone()).with_lasting_root(Some(issuer.root()));
+    for bundle in [root.clone(), ca.bundle()] {
+        assert_eq!(crate::verify_peer(&presented, &bundle.into(), now), Ok(ca.id()));
+    }
+    // As an external authority, the same root would keep a tainted authority valid.
+    assert_eq!(root.verify_external_x509(&presented, now), None);
+    assert!(issuer.has_signed(&presented[1]) && !issuer.has_signed(&presented[0]));
+
+    let crl = empty_authority_crl(&ca.authority, &ca.signer).expect("signs");
+    let own = Chain::validate(std::slice::from_ref(&ca.authority.certificate), &ca.signer.spki_der(), now);
+    assert_eq!(read_crl(&crl, &own.expect("is a root"), now), Ok(Vec::new()));
+
+    let unsuitable = [
+        ("issuer policy root", "--path-length 1"),
+        // The limit is that of the policy CA.
+        ("short policy root", "--path-length 1"),
+        ("server-only root", "both serverAuth and clientAuth"),
+        ("directory directory-policy root", "name constraints"),
+    ];
+    for (names, reason) in unsuitable {
+        let refusal = chain(names).check_certifies_authorities(trust_domain, now).expect_err(names);
+        assert!(refusal.message.contains(reason), "{names}: {refusal}");
+    }
+    let last_week = issuer.not_after().before(Millis::from_days(6));
+    assert!(issuer.check_certifies_authorities(trust_domain, last_week).is_err());
 }
 
 #[test]
@@ -124,7 +159,10 @@ fn profile_limits_names_and_keys() {
         Profile::default(),
         Profile { usages: Vec::new(), ..profile() },
         Profile { usages: vec![Usage::Server; 2], ..profile() },
-        Profile { max_ttl: Millis::from_days(399), ..profile() },
+        Profile { max_ttl: Millis(LEAF_TTL_MAX.0 + 1), ..profile() },
+        Profile { backdate: Some(Millis::from_days(31)), ..profile() },
+        Profile { usage_oids: texts("1.3.6.1.5.5.7.3.9"), ..profile() },
+        Profile { usage_oids: texts("1.3.6.1.5.5.7.3.09"), ..profile() },
         Profile { max_ttl: Millis::from_days(30), ..profile() },
     ];
     assert!(invalid.iter().all(|profile| profile.validate().is_err()));
@@ -138,6 +176,7 @@ fn scope_excludes_other_namespaces_and_nodes() {
         granted_ranges: ["10.0.0.0/8", "10.1.1.0/24"].map(|range| range.parse().expect("range")).to_vec(),
         foreign_ranges: ["10.1.0.0/16", "192.0.2.0/24"].map(|range| range.parse().expect("range")).to_vec(),
         reserved: ["Node.infra.example.org.", "10.0.0.1", "[::1]"].map(str::to_owned).to_vec(),
+        ..NameScope::default()
     };
     assert_eq!(scope.check(&names("example.org *.db.example.org *.own.hr.example.org 10.0.0.2")), Ok(()));
     assert_eq!(scope.check(&names("10.1.1.1 198.51.100.1")), Ok(()));
@@ -156,9 +195,12 @@ fn scope_excludes_other_namespaces_and_nodes() {
 #[test]
 fn malformed_names_and_subjects_are_refused() {
     for name in
-        ["*", "*.org", "*.*.example.org", "a*.example.org", "a.*.org", "example.org..", "*.org.", "spiffe://a/b"]
+        ["*", "*.*.example.org", "a*.example.org", "a.*.org", "example.org..", "a@b@c.org", "CN=a,O=b", "CN=d*.a.org"]
     {
         assert!(CertificateName::parse(name).is_err(), "{name}");
+    }
+    for uri in "SPIFFE://a/b spiffe://A/b spiffe://a:1/b spiffe://a/%62 https://u@a/b https://a/b/../c".split(' ') {
+        assert!(CertificateName::parse_uri(uri).is_err(), "{uri}");
     }
     assert!(IpRange::parse("10.0.0.1/8").is_err());
     for subject in ["", "O=Example", "CN=", "CN=a,b", "CN=a,C=USA", "CN=a,UID=1", "CN=a\nb", "CN=a,DC=b.c"] {
@@ -173,20 +215,12 @@ fn request_yields_only_supported_names() {
     let parse = |path: &str| CertificateRequest::from_csr(&pki_file::certificate_request(&fixture(path)).expect(path));
     let request = parse("pki/names.csr").expect("valid CSR");
     assert_eq!(request.names, names("db.example.org *.example.org 10.0.0.1"));
-    assert_eq!(request.common_name, names("www.example.org").pop());
+    assert_eq!(request.common_name.as_deref(), Some("www.example.org"));
     let mut forged = pki_file::certificate_request(&fixture("pki/names.csr")).expect("a CSR");
     *forged.last_mut().expect("a signature") ^= 1;
     assert!(CertificateRequest::from_csr(&forged).is_err());
-    assert_eq!(CertificateRequest::unverified_names(&forged).expect("valid names"), request.names);
-    assert_eq!(parse("openssl/rsa2048.csr").expect("valid CSR").names, names("db.example.org"));
-    let cases = [
-        ("uri", "spiffe://"),
-        ("email", "email address"),
-        ("address-as-dns", "invalid DNS name"),
-        ("ca", "CA certificate"),
-        ("cert-sign", "CA certificate"),
-        ("common-name", "common name `a_b.example.org`"),
-    ];
+    assert_eq!(CertificateRequest::unverified_names(&forged).expect("valid names").0, request.names);
+    let cases = [("address-as-dns", "invalid DNS name"), ("ca", "CA certificate"), ("cert-sign", "CA certificate")];
     for (name, reason) in cases {
         let refusal = parse(&format!("pki/bad-{name}.csr")).expect_err(name);
         assert!(refusal.message.contains(reason), "{name}: {refusal}");
@@ -202,9 +236,8 @@ fn request_may_have_a_final_dot_bare_base64_or_names_that_are_replaced() {
     for separator in ["", "\r\n"] {
         assert_eq!(pki_file::certificate_request(lines.join(separator).as_bytes()), Ok(der("names")));
     }
-    for (name, is_accepted) in [("bad-email", true), ("bad-uri", true), ("bad-common-name", true), ("bad-ca", false)] {
-        let request = CertificateRequest::with_names(&der(name), names("a.example.org"));
-        assert_eq!(request.ok().map(|request| request.names), is_accepted.then(|| names("a.example.org")), "{name}");
+    for (name, is_accepted) in [("bad-address-as-dns", true), ("bad-ca", false)] {
+        assert_eq!(CertificateRequest::leaf_key(&der(name)).is_ok(), is_accepted, "{name}");
     }
 }
 
@@ -215,7 +248,7 @@ fn pss_key_is_certified_only_for_signatures() {
     let leaf = issue(&issuer_key(), &chain("issuer policy root"), &request).expect("issues");
     let parsed = ParsedCertificate::parse(&leaf.der).expect("DER");
     assert_eq!(parsed.spki, key.spki_der());
-    assert_eq!(parsed.key_usage.map(|usage| usage.bits), Some(crate::parsed::usage::DIGITAL_SIGNATURE));
+    assert_eq!(parsed.key_usage, Some(crate::parsed::usage::DIGITAL_SIGNATURE));
 }
 
 #[test]
@@ -258,7 +291,8 @@ fn subject_is_empty_if_no_common_name_is_possible() {
     let (plain, directory) = (chain("issuer policy root"), chain("directory directory-policy root"));
     for (chain, name) in [(&plain, long.as_str()), (&plain, "10.0.0.1"), (&directory, "db.example.org")] {
         let parsed = ParsedCertificate::parse(&sign(chain, name, None).expect(name).der).expect(name);
-        assert!(parsed.subject_is_empty && parsed.alt_names.expect(name).critical, "{name}");
+        assert_eq!(parsed.subject, der::EMPTY_NAME, "{name}");
+        assert!(parsed.extensions.contains(&(der::SUBJECT_ALT_NAME.to_vec(), true)), "{name}");
     }
 }
 
@@ -269,8 +303,8 @@ fn lifetime_is_limited_by_the_profile_and_the_chain() {
     assert_eq!((default.not_before, default.not_after), (NOW.before(SVID_BACKDATE), NOW.after(Millis::from_days(90))));
     let brief = Millis::from_secs(30);
     assert_eq!(sign(&long, "example.org", Some(brief)).expect("issues").not_after, NOW.after(brief));
-    let longest = sign(&long, "example.org", Some(LEAF_TTL_MAX)).expect("issues");
-    assert_eq!(longest.not_after.after(Millis::from_secs(1)).since(longest.not_before), LEAF_TTL_MAX);
+    let longest = sign(&long, "example.org", Some(LEAF_MAX_TTL_DEFAULT)).expect("issues");
+    assert_eq!(longest.not_after.after(Millis::from_secs(1)).since(longest.not_before), LEAF_MAX_TTL_DEFAULT);
     let reason = |chain: &Chain, days: u64| {
         sign(chain, "example.org", Some(Millis::from_days(days))).err().map(|refusal| refusal.reason)
     };
@@ -286,10 +320,10 @@ fn generated_keys_make_valid_requests_and_roots() {
     for key_type in [IssuerKeyType::EcdsaP256, IssuerKeyType::EcdsaP384, IssuerKeyType::Rsa2048] {
         let key = IssuerKey::generate(key_type).expect("generates");
         let key = IssuerKey::from_pkcs8(key_type, key.pkcs8().expose()).expect("loads");
-        let csr = key.certificate_request(&subject).expect("signs");
+        let csr = key.certificate_request(&subject, 0).expect("signs");
         assert_eq!(RequestedKey::from_csr(&csr).expect("valid CSR").spki_der(), key.spki_der());
         assert!(CertificateRequest::from_csr(&csr).expect_err("asks for a CA").message.contains("CA certificate"));
-        let root = key.self_signed(&subject, serial(1), Millis::from_days(3_650), NOW).expect("signs");
+        let root = key.self_signed(&subject, 0, serial(1), Millis::from_days(3_650), NOW).expect("signs");
         assert_eq!(root.subject(), "DC=org, DC=example, CN=Example CA");
         assert!(!root.has_issued(root.certificate()));
     }
@@ -311,6 +345,49 @@ fn crl_lists_serials_and_reasons() {
 
     let other = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
     assert!(matches!(sign_crl(&other, &chain, &contents), Err(CaError::KeyMismatch)));
+}
+
+#[test]
+fn empty_ip_constraint_excludes_only_addresses() {
+    let chain = chain("empty-ip");
+    sign(&chain, "www.example.org", None).expect("issued");
+    for name in ["www.example.com", "10.0.0.1", "fd00::1"] {
+        assert_eq!(sign(&chain, name, None).expect_err(name).reason, Reason::PermissionDenied);
+    }
+}
+
+#[test]
+fn ocsp_request_names_one_certificate_in_any_encoding() {
+    use base64::Engine as _;
+    let (own, renamed) = (chain("issuer policy root"), chain("renamed root"));
+    for file in ["pki/ocsp-sha1.der", "pki/ocsp-sha256.der"].map(fixture) {
+        let request = OcspRequest::parse(&file).expect("parses");
+        assert_eq!(Some(request.serial), Serial::from_integer(&[0, 0x80]));
+        assert!(request.is_for(&own) && !request.is_for(&renamed));
+        let id = request.certificate_id();
+        assert!(file.windows(id.len()).any(|window| window == id), "OpenSSL encodes the same CertID");
+        let text = base64::engine::general_purpose::STANDARD.encode(&file);
+        assert_eq!(OcspRequest::parse(text.as_bytes()), Some(request));
+        assert_eq!(OcspRequest::parse(&file[..file.len() - 1]), None);
+    }
+    assert_eq!(OcspError::Unauthorized.to_der(), [0x30, 3, 0x0a, 1, 6]);
+}
+
+#[test]
+fn largest_revocation_list_fits_in_a_message() {
+    use types::limits::{IMPORTED_CRL_ENTRIES_MAX, MESSAGE_BYTES_MAX};
+    let entry =
+        |byte| RevokedCertificate { serial: serial(byte), revoked_at: NOW, reason: RevocationReason::Superseded };
+    let list = RevocationList::new(&[9, 1, 5].map(entry)).expect("packs");
+    assert_eq!(list.entries().collect::<Vec<_>>(), [1, 5, 9].map(entry));
+    assert_eq!([1, 5, 6, 10].map(|byte| list.get(&serial(byte))), [Some(entry(1)), Some(entry(5)), None, None]);
+    assert_eq!(list.split(2).map(|part| part.count()).collect::<Vec<_>>(), [2, 1]);
+
+    let one = RevocationList::new(&[entry(1)]).expect("packs").into_bytes();
+    assert!(one.len() * IMPORTED_CRL_ENTRIES_MAX < MESSAGE_BYTES_MAX - 256 * 1_024);
+    for invalid in [one.repeat(IMPORTED_CRL_ENTRIES_MAX + 1), one[1..].to_vec(), vec![0; one.len()]] {
+        assert!(RevocationList::from_bytes(invalid).is_err());
+    }
 }
 
 #[test]
@@ -352,6 +429,69 @@ fn range_of_all_addresses_claims_none() {
     let scope = |range: &str| NameScope { foreign_ranges: vec![range.parse().expect(range)], ..NameScope::default() };
     assert_eq!(scope("0.0.0.0/0").check(&names("10.0.0.1")), Ok(()));
     assert!(scope("0.0.0.0/1").check(&names("10.0.0.1")).is_err());
+}
+
+#[test]
+fn caller_gets_only_its_own_names() {
+    let caller = Some("spiffe://td/ns/pay/{service}".parse().expect("valid template"));
+    let (common_names, dns_patterns) = (texts("{service}"), texts("{service}.pay.org *.{service}.pay.org"));
+    let own = Profile { caller, common_names, dns_patterns, ..profile() };
+    assert_eq!(own.validate(), Ok(()));
+    let for_caller = |text: &str| own.for_caller(&types::Principal::parse(text).expect(text));
+    let billing = for_caller("spiffe://td/ns/pay/billing").expect("matches");
+    assert_eq!(billing.choose_names(None, Vec::new()), Ok(names("CN=billing billing.pay.org")));
+    assert_eq!(billing.check_names(&names("CN=billing a.billing.pay.org")), Ok(()));
+    for refused in ["CN=orders", "CN=Billing", "orders.pay.org", "billing"] {
+        assert!(billing.check_names(&names(refused)).is_err(), "{refused}");
+    }
+    for other in ["spiffe://td/ns/hr/billing", "spiffe://td/ns/pay/a/b", "spiffe://td/ns/pay/a.billing", "operators/a"]
+    {
+        assert!(for_caller(other).is_err(), "{other}");
+    }
+    for pattern in ["{service}*", "{service}-*", "{service}_{service}", "{other}", "{service"] {
+        assert!(Profile { common_names: texts(pattern), ..own.clone() }.validate().is_err(), "{pattern}");
+    }
+}
+
+#[test]
+fn server_has_a_host_as_common_name_only_if_it_may_have_that_host() {
+    let server = Profile { common_names: texts("*"), dns_suffixes: domains("pay.org"), ..Profile::default() };
+    let client = Profile { usages: vec![Usage::Client], ..server.clone() };
+    for (text, is_allowed) in [("db.pay.org", true), ("a:b.hr.org", true), ("db.hr.org", false), ("a_b.hr.org", false)]
+    {
+        let chosen = server.choose_names(Some(text), Vec::new()).expect(text);
+        assert_eq!((server.check_names(&chosen).is_ok(), client.check_names(&chosen)), (is_allowed, Ok(())), "{text}");
+    }
+}
+
+#[test]
+fn leaf_has_the_chosen_names_usages_and_backdating() {
+    let profile = &Profile {
+        common_names: texts("system:node:*"),
+        uris: texts("spiffe://cluster.local/*"),
+        email_addresses: texts("*@example.org"),
+        usages: vec![Usage::Client],
+        usage_oids: texts("1.3.6.1.4.1.311.20.2.2"),
+        key_usages: vec![KeyUsage::ContentCommitment, KeyUsage::KeyAgreement],
+        backdate: Some(Millis::from_hours(2)),
+        max_ttl: Millis::from_hours(1),
+        ..profile()
+    };
+    let (key, names) = (&requested_key("rsa2048"), &names("CN=system:node:a spiffe://cluster.local/a a@example.org"));
+    let request =
+        LeafRequest { profile, key, names, ttl: Some(profile.max_ttl), serial: serial(1), urls: None, now: NOW };
+    let leaf = issue(&issuer_key(), &chain("issuer policy root"), &request).expect("issues");
+    let (info, parsed) = (inspect(&leaf.der).expect("parses"), ParsedCertificate::parse(&leaf.der).expect("DER"));
+    assert_eq!((info.subject.as_str(), info.names.as_slice()), ("CN=system:node:a", &names[1..]));
+    assert_eq!(parsed.key_usage, Some(1 << 1), "an RSA key cannot agree on keys");
+    let smart_card = b"\x06\x0a\x2b\x06\x01\x04\x01\x82\x37\x14\x02\x02";
+    assert_eq!(parsed.purposes, Some(vec![der::CLIENT_AUTH.to_vec(), smart_card.to_vec()]));
+    assert_eq!(leaf.not_before, NOW.before(Millis::from_hours(2)));
+    assert!(leaf.not_after > NOW.after(Millis::from_secs(3_500)), "backdating does not use up the lifetime");
+}
+
+fn texts(text: &str) -> Vec<String> {
+    text.split(' ').map(str::to_owned).collect()
 }
 
 fn fixture(path: &str) -> Vec<u8> {

@@ -11,7 +11,9 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{AUTHORITY_ACTIVE_PERIOD, AUTHORITY_DRAIN_PERIOD, EMERGENCY_ACK_TIMEOUT, SVID_TTL_MAX};
+use types::limits::{
+    AUTHORITY_ACTIVE_PERIOD, AUTHORITY_CERTIFICATE_TIMEOUT, AUTHORITY_DRAIN_PERIOD, EMERGENCY_ACK_TIMEOUT, SVID_TTL_MAX,
+};
 use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
 use crate::authority::check_bundle_capacity;
@@ -58,6 +60,8 @@ pub struct RotationContext<'a> {
     /// The sequence number of the latest bundle whose roots the external issuer has given to its workloads, or `None`
     /// if no sync reports that.
     pub external_sequence: Option<u64>,
+    /// The authorities whose SVIDs chain to the lasting root, or `None` if there is no such root.
+    pub certified: Option<&'a [SpkiHash]>,
 }
 
 /// Returns all actions that are due, in the order in which to propose them. A successor is activated before its
@@ -120,6 +124,8 @@ fn root_to_displace(now: Time, authorities: &[Authority], context: RotationConte
 ///
 /// If a sync carries the roots to an external issuer, that issuer must have the root too.
 ///
+/// Under a lasting root, an authority without the issuer's certificate waits until [`chain_end`].
+///
 /// If no authority is active, because the previous ones were tainted or lost, these acknowledgments alone
 /// suffice. After [`EMERGENCY_ACK_TIMEOUT`] in that state, the authority is activated even without them, because one
 /// unresponsive agent would otherwise let SVIDs expire everywhere (ADR 0014).
@@ -141,6 +147,11 @@ pub fn check_activation(
             "authority `{}` is too close to expiry to be activated; its voter will generate a new one",
             authority.key
         ));
+    }
+    if let Some(certified) = context.certified.filter(|certified| !certified.contains(&authority.key))
+        && now < published.after(AUTHORITY_CERTIFICATE_TIMEOUT).max(chain_end(authorities, certified).unwrap_or(now))
+    {
+        return not_ready(format!("authority `{}` is waiting for its certificate from the issuer", authority.key));
     }
     let any_active = authorities.iter().any(|other| other.state == AuthorityState::Active);
     let last_deactivated = authorities.iter().filter_map(|other| other.deactivated).max().unwrap_or(Time::EPOCH);
@@ -189,6 +200,18 @@ pub fn check_activation(
             not_ready(format!("authority `{}` is waiting for {pending} agents to acknowledge its root", authority.key))
         }
     }
+}
+
+/// Returns when the last of the `certified` authorities is replaced by one without a certificate. That is shortly
+/// before its signing deadline, so that issuance has no gap.
+#[must_use]
+pub fn chain_end<'a>(authorities: impl IntoIterator<Item = &'a Authority>, certified: &[SpkiHash]) -> Option<Time> {
+    let can_sign = |authority: &&Authority| {
+        matches!(authority.state, AuthorityState::Published | AuthorityState::Active)
+            && certified.contains(&authority.key)
+    };
+    let deadline = authorities.into_iter().filter(can_sign).map(Authority::signing_deadline).max()?;
+    Some(deadline.before(EMERGENCY_ACK_TIMEOUT))
 }
 
 /// Checks that an SVID may be issued to an agent.

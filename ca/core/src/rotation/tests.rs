@@ -58,6 +58,7 @@ fn due(now: Time, authorities: &[Authority], voters: &[u64], holders: &[SvidHold
             svid_ttl_max,
             federation_refresh_interval,
             external_sequence: None,
+            certified: None,
         },
     )
 }
@@ -122,6 +123,7 @@ fn p57_activation_waits_three_federation_refreshes() {
             svid_ttl_max: minutes(1),
             federation_refresh_interval,
             external_sequence: None,
+            certified: None,
         };
         check_activation(NOW.after(after), &records[1], &records, context).is_ok()
     };
@@ -220,6 +222,31 @@ fn requested_rotation_happens_once_successor_is_ready() {
 }
 
 #[test]
+fn uncertified_authority_waits_while_a_certified_one_can_sign() {
+    let voters = [NodeId(1), NodeId(2)].into();
+    let may_activate = |now, records: &[Authority], certified: &[SpkiHash]| {
+        let context = RotationContext {
+            voters: &voters,
+            holders: &[],
+            svid_ttl_max: SVID_TTL_DEFAULT,
+            federation_refresh_interval: Millis::ZERO,
+            external_sequence: None,
+            certified: Some(certified),
+        };
+        check_activation(now, &records[1], records, context).is_ok()
+    };
+    // The certified authority is another voter's, to which this one relays.
+    let records = [active(1, 1, NOW), published(2, 2, hours(60))];
+    let (old, new) = (records[0].key, records[1].key);
+    assert!(may_activate(hours(60), &records, &[old, new]));
+    assert!(!may_activate(hours(139), &records, &[old]));
+    let end = chain_end(&records, &[old]).expect("one is certified");
+    assert!(may_activate(end, &records, &[old]) && end < records[0].signing_deadline());
+    // Without any certified authority, the issuer gets a moment to sign.
+    assert!(!may_activate(hours(60), &records, &[]) && may_activate(hours(61), &records, &[]));
+}
+
+#[test]
 fn activation_is_immediate_after_long_downtime() {
     let records = [active(1, 1, NOW), published(1, 2, NOW)];
     let resumed = NOW.after(Millis::from_days(8));
@@ -312,6 +339,7 @@ impl Model {
                 svid_ttl_max,
                 federation_refresh_interval,
                 external_sequence: None,
+                certified: None,
             };
             let due = due_actions(self.now, &self.authorities, context);
             if due.is_empty() {
@@ -488,6 +516,7 @@ fn activation_waits_for_the_external_issuer_unless_no_authority_can_sign() {
             svid_ttl_max: minutes(1),
             federation_refresh_interval: Millis::ZERO,
             external_sequence: Some(sequence),
+            certified: None,
         };
         check_activation(NOW.after(after), &records[0], records, context).is_ok()
     };

@@ -12,8 +12,8 @@ use types::limits::PEER_CHAIN_MAX;
 use types::{SpiffeId, SpiffeIdError, Time, TrustDomain};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::Bundles;
 use crate::parsed::{ParsedCertificate, usage};
+use crate::{Bundles, der};
 
 /// The reason why a peer's certificate chain was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -84,22 +84,20 @@ pub fn identify_expired_peer(chain: &[CertificateDer<'_>], bundles: &Bundles, no
 
 /// Validates the leaf's own fields (X509-SVID §5.2).
 fn check_leaf(cert: &ParsedCertificate) -> Result<SpiffeId, PeerRefusal> {
-    let uris = cert.alt_names.as_ref().map(|names| names.uris.as_slice()).unwrap_or_default();
-    let [uri] = uris else {
+    let uris = cert.uris();
+    let [uri] = uris.as_slice() else {
         return Err(PeerRefusal::NotOneUri(uris.len()));
     };
     let id = SpiffeId::parse(uri).map_err(PeerRefusal::NotASpiffeId)?;
-    let key_usage = cert.key_usage.as_ref().map_or(0, |usage| usage.bits);
-    let is_signing_certificate = cert.basic_constraints.as_ref().is_some_and(|basic| basic.is_ca)
-        || key_usage & (usage::KEY_CERT_SIGN | usage::CRL_SIGN) != 0;
-    if is_signing_certificate {
+    let key_usage = cert.key_usage.unwrap_or(0);
+    if cert.is_ca || key_usage & usage::SIGNS_CERTIFICATES != 0 {
         return Err(PeerRefusal::SigningCertificate);
     }
     if id.path().is_empty() {
         return Err(PeerRefusal::NoPath(id.trust_domain().clone()));
     }
-    let purposes = cert.purposes.as_ref().is_none_or(|purposes| purposes.server && purposes.client);
-    if key_usage & usage::DIGITAL_SIGNATURE == 0 || !purposes {
+    let allows = |purpose: &[u8]| cert.purposes.as_ref().is_none_or(|all| all.iter().any(|oid| oid == purpose));
+    if key_usage & usage::DIGITAL_SIGNATURE == 0 || !allows(der::SERVER_AUTH) || !allows(der::CLIENT_AUTH) {
         return Err(PeerRefusal::WrongUsage);
     }
     Ok(id)
@@ -142,9 +140,8 @@ fn check_path(
 fn check_intermediates(path: &VerifiedPath<'_>, trust_domain: &TrustDomain) -> Result<(), webpki::Error> {
     for signer in path.intermediate_certificates() {
         let cert = ParsedCertificate::parse(&signer.der()).map_err(|_| webpki::Error::BadDer)?;
-        let may_sign = cert.key_usage.as_ref().is_some_and(|usage| usage.bits & usage::KEY_CERT_SIGN != 0);
-        let uris = cert.alt_names.as_ref().map(|names| names.uris.as_slice()).unwrap_or_default();
-        let uri_matches = match uris {
+        let may_sign = cert.key_usage.is_some_and(|bits| bits & usage::KEY_CERT_SIGN != 0);
+        let uri_matches = match cert.uris().as_slice() {
             [] => true,
             [uri] => is_trust_domain_uri(uri, trust_domain),
             _ => false,

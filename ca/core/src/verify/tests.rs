@@ -179,7 +179,7 @@ fn verify_with_intermediate(modify: impl FnOnce(&mut CertificateParams)) -> Resu
     let intermediate_der = intermediate_params
         .signed_by(&intermediate, &rcgen::Issuer::from_params(&root_params, &root))
         .expect("encodes");
-    let mut leaf = crate::profile::leaf_params(serial().as_bytes(), NOW, NOW.after(SVID_TTL_DEFAULT), Vec::new());
+    let mut leaf = crate::testkit::leaf_params(NOW..NOW.after(SVID_TTL_DEFAULT));
     leaf.subject_alt_names = vec![uri("spiffe://foreign.org/w")];
     let leaf_der =
         leaf.signed_by(&workload, &rcgen::Issuer::from_params(&intermediate_params, &intermediate)).expect("encodes");

@@ -37,5 +37,9 @@ fn take_sample(state: &State, now: Time) -> PkiSample {
     PkiSample {
         certificates: [("valid", valid), ("expired", expired), ("revoked", revoked)],
         expiring: state.unrenewed_certificates(now, CERTIFICATE_EXPIRY_WARNING).count(),
+        lasting_root: state.svid_issuer_chain().map(|_| {
+            let remaining = state.svid_chain_end().unwrap_or(now).since(now);
+            (remaining.to_std().as_secs(), state.uncertified_authorities().count())
+        }),
     }
 }

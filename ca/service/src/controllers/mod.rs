@@ -3,8 +3,10 @@
 mod acme_pruning;
 mod acme_validation;
 mod authority;
+mod authority_certificates;
 mod certificate_expiry;
 mod federation;
+mod hsm_keys;
 mod leader_loop;
 mod serving_certificates;
 
@@ -19,8 +21,11 @@ use self::serving_certificates::CertificateRenewer;
 pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
     let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
     tasks.spawn("authority", authority::run(node(), unsealed()));
+    tasks.spawn("authority certificates", authority_certificates::run(unsealed()));
     tasks.spawn("serving certificate renewal", CertificateRenewer::new(node(), unsealed()).run());
     tasks.spawn("certificate expiry", certificate_expiry::run(node(), unsealed()));
+    tasks.spawn("HSM keys", hsm_keys::run(node(), unsealed()));
+    tasks.spawn("CRLs", crate::crls::keep_current(unsealed()));
 
     // These are idle unless this node is the leader.
     tasks.spawn("CA schedules", leader_loop::run(unsealed()));

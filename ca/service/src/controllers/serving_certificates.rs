@@ -25,7 +25,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// during startup.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Renews each certificate at half of its lifetime, and when its names or its issuer change.
+/// Renews each certificate at half of its lifetime, and when its names, its issuer or its chain change.
 pub(crate) struct CertificateRenewer {
     node: Arc<Node>,
     unsealed: Arc<UnsealedNode>,
@@ -95,7 +95,7 @@ impl CertificateRenewer {
             now,
         };
         let issued = api_root::issue(&self.unsealed.keyring, state, root, &request)?;
-        let certificate = self.certificate(issued.certificate.into_der(), root.id, names)?;
+        let certificate = self.certificate(vec![issued.certificate.into_der()], root.id, names)?;
         self.node.certificates.update(|current| current.under_api_root = Some(certificate));
         Ok(())
     }
@@ -103,7 +103,13 @@ impl CertificateRenewer {
     async fn renew_svids(&mut self, state: &State, names: &SubjectAltNames) -> Result<(), Refusal> {
         let now = self.unsealed.now();
         let is_active = |issuer| state.authority(&issuer).is_some_and(|ca| ca.state == AuthorityState::Active);
-        let is_current = |existing: &Arc<Certificate>| is_active(existing.issuer) && existing.is_fresh(names, now);
+        let is_current = |existing: &Arc<Certificate>| {
+            let (presented, signers) =
+                (existing.certified.cert.iter().skip(1), state.authority_chain(&existing.issuer));
+            is_active(existing.issuer)
+                && existing.is_fresh(names, now)
+                && presented.map(|der| &**der).eq(signers.iter().map(Vec::as_slice))
+        };
         let web = &self.node.config.web;
         if web.listen.is_some() && web.certificate.is_none() && !self.bundle_endpoint.as_ref().is_some_and(is_current) {
             let svid = self.obtain_svid(names, true).await?;
@@ -123,7 +129,8 @@ impl CertificateRenewer {
             SignNodeSvidRequest { csr: self.csr()?, bundle_endpoint, min_index: self.unsealed.state().index() };
         let signed = node_svid::obtain(&self.unsealed, request).await?;
         let issuer = SpkiHash(signed.authority.as_slice().try_into().map_err(internal)?);
-        self.certificate(signed.certificate, issuer, names)
+        let chain = [vec![signed.certificate], self.unsealed.state().authority_chain(&issuer)].concat();
+        self.certificate(chain, issuer, names)
     }
 
     fn csr(&self) -> Result<Vec<u8>, Refusal> {
@@ -132,11 +139,11 @@ impl CertificateRenewer {
 
     fn certificate(
         &self,
-        der: Vec<u8>,
+        chain: Vec<Vec<u8>>,
         issuer: SpkiHash,
         names: &SubjectAltNames,
     ) -> Result<Arc<Certificate>, Refusal> {
-        let certified = self.node.identity.with_chain(vec![der]).map_err(internal)?;
+        let certified = self.node.identity.with_chain(chain).map_err(internal)?;
         // Use the certificate's own dates, because the signer may not have applied a time reset yet.
         let valid = validity(&certified)?;
         let (issued, not_after) = (valid.start.after(SVID_BACKDATE), valid.end);

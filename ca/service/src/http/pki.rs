@@ -1,41 +1,49 @@
-//! Serves the CRLs and CA certificates of the certificate issuers under `/pki/`, on the API port and on the optional
-//! plain HTTP listener. All content is public and signed, and clients are not authenticated (`docs/spec/pki.md`).
+//! Serves the CRLs, OCSP responses and CA certificates of the certificate issuers under `/pki/`, on the API port and on
+//! the optional plain HTTP listener. All content is public, and clients are not authenticated (`docs/spec/pki.md`).
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, State as Shared};
+use axum::extract::{Path, Request, State as Shared};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use kernel::common::clock::ClockReading;
+use axum::routing::{get, post};
+use kernel::http::{ApiConnection, HttpApi};
 use kernel::node::Node;
+use types::limits::REQUEST_TIMEOUT;
 use types::{CertificateIssuerName, Reason, Refusal, ResourceKind};
 
-use crate::crls::{self, SharedFile};
 use crate::metrics::pki::PkiMetrics;
+use crate::{crls, ocsp};
 
 const PEM: &str = "application/x-pem-file";
 
 /// Returns the routes.
-pub fn router(node: &Arc<Node>) -> Router {
-    Router::new().route("/pki/{issuer}/{file}", get(serve_file)).with_state(Arc::clone(node))
+pub fn router(http: HttpApi) -> Router {
+    Router::new()
+        .route("/pki/{issuer}/{file}", get(serve_file))
+        .route("/pki/{issuer}/ocsp", post(serve_ocsp))
+        .route("/pki/{issuer}/ocsp/{*request}", get(serve_ocsp))
+        .with_state(Arc::new(http))
 }
 
-/// Returns the CRL of one version of an issuer as PEM or DER, for another protocol that serves it without
-/// authentication.
-///
-/// # Errors
-/// Returns `NotFound` if there is no such CRL, and fails if this node has no lease.
-pub async fn read_crl(
-    node: Arc<Node>,
-    name: CertificateIssuerName,
-    version: u32,
-    is_pem: bool,
-) -> Result<Vec<u8>, Refusal> {
-    let crls = crls::current(&*node.unsealed()?, &name, Some(version)).await?;
-    Ok(crls.first().map(|crl| if is_pem { crl.pem.to_vec() } else { crl.der.to_vec() }).unwrap_or_default())
+/// Answers the OCSP request in the path of a GET or in the body of a POST (RFC 6960 appendix A).
+async fn serve_ocsp(Shared(http): Shared<Arc<HttpApi>>, Path(path): Path<Vec<String>>, request: Request) -> Response {
+    let Some(Ok(issuer)) = path.first().map(|name| CertificateIssuerName::parse(name)) else { return not_found() };
+    let source = ApiConnection::source(request.extensions());
+    let body = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), http.read_body(request.into_body(), source, || None));
+    let body = body.await.ok().and_then(Result::ok).unwrap_or_default();
+    let request = path.get(1).map_or(body.as_slice(), String::as_bytes);
+    let (cache_control, der) = match ocsp::respond(&http.node, &issuer, source, request).await {
+        Ok(der) => ("max-age=60, public, no-transform, must-revalidate", der),
+        Err(error) => ("no-store", error.to_der().into()),
+    };
+    ([(header::CONTENT_TYPE, "application/ocsp-response"), (header::CACHE_CONTROL, cache_control)], der).into_response()
+}
+
+fn not_found() -> Response {
+    (StatusCode::NOT_FOUND, "there is no such certificate issuer or file\n").into_response()
 }
 
 /// A file of one issuer. The numbers are versions.
@@ -73,15 +81,13 @@ impl File {
     }
 }
 
-async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<(String, String)>) -> Response {
-    let not_found = || (StatusCode::NOT_FOUND, "there is no such certificate issuer or file\n").into_response();
+async fn serve_file(Shared(http): Shared<Arc<HttpApi>>, Path((issuer, file)): Path<(String, String)>) -> Response {
     let (Ok(issuer), Some(file)) = (CertificateIssuerName::parse(&issuer), File::parse(&file)) else {
         return not_found();
     };
-    node.await_lease().await;
-    let result = read(&node, &issuer, file).await;
+    let result = read(&http.node, &issuer, file).await;
     if matches!(file, File::CrlDer(_) | File::CrlPem(_)) {
-        node.local::<PkiMetrics>().count_crl_request(match &result {
+        http.node.local::<PkiMetrics>().count_crl_request(match &result {
             Ok(_) => "served",
             Err(refusal) if refusal.reason == Reason::NotFound => "not_found",
             Err(_) => "unavailable",
@@ -105,33 +111,24 @@ async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<
 
 /// Returns the size and the content of a file.
 async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<(usize, Body), Refusal> {
-    let unsealed = node.unsealed()?;
-    unsealed.check_alive()?;
-    node.check_not_removed(&unsealed)?;
-    let chain = |version: Option<u32>| -> Result<ca::pki::Chain, Refusal> {
-        unsealed.lease.check(ClockReading::now())?;
-        let state = unsealed.state();
-        let row = state.certificate_issuer(name).and_then(|issuer| match version {
-            Some(version) => issuer.versions.get(&version),
-            None => issuer.active().map(|(_, row)| row),
-        });
-        row.and_then(|row| row.chain.clone()).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))
+    let (version, is_pem) = match file {
+        File::CrlDer(version) | File::Certificate(version) => (Some(version), false),
+        File::CrlPem(version) => (version, true),
+        File::Chain => (None, true),
     };
-    let whole = |bytes: Vec<u8>| (bytes.len(), Body::from(bytes));
-    Ok(match file {
-        File::CrlDer(version) => {
-            stream(crls::current(&unsealed, name, Some(version)).await?.iter().map(|crl| &crl.der))
-        }
-        File::CrlPem(version) => stream(crls::current(&unsealed, name, version).await?.iter().map(|crl| &crl.pem)),
-        File::Certificate(version) => whole(chain(Some(version))?.certificate().to_vec()),
-        File::Chain => whole(chain(None)?.to_pem().into_bytes()),
-    })
-}
-
-/// Returns the total size of the files, and a body that sends them in order.
-fn stream<'a>(files: impl Iterator<Item = &'a SharedFile>) -> (usize, Body) {
-    let (sizes, downloads): (Vec<usize>, Vec<_>) = files.map(|file| (file.size(), file.download())).unzip();
-    (sizes.into_iter().sum(), Body::from_stream(futures::stream::iter(downloads.into_iter().flatten())))
+    if matches!(file, File::CrlDer(_) | File::CrlPem(_)) {
+        let (size, chunks) = crls::download(node, name, version, is_pem).await?;
+        return Ok((size, Body::from_stream(futures::stream::iter(chunks))));
+    }
+    let state = crls::serving_node(node).await?.state();
+    let row = state.certificate_issuer(name).and_then(|issuer| match version {
+        Some(version) => issuer.versions.get(&version),
+        None => issuer.active().map(|(_, row)| row),
+    });
+    let chain = row.and_then(|row| row.chain.as_ref());
+    let chain = chain.ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))?;
+    let bytes = if is_pem { chain.to_pem().into_bytes() } else { chain.certificate().to_vec() };
+    Ok((bytes.len(), bytes.into()))
 }
 
 #[cfg(test)]
@@ -144,6 +141,7 @@ mod tests {
         let parse = |url: &str| File::parse(url.strip_prefix("http://pki.example.org/pki/corp/")?);
         assert_eq!(parse(&urls.crl), Some(File::CrlDer(12)));
         assert_eq!(parse(&urls.certificate), Some(File::Certificate(12)));
+        assert_eq!(urls.ocsp, "http://pki.example.org/pki/corp/ocsp");
         assert_eq!(File::parse("1.crl.pem"), Some(File::CrlPem(Some(1))));
         assert_eq!(File::parse("crls.pem"), Some(File::CrlPem(None)));
         assert_eq!(File::parse("chain.pem"), Some(File::Chain));

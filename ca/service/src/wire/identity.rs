@@ -23,6 +23,7 @@ pub(crate) fn entry(state: &State, ns: &NamespaceName, name: &EntryName, entry: 
         parent_agent: format!("agents/{}", spec.parent),
         selectors: spec.selectors.iter().map(ToString::to_string).collect(),
         svid_ttl: Some(duration(spec.svid_ttl)),
+        jwt_svid_ttl: spec.jwt_svid_ttl.map(duration),
         dns_names: spec.dns_names.iter().map(|name| name.as_str().to_owned()).collect(),
         hint: spec.hint.clone(),
         create_time: timestamp(entry.created()),
@@ -87,6 +88,7 @@ pub fn parse_entry_body(wire: &wire::Entry) -> Result<EntryBody, Refusal> {
         parent: kernel::common::resource_name::parent_agent(&wire.parent_agent)?,
         selectors: wire.selectors.clone(),
         svid_ttl: ttl.unwrap_or(limits::SVID_TTL_DEFAULT),
+        jwt_svid_ttl: wire.jwt_svid_ttl.as_ref().map(|ttl| parse_duration("jwt_svid_ttl", ttl)).transpose()?,
         dns_names: wire.dns_names.iter().map(|name| types::host_name::normalize(name)).collect(),
         hint: wire.hint.clone(),
         expires: wire.expire_time.as_ref().map(|expires| time("expire_time", expires)).transpose()?,
@@ -150,6 +152,7 @@ pub(crate) fn apply_entry_update(
             "parent_agent" => updated.parent_agent.clone_from(&requested.parent_agent),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
             "svid_ttl" => updated.svid_ttl = requested.svid_ttl,
+            "jwt_svid_ttl" => updated.jwt_svid_ttl = requested.jwt_svid_ttl,
             "dns_names" => updated.dns_names.clone_from(&requested.dns_names),
             "hint" => updated.hint.clone_from(&requested.hint),
             "expire_time" => updated.expire_time = requested.expire_time,
@@ -166,7 +169,8 @@ pub(crate) fn apply_entry_update(
     parse_entry_body(&updated)
 }
 
-const UPDATABLE_FIELDS: &str = "`path`, `parent_agent`, `selectors`, `svid_ttl`, `dns_names`, `hint`, `expire_time`, `labels`, `federates_with` and `mesh`";
+const UPDATABLE_FIELDS: &str = "`path`, `parent_agent`, `selectors`, `svid_ttl`, `jwt_svid_ttl`, `dns_names`, \
+                                `hint`, `expire_time`, `labels`, `federates_with` and `mesh`";
 
 /// Converts an agent to wire form.
 #[must_use]
@@ -218,6 +222,10 @@ pub(crate) fn authority(state: &State, authority: &Authority, now: Time) -> wire
             .unwrap_or_default(),
         pending_agent_count: awaited.len() as u64,
         pending_agents: awaited.into_iter().take(MAX_AWAITED_AGENTS).map(|agent| format!("agents/{agent}")).collect(),
+        issuer: state
+            .authority_issuer(&authority.key)
+            .map(|name| format!("certificateIssuers/{name}"))
+            .unwrap_or_default(),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Converts certificate issuers, profiles and certificates to and from the messages of `pki.proto`.
 
-use ca::pki::{Chain, IpRange, IssuerKeyType, IssuerUrls, LeafKeyType, Profile, Usage};
-use ca::{DnsName, Serial};
+use ca::pki::{Chain, IpRange, IssuerKeyType, IssuerUrls, KeyUsage, LeafKeyType, Profile, SubordinateCa, Usage};
+use ca::{DnsName, Serial, Template};
 use kernel::common::etag::etag;
+use kernel::common::resource_name;
 use kernel::node::unsealed::effective_time;
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use proto::ca::v1 as wire;
@@ -30,6 +31,8 @@ pub(crate) fn issuer_summary(
         name: format!("certificateIssuers/{name}"),
         subject: row.subject.to_string(),
         key_type: versions.last().map_or(0, |version| version.key_type),
+        hsm_key: versions.last().map(|version| version.hsm_key.clone()).unwrap_or_default(),
+        path_length: row.path_length().into(),
         url: row.settings.url.clone().unwrap_or_default(),
         crl_lifetime: Some(duration(row.settings.crl_lifetime)),
         versions,
@@ -72,6 +75,9 @@ pub(crate) fn parse_issuer_key_type(value: i32) -> Result<Option<IssuerKeyType>,
         wire::IssuerKeyType::Rsa2048 => IssuerKeyType::Rsa2048,
         wire::IssuerKeyType::Rsa3072 => IssuerKeyType::Rsa3072,
         wire::IssuerKeyType::Rsa4096 => IssuerKeyType::Rsa4096,
+        wire::IssuerKeyType::MlDsa44 => IssuerKeyType::MlDsa44,
+        wire::IssuerKeyType::MlDsa65 => IssuerKeyType::MlDsa65,
+        wire::IssuerKeyType::MlDsa87 => IssuerKeyType::MlDsa87,
     }))
 }
 
@@ -85,12 +91,16 @@ pub(crate) fn profile(
     let usage = |usage: &Usage| match usage {
         Usage::Server => wire::CertificateUsage::Server,
         Usage::Client => wire::CertificateUsage::Client,
+        Usage::CodeSigning => wire::CertificateUsage::CodeSigning,
+        Usage::Email => wire::CertificateUsage::Email,
     };
     let key_type = |key_type: &LeafKeyType| match key_type {
         LeafKeyType::Rsa => wire::CertificateKeyType::Rsa,
         LeafKeyType::Ecdsa => wire::CertificateKeyType::Ecdsa,
         LeafKeyType::Ed25519 => wire::CertificateKeyType::Ed25519,
+        LeafKeyType::MlDsa => wire::CertificateKeyType::MlDsa,
     };
+    let subordinate = row.spec.subordinate.as_ref();
     wire::PkiProfile {
         name: format!("namespaces/{namespace}/certificateProfiles/{name}"),
         issuer: format!("certificateIssuers/{}", row.issuer),
@@ -108,7 +118,22 @@ pub(crate) fn profile(
         skip_inventory: row.spec.skip_inventory,
         vault_name: row.spec.vault_name.clone(),
         vault_settings: row.spec.vault_settings.clone(),
+        common_names: row.spec.common_names.clone(),
+        uris: row.spec.uris.clone(),
+        email_addresses: row.spec.email_addresses.clone(),
+        short_names: row.spec.short_names.clone(),
+        caller: row.spec.caller.as_ref().map(ToString::to_string).unwrap_or_default(),
+        key_usages: row.spec.key_usages.iter().map(ToString::to_string).collect(),
+        usage_oids: row.spec.usage_oids.clone(),
+        backdate: row.spec.backdate.map(duration),
+        subordinate_ca: subordinate.is_some(),
+        path_length: subordinate.map_or(0, |ca| ca.path_length.into()),
+        for_issuer: subordinate
+            .and_then(|ca| Some(format!("certificateIssuers/{}", ca.for_issuer.as_ref()?)))
+            .unwrap_or_default(),
         etag: etag(state, row.revision),
+        chain: Vec::new(),
+        roots: Vec::new(),
     }
 }
 
@@ -120,12 +145,15 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
     let usage = |value: &i32| match wire::CertificateUsage::try_from(*value) {
         Ok(wire::CertificateUsage::Server) => Ok(Usage::Server),
         Ok(wire::CertificateUsage::Client) => Ok(Usage::Client),
+        Ok(wire::CertificateUsage::CodeSigning) => Ok(Usage::CodeSigning),
+        Ok(wire::CertificateUsage::Email) => Ok(Usage::Email),
         Ok(wire::CertificateUsage::Unspecified) | Err(_) => Err(unknown_value("usages")),
     };
     let key_type = |value: &i32| match wire::CertificateKeyType::try_from(*value) {
         Ok(wire::CertificateKeyType::Rsa) => Ok(LeafKeyType::Rsa),
         Ok(wire::CertificateKeyType::Ecdsa) => Ok(LeafKeyType::Ecdsa),
         Ok(wire::CertificateKeyType::Ed25519) => Ok(LeafKeyType::Ed25519),
+        Ok(wire::CertificateKeyType::MlDsa) => Ok(LeafKeyType::MlDsa),
         Ok(wire::CertificateKeyType::Unspecified) | Err(_) => Err(unknown_value("key_types")),
     };
     let defaults = Profile::default();
@@ -133,25 +161,54 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
     let max_ttl = max_ttl.unwrap_or(defaults.max_ttl);
     let default_ttl = profile.default_ttl.as_ref().map(|ttl| parse_duration("default_ttl", ttl)).transpose()?;
     let suffixes = profile.dns_suffixes.iter().map(|text| DnsName::parse_input(text));
-    let patterns = profile.dns_patterns.iter().map(|text| Ok(types::host_name::normalize(text)));
+    let texts = |field: &str, list: &[String]| parse_set(field, list.iter().cloned().map(Ok), Vec::new());
+    let hosts = |field: &str, list: &[String]| {
+        parse_set(field, list.iter().map(|text| Ok(types::host_name::normalize(text))), Vec::new())
+    };
+    let key_usages =
+        profile.key_usages.iter().map(|text| KeyUsage::parse(text).ok_or_else(|| unknown_value("key_usages")));
+    let default_usages = if profile.usage_oids.is_empty() { defaults.usages } else { Vec::new() };
     let spec = Profile {
         dns_suffixes: parse_set("dns_suffixes", suffixes, Vec::new())?,
         allow_wildcards: profile.allow_wildcards,
         ip_ranges: parse_set("ip_ranges", profile.ip_ranges.iter().map(|text| IpRange::parse(text)), Vec::new())?,
-        usages: parse_set("usages", profile.usages.iter().map(usage), defaults.usages)?,
+        usages: parse_set("usages", profile.usages.iter().map(usage), default_usages)?,
         key_types: parse_set("key_types", profile.key_types.iter().map(key_type), defaults.key_types)?,
         default_ttl: default_ttl.unwrap_or(defaults.default_ttl.min(max_ttl)),
         max_ttl,
         acme: profile.acme,
         subject: Profile::parse_subject(&profile.subject)?,
-        dns_patterns: parse_set("dns_patterns", patterns, Vec::new())?,
+        dns_patterns: hosts("dns_patterns", &profile.dns_patterns)?,
         min_key_bits: Some(profile.min_key_bits).filter(|bits| *bits > 0),
         skip_inventory: profile.skip_inventory,
         vault_name: profile.vault_name.clone(),
         vault_settings: profile.vault_settings.clone(),
+        common_names: texts("common_names", &profile.common_names)?,
+        uris: texts("uris", &profile.uris)?,
+        email_addresses: texts("email_addresses", &profile.email_addresses)?,
+        short_names: hosts("short_names", &profile.short_names)?,
+        caller: (!profile.caller.is_empty()).then(|| Template::parse(&profile.caller)).transpose()?,
+        key_usages: parse_set("key_usages", key_usages, Vec::new())?,
+        usage_oids: texts("usage_oids", &profile.usage_oids)?,
+        backdate: profile.backdate.as_ref().map(|backdate| parse_duration("backdate", backdate)).transpose()?,
+        subordinate: parse_subordinate(profile)?,
     };
     spec.validate()?;
     Ok(spec)
+}
+
+/// Parses the path length of an issuer or a CA profile.
+pub(crate) fn parse_path_length(length: u32) -> Result<u8, Refusal> {
+    u8::try_from(length).map_err(|_| Refusal::invalid("`path_length` must be at most 255"))
+}
+
+fn parse_subordinate(profile: &wire::PkiProfile) -> Result<Option<SubordinateCa>, Refusal> {
+    let for_issuer = (!profile.for_issuer.is_empty()).then(|| resource_name::certificate_issuer(&profile.for_issuer));
+    let (path_length, for_issuer) = (parse_path_length(profile.path_length)?, for_issuer.transpose()?);
+    if !profile.subordinate_ca && (path_length > 0 || for_issuer.is_some()) {
+        return Err(Refusal::invalid("`path_length` and `for_issuer` require `subordinate_ca`"));
+    }
+    Ok(profile.subordinate_ca.then_some(SubordinateCa { path_length, for_issuer }))
 }
 
 /// Converts a certificate, without its DER and its chain.
@@ -200,6 +257,9 @@ fn issuer_version(
         IssuerKeyType::Rsa2048 => wire::IssuerKeyType::Rsa2048,
         IssuerKeyType::Rsa3072 => wire::IssuerKeyType::Rsa3072,
         IssuerKeyType::Rsa4096 => wire::IssuerKeyType::Rsa4096,
+        IssuerKeyType::MlDsa44 => wire::IssuerKeyType::MlDsa44,
+        IssuerKeyType::MlDsa65 => wire::IssuerKeyType::MlDsa65,
+        IssuerKeyType::MlDsa87 => wire::IssuerKeyType::MlDsa87,
     };
     let chain = version.chain.as_ref();
     let root = chain.and_then(|chain| ca::pki::inspect(chain.certificates().last()?).ok());
@@ -208,6 +268,7 @@ fn issuer_version(
         version: number,
         state: state.into(),
         key_type: key_type.into(),
+        hsm_key: version.key.hsm_key.clone().unwrap_or_default(),
         csr: Vec::new(),
         chain: Vec::new(),
         subject: chain.map(Chain::subject).unwrap_or_default(),
@@ -237,11 +298,11 @@ fn issuer_status(
         Some(_) => return (Status::Active, String::new()),
     };
     let next_step = if has_pending {
-        format!("have its CSR signed, and run `chancery pki issuer import {name}`")
+        format!("have its CSR signed, and run `chancery ca issuer import {name}`")
     } else if is_root {
-        format!("run `chancery pki issuer renew {name} --self-signed`, and give the new root to your clients")
+        format!("run `chancery ca issuer renew {name} --self-signed`, and give the new root to your clients")
     } else {
-        format!("run `chancery pki issuer renew {name}`")
+        format!("run `chancery ca issuer renew {name}`")
     };
     (status, format!("{problem}: {next_step}"))
 }

@@ -14,6 +14,7 @@ use cli_common::manifests::Connection;
 use cli_common::output::{counted, note, printable};
 use manifest::Plan;
 use types::Reason;
+use types::approvals::RESET_NOTE;
 
 use crate::shared::approval_steps::parse_steps;
 
@@ -54,7 +55,9 @@ pub(super) fn instructions(approval: &Approval) -> Option<String> {
     };
     let (name, admins) = (&approval.name, counted(missing, "admin"));
     let command = format!("chancery auth approval approve {}", short_name(name));
-    (missing > 0).then(|| format!("nothing was changed: {name} is waiting for {admins}{others} to run `{command}`"))
+    let reset = if approval.reset_index > 0 { format!("; {RESET_NOTE}") } else { String::new() };
+    (missing > 0)
+        .then(|| format!("nothing was changed: {name} is waiting for {admins}{others} to run `{command}`{reset}"))
 }
 
 /// Reports the earlier plans that change one of the same resources, and deletes the caller's own, so that they can no
@@ -65,7 +68,8 @@ async fn report_replaced(connection: &Connection, plan: &Plan, new: &Approval, k
     let pending = fetch_all(ListApprovalsRequest::default(), &approvals).await?;
     for Approval { name, requester, .. } in pending.into_iter().filter(|old| old.plan && old.name != new.name) {
         let old = approvals.get(GetApprovalRequest { name: name.clone() }).await?;
-        let changes = manifest::review(connection, &parse_steps(&old).unwrap_or_default()).await;
+        let steps = parse_steps(&old).unwrap_or_default();
+        let changes = manifest::review(connection, &steps).await;
         if !changes.iter().any(|change| resources.contains(&(&change.kind, &change.name))) {
             continue;
         }
@@ -73,9 +77,17 @@ async fn report_replaced(connection: &Connection, plan: &Plan, new: &Approval, k
         if is_own {
             approvals.delete(DeleteApprovalRequest { name: name.clone(), ..Default::default() }).await?;
         }
-        if !known.contains(&name) && (is_own || old.change_sha256 != new.change_sha256) {
-            let scope = if is_own { String::new() } else { format!(" for these files (requested by {requester})") };
-            note(&printable(&format!("note: {name} is void{scope}: the diff has changed")));
+        if known.contains(&name) {
+            continue;
+        }
+        if is_own {
+            note(&format!("note: {name} was deleted: the diff has changed"));
+        } else if steps != plan.steps {
+            note(&printable(&format!(
+                "warning: {name} has another diff for these resources, and {requester} can still apply it once it is \
+                 signed: if it is outdated, have its signers run `chancery auth approval delete {}`",
+                short_name(&name)
+            )));
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ use manifest::Change;
 use proto::descriptors::request_to_json;
 use serde::Serialize;
 use serde_json::Value;
-use types::approvals::{plan_bytes, signed_bytes};
+use types::approvals::{RESET_NOTE, plan_bytes, reset_bytes, signed_bytes};
 use types::{Reason, Revision};
 
 use crate::shared::approval_steps::parse_steps;
@@ -38,6 +38,8 @@ pub(crate) enum ApprovalCommand {
     /// original command within 24 hours. A `deployer` can repeat a `chancery apply` in the requester's place.
     Approve(ApproveArgs),
     /// Delete an approval request before it expires
+    ///
+    /// If only its requester may delete it, this withdraws your signature instead.
     Delete(ApprovalIdArgs),
     /// Show how many approvals a change needs
     Rules,
@@ -156,7 +158,8 @@ impl Show for ApprovalView {
         let policies = policies.map(|(name, text)| format_policy(name, text.as_str().unwrap_or_default()));
         // A diff can be long, so it comes first and leaves the summary on the screen.
         let diff = self.changes.iter().map(Change::to_string).collect::<Vec<_>>().join("\n");
-        let parts: Vec<_> = [diff, fields].into_iter().chain(policies).filter(|part| !part.is_empty()).collect();
+        let reset = if approval.reset_index > 0 { format!("note: {RESET_NOTE}") } else { String::new() };
+        let parts: Vec<_> = [diff, reset, fields].into_iter().chain(policies).filter(|part| !part.is_empty()).collect();
         parts.join("\n\n")
     }
 }
@@ -219,11 +222,11 @@ async fn describe(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failur
 async fn review(approval: Approval, client: &Client, context: &Context) -> Result<(ApprovalView, [u8; 32]), Failure> {
     let steps =
         parse_steps(&approval).filter(|steps| !steps.is_empty()).ok_or_else(|| undecodable_request(&approval))?;
-    let mut view = to_view(approval)?;
+    let (hash, mut view) = (change_hash(&steps, approval.reset_index), to_view(approval)?);
     if view.request.is_null() {
         view.changes = manifest::review(&Connection::new(client, context), &steps).await;
     }
-    Ok((view, change_hash(&steps)))
+    Ok((view, hash))
 }
 
 async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
@@ -273,8 +276,9 @@ async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure>
     let details = to_summary(get(args, &client).await?);
     let name = &details.approval.name;
     let request = DeleteApprovalRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
-    client.approvals().delete(request).await?;
-    context.print_as(&details, &format!("deleted {name}: {}", details.title()))
+    let is_withdrawn = client.approvals().delete(request).await?.signature_withdrawn;
+    let action = if is_withdrawn { "withdrew your signature from" } else { "deleted" };
+    context.print_as(&details, &format!("{action} {name}: {}", details.title()))
 }
 
 async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure> {
@@ -292,8 +296,9 @@ fn parse_approval_number(ApprovalIdArgs { approval }: &ApprovalIdArgs) -> Result
 }
 
 /// Returns the hash that an approver signs.
-fn change_hash(steps: &[manifest::Step]) -> [u8; 32] {
-    crypto::hash::sha256(&plan_bytes(steps.iter().map(|step| (step.action, step.request.as_slice()))))
+fn change_hash(steps: &[manifest::Step], reset_index: u64) -> [u8; 32] {
+    let hash = crypto::hash::sha256(&plan_bytes(steps.iter().map(|step| (step.action, step.request.as_slice()))));
+    if reset_index == 0 { hash } else { crypto::hash::sha256(&reset_bytes(&hash, Revision(reset_index))) }
 }
 
 /// Fails unless this build can show every step completely.
@@ -308,7 +313,7 @@ fn to_view(mut approval: Approval) -> Result<ApprovalView, Failure> {
     if let Some(first) = steps.first() {
         first.action.as_str().clone_into(&mut approval.action);
         approval.step_count = u32::try_from(steps.len()).unwrap_or(u32::MAX);
-        change_sha256 = hex::encode(change_hash(&steps));
+        change_sha256 = hex::encode(change_hash(&steps, approval.reset_index));
     }
     Ok(ApprovalView { approval, request, changes: Vec::new(), change_sha256 })
 }
@@ -328,6 +333,7 @@ fn undecodable_request(approval: &Approval) -> Failure {
 #[cfg(test)]
 mod tests {
     use chancery_client::proto::access::v1::{ApplyPoliciesRequest, PolicyChanges};
+    use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry, UpdateEntryRequest};
     use chancery_client::proto::cluster::v1::Step;
     use chancery_client::proto::kms::v1::DestroyKeyRequest;
     use prost::Message as _;
@@ -345,6 +351,20 @@ mod tests {
         request.extend([0xf8, 0x07, 1]);
         assert_eq!(request_to_json("KeyService.DestroyKey", &request), None);
         assert_eq!(request_to_json("KeyService.Explode", &[]), None);
+    }
+
+    #[test]
+    fn fields_without_effect_are_marked() {
+        let (name, spiffe_id, path) = ("n".to_owned(), "s".to_owned(), "p".to_owned());
+        let entry = Some(Entry { name, spiffe_id, path, hint: "h".to_owned(), ..Default::default() });
+        let create = CreateEntryRequest { entry: entry.clone(), ..Default::default() }.encode_to_vec();
+        let shown = json!({"entry": {"name (ignored)": "n", "spiffeId (ignored)": "s", "path": "p", "hint": "h"}});
+        assert_eq!(request_to_json("EntryService.CreateEntry", &create), Some(shown));
+        let update_mask = Some(prost_types::FieldMask { paths: vec!["hint".to_owned()] });
+        let update = UpdateEntryRequest { entry, update_mask, ..Default::default() }.encode_to_vec();
+        let entry = json!({"name": "n", "spiffeId (ignored)": "s", "path (ignored)": "p", "hint": "h"});
+        let shown = json!({"entry": entry, "updateMask": "hint"});
+        assert_eq!(request_to_json("EntryService.UpdateEntry", &update), Some(shown));
     }
 
     #[test]
@@ -370,6 +390,9 @@ mod tests {
         let single = view(vec![step.clone()]).expect("decodes");
         assert_eq!(single.title(), "KeyService.DestroyKey");
         assert_ne!(single.change_sha256, hex::encode([7; 32]));
+        let reset =
+            to_view(Approval { steps: vec![step.clone()], reset_index: 9, ..claimed.clone() }).expect("decodes");
+        assert!(reset.change_sha256 != single.change_sha256 && reset.text().contains(RESET_NOTE));
         assert_eq!(view(vec![step.clone(); 2]).expect("decodes").title(), "a plan of 2 steps");
         let unknown_field = Step { request: vec![0xf8, 0x07, 1], ..step.clone() };
         assert!(view(vec![unknown_field.clone(), step]).is_err());

@@ -28,6 +28,9 @@ pub(crate) enum BundleCommand {
     /// Manage the roots and JWT keys of another issuer in this trust domain, such as SPIRE
     #[command(subcommand)]
     External(ExternalCommand),
+    /// Chain SVIDs to a lasting root, for peers that have one fixed CA file
+    #[command(subcommand)]
+    Root(super::lasting_root::LastingRootCommand),
 }
 
 /// Subcommands of `ca bundle external`.
@@ -66,6 +69,7 @@ pub(crate) async fn run(command: BundleCommand, context: &Context) -> Result<(),
         BundleCommand::Show { format } => {
             return show(&client.bundles().get(GetBundleRequest {}).await?, format, context);
         }
+        BundleCommand::Root(command) => return super::lasting_root::run(command, &client, context).await,
         BundleCommand::External(ExternalCommand::Set { bundle, api_access }) => {
             let document = match bundle {
                 Some(path) => read_document(&client, &path).await?,
@@ -87,10 +91,10 @@ pub(crate) async fn run(command: BundleCommand, context: &Context) -> Result<(),
 }
 
 fn show(bundle: &Bundle, format: BundleFormat, context: &Context) -> Result<(), Failure> {
-    let external = TrustDomain::parse(&bundle.trust_domain).ok();
-    let external = external.and_then(|name| ca::Bundle::from_json(name, &bundle.external_document).ok());
-    let roots = bundle.x509_authorities.iter().chain(external.iter().flat_map(|external| &external.roots));
-    let roots: Vec<String> = roots.map(|der| certificate_pem(der)).collect();
+    let published = TrustDomain::parse(&bundle.trust_domain).ok();
+    let published = published.and_then(|name| ca::Bundle::from_json(name, &bundle.document).ok());
+    let published = published.ok_or_else(|| Failure::new(Exit::Failed, "the cluster returned a malformed bundle"))?;
+    let roots: Vec<String> = published.roots.iter().map(|der| certificate_pem(der)).collect();
     let view = json!({
         "trust_domain": bundle.trust_domain,
         "sequence": bundle.sequence,

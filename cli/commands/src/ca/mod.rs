@@ -1,9 +1,20 @@
-//! `chancery ca`: manages the SPIFFE authorities, the trust bundle and federation.
+//! `chancery ca`: issues certificates, and manages issuers, profiles, the SVID authorities and the trust bundle.
 
+mod acme_account;
+mod acme_key;
 mod bundle;
+mod certificate;
+mod crl;
 mod federation;
+mod files;
 mod issue;
+mod issuer;
+mod issuer_import;
+mod key_types;
+mod lasting_root;
+mod profile;
 mod root;
+mod views;
 
 use std::time::{Duration, Instant};
 
@@ -29,10 +40,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Subcommands of `ca`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum CaCommand {
-    /// Show the voters' authorities, their states and what they are waiting for
-    Status,
-    /// Issue a TLS server or client certificate for a program that does not use SPIFFE
+    /// Issue a certificate, for a key that is generated locally or for a certificate request
     Issue(issue::IssueArgs),
+    /// List, export and revoke certificates
+    #[command(subcommand)]
+    Certificate(certificate::CertificateCommand),
+    /// Manage certificate issuers: the lasting CAs, self-signed or under your company's root
+    #[command(subcommand)]
+    Issuer(issuer::IssuerCommand),
+    /// Manage profiles, which say what certificates a namespace may get from an issuer
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
+    /// Print an issuer's certificate revocation lists (CRLs) as PEM
+    Crl(crl::CrlArgs),
+    /// Manage the keys with which ACME clients, such as certbot, register
+    #[command(subcommand)]
+    AcmeKey(acme_key::AcmeKeyCommand),
+    /// List and deactivate the accounts of ACME clients
+    #[command(subcommand)]
+    AcmeAccount(acme_account::AcmeAccountCommand),
+    /// Show the voters' authorities, which sign SVIDs, with their states and what they are waiting for
+    Status,
     /// Print the CA file that verifies the API, or rotate the API root
     Root {
         #[command(subcommand)]
@@ -86,6 +114,7 @@ const AUTHORITY_COLUMNS: Columns<Authority> = &[
     ("SINCE", |authority| table_time(authority.state_change_time.as_ref())),
     ("EXPIRES", |authority| table_time(authority.expire_time.as_ref())),
     ("ID", |authority| authority.id.get(..ID_DISPLAY_LEN).unwrap_or(&authority.id).to_owned()),
+    ("ISSUER", |authority| or_dash(authority.issuer.trim_start_matches("certificateIssuers/"))),
     ("WAITING FOR", |authority| or_dash(&authority.blocked_reason)),
 ];
 
@@ -103,8 +132,14 @@ fn blocked_reason(authority: &Authority) -> String {
 pub(crate) async fn run(command: CaCommand, context: &Context) -> Result<(), Failure> {
     let authorities = async || context.client().await.map(|client| client.authorities());
     match command {
+        CaCommand::Issue(args) => Box::pin(issue::run(args, context)).await,
+        CaCommand::Certificate(command) => Box::pin(certificate::run(command, context)).await,
+        CaCommand::Issuer(command) => Box::pin(issuer::run(command, context)).await,
+        CaCommand::Profile(command) => Box::pin(profile::run(command, context)).await,
+        CaCommand::Crl(args) => crl::run(args, context).await,
+        CaCommand::AcmeKey(command) => Box::pin(acme_key::run(command, context)).await,
+        CaCommand::AcmeAccount(command) => Box::pin(acme_account::run(command, context)).await,
         CaCommand::Status => print_authorities(list_authorities(&authorities().await?).await?, context),
-        CaCommand::Issue(args) => issue::run(args, context).await,
         CaCommand::Root { command } => root::run(command, &authorities().await?, context).await,
         CaCommand::Rotate(wait) => rotate(&authorities().await?, wait, context).await,
         CaCommand::Taint { authority, force, wait } => {
@@ -175,7 +210,7 @@ async fn taint(
     wait_for_completion(authorities, tainted, wait, context, "is tainted and no longer signs", pending_reason).await
 }
 
-/// Returns the authorities that `selector` matches, by node or by ID prefix. Retired authorities are ignored.
+/// Returns the authorities that `selector` matches, by node or by ID prefix. Only an ID selects a retired one.
 fn select_authorities(authorities: Vec<Authority>, selector: &str) -> Result<Vec<Authority>, Failure> {
     let by_node = selector.starts_with("nodes/") || selector.starts_with("node-");
     let id = selector.strip_prefix("authorities/").unwrap_or(selector);
@@ -185,7 +220,7 @@ fn select_authorities(authorities: Vec<Authority>, selector: &str) -> Result<Vec
     };
     let selected: Vec<Authority> = authorities
         .into_iter()
-        .filter(|authority| is_match(authority) && authority.state() != AuthorityState::Retired)
+        .filter(|authority| is_match(authority) && (!by_node || authority.state() != AuthorityState::Retired))
         .collect();
     match selected.len() {
         0 => Err(Failure::new(Exit::NotFound, format!("no authority that can be tainted matches `{selector}`"))
@@ -267,9 +302,9 @@ mod tests {
         let count = |selector: &str| {
             select_authorities(authorities(), selector).map(|selected| selected.len()).map_err(|failure| failure.exit())
         };
-        assert_eq!((count("nodes/1"), count("node-2"), count("bbbbbbbb")), (Ok(2), Ok(1), Ok(1)));
+        assert_eq!((count("nodes/1"), count("node-2"), count("cccccccc")), (Ok(2), Ok(1), Ok(1)));
         assert_eq!((count("aaaaaaaa"), count("aaaaaaaa1")), (Err(Exit::Invalid), Ok(1)));
-        for unmatched in ["", "b", "cccccccc1", "nodes/3"] {
+        for unmatched in ["", "b", "nodes/3"] {
             assert_eq!(count(unmatched), Err(Exit::NotFound), "{unmatched}");
         }
     }

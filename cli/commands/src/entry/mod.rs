@@ -82,6 +82,9 @@ pub(crate) struct EntryFieldArgs {
     /// Lifetime of each certificate, for example 1h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
+    /// Lifetime of each JWT-SVID, up to 24h [default: 5m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    jwt_ttl: Option<Millis>,
     /// DNS name to include in the certificate; may be repeated
     #[arg(long = "dns", value_name = "NAME")]
     dns_names: Vec<String>,
@@ -112,10 +115,11 @@ pub(crate) struct UpdateArgs {
 }
 
 /// IDs of all arguments in [`EntryChangeArgs`], including the flattened ones.
-const CHANGE_ARG_IDS: [&str; 12] = [
+const CHANGE_ARG_IDS: [&str; 13] = [
     "parent",
     "selectors",
     "ttl",
+    "jwt_ttl",
     "dns_names",
     "hint",
     "expires",
@@ -210,6 +214,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         parent_agent,
         selectors: args.fields.selectors,
         svid_ttl: args.fields.ttl.map(to_wire_duration),
+        jwt_svid_ttl: args.fields.jwt_ttl.map(to_wire_duration),
         dns_names: args.fields.dns_names,
         hint: args.fields.hint.unwrap_or_default(),
         expire_time: cluster_time::resolve_field(&client, args.fields.expires).await?,
@@ -318,7 +323,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let mut entry = entries.get(GetEntryRequest { name }).await?;
     let mut paths = Vec::new();
     let EntryChangeArgs { parent, fields, no_expiry, no_federation, removed_labels } = args.changes;
-    let EntryFieldArgs { selectors, ttl, dns_names, hint, expires, labels, federates_with, mesh } = fields;
+    let EntryFieldArgs { selectors, ttl, jwt_ttl, dns_names, hint, expires, labels, federates_with, mesh } = fields;
     let mut changes = |path: &'static str, changes: bool| {
         paths.push((path, changes));
         changes
@@ -349,6 +354,9 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     }
     if changes("svid_ttl", ttl.is_some()) {
         entry.svid_ttl = ttl.map(to_wire_duration);
+    }
+    if changes("jwt_svid_ttl", jwt_ttl.is_some()) {
+        entry.jwt_svid_ttl = jwt_ttl.map(to_wire_duration);
     }
     if changes("hint", hint.is_some()) {
         entry.hint = hint.unwrap_or_default();

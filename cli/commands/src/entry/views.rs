@@ -23,6 +23,7 @@ pub(super) fn entry_text(entry: &ca::Entry) -> String {
         ("agent", entry.parent_agent.clone()),
         ("selectors", entry.selectors.join(" ")),
         ("ttl", table_duration(entry.svid_ttl.as_ref())),
+        ("jwt ttl", table_duration(entry.jwt_svid_ttl.as_ref())),
         ("dns names", or_dash(&entry.dns_names.join(", "))),
         ("hint", or_dash(&entry.hint)),
         ("state", state(entry)),

@@ -152,7 +152,7 @@ pub(crate) struct CreateArgs {
     /// Under approval rules, also require approval for changes by the namespace's own roles, such as its key-admin
     #[arg(long, value_name = "BOOL")]
     require_approval: Option<bool>,
-    /// Deny issuance of this profile (kind of certificate or JWT) in the namespace; may be repeated
+    /// Deny issuance of this kind of SVID in the namespace; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
     denied_profiles: Vec<String>,
 }
@@ -220,11 +220,11 @@ pub(crate) struct NamespaceChangeArgs {
     /// Under approval rules, also require approval for changes by the namespace's own roles, such as its key-admin
     #[arg(long, value_name = "BOOL")]
     require_approval: Option<bool>,
-    /// Deny issuance of this profile (kind of certificate or JWT); credentials already issued stay valid until they
+    /// Deny issuance of this kind of SVID; credentials already issued stay valid until they
     /// expire; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
     denied_profiles: Vec<String>,
-    /// Allow a denied profile again; may be repeated
+    /// Allow a denied kind of SVID again; may be repeated
     #[arg(long = "allow-profile", value_name = "PROFILE", value_parser = profile_parser())]
     allowed_profiles: Vec<String>,
 }
@@ -438,7 +438,7 @@ mod tests {
             etag: "r7".into(),
             dns_suffixes: strings(["a.example", "b.example"]),
             selectors: strings(["unix:gid:7", "unix:uid:7"]),
-            denied_profiles: strings(["client", "jwt-svid"]),
+            denied_profiles: vec!["jwt-svid".into()],
             max_keys: Some(3),
             ..Namespace::default()
         }
@@ -525,11 +525,12 @@ mod tests {
     #[test]
     fn denies_and_allows_profiles_incrementally() {
         let strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let (denied_profiles, allowed_profiles) = (strings(&["server"]), strings(&["jwt-svid"]));
+        let (denied_profiles, allowed_profiles) = (strings(&["x509-svid"]), strings(&["jwt-svid"]));
         let (paths, namespace) =
             build_update(NamespaceChangeArgs { denied_profiles, allowed_profiles, ..NamespaceChangeArgs::default() });
-        assert_eq!((paths, namespace.denied_profiles), (strings(&["denied_profiles"]), strings(&["client", "server"])));
-        let allowed = NamespaceChangeArgs { allowed_profiles: strings(&["server"]), ..NamespaceChangeArgs::default() };
+        assert_eq!((paths, namespace.denied_profiles), (strings(&["denied_profiles"]), strings(&["x509-svid"])));
+        let allowed =
+            NamespaceChangeArgs { allowed_profiles: strings(&["x509-svid"]), ..NamespaceChangeArgs::default() };
         assert_eq!(allowed.into_request(sample_namespace()).expect_err("profile is not denied").exit(), Exit::NotFound);
     }
 }

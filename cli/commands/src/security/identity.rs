@@ -18,8 +18,10 @@ use crate::shared::{identities, unregistered};
 /// What a revocation ends for one kind of identity, and how that identity can still authenticate.
 type Outcome = [&'static str; 2];
 
-const WORKLOAD: Outcome =
-    ["its SVIDs, tokens and AWS credentials", "agents deliver new SVIDs for its entries; a quarantine stops that"];
+const WORKLOAD: Outcome = [
+    "its SVIDs, own certificates, tokens and AWS credentials",
+    "agents deliver new SVIDs for its entries; a quarantine stops that",
+];
 const LOGIN_ROLE: Outcome = [
     "its secret IDs, fixed tokens, logins and AWS credentials",
     "a login with a new secret ID, or with any JWT that the role accepts; a quarantine stops that",

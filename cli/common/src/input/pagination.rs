@@ -103,6 +103,18 @@ pub async fn fetch_all<R: ListRequest>(request: R, service: &R::Service) -> Resu
     fetch_all_pages(|page_token| request.clone().fetch_page(service, page_token)).await
 }
 
+/// Fetches the PEM file with the CRL of one version of a certificate issuer, or of all versions if `version` is 0.
+///
+/// # Errors
+/// Returns the error of the call or of its stream.
+pub async fn fetch_crls(service: &api::Pki, name: String, version: u32) -> Result<Vec<u8>, Error> {
+    let (mut stream, mut pem) = (service.get_crl(proto::ca::v1::GetCrlRequest { name, version }).await?, Vec::new());
+    while let Some(part) = stream.next().await? {
+        pem.extend(part.pem);
+    }
+    Ok(pem)
+}
+
 /// Fetches all pages of a list. `fetch` takes a page token, initially empty, and returns the items and the next token.
 ///
 /// # Errors

@@ -2,11 +2,12 @@
 //! the CRL lists it only after the revocation.
 
 use chancery_client::proto::ca::v1::{
-    CertificateIssuer, CreateCertificateIssuerRequest, CreateCertificateRequest, GetCrlRequest, PkiProfile,
-    RevokeCertificateRequest, SetCertificateProfileRequest,
+    CertificateIssuer, CreateCertificateIssuerRequest, CreateCertificateRequest, PkiProfile, RevokeCertificateRequest,
+    SetCertificateProfileRequest,
 };
 use chancery_client::proto::cluster::v1::{CreateNamespaceRequest, Namespace};
 use chancery_client::{CertificateKey, CertificateKeyType, Client};
+use cli_common::input::pagination::fetch_crls;
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
@@ -49,6 +50,6 @@ async fn set_up(client: &Client, profile: &str) -> Result<(), StepError> {
 
 /// Searches the issuer's CRLs for a serial number. It has 20 mostly random bytes, so it cannot occur by chance.
 async fn is_on_crl(client: &Client, serial: &str) -> Result<bool, StepError> {
-    let crls = client.pki().get_crl(GetCrlRequest { name: ISSUER.to_owned(), version: 0 }).await?.crls;
-    Ok(crls.iter().any(|crl| hex::encode(&crl.der).contains(serial)))
+    let crls = pem::parse_many(fetch_crls(&client.pki(), ISSUER.to_owned(), 0).await?).unwrap_or_default();
+    Ok(crls.iter().any(|crl| hex::encode(crl.contents()).contains(serial)))
 }

@@ -1,6 +1,9 @@
 //! Recreates the roles of a PKI mount as certificate profiles, and copies its revocations. Vault does not reveal the
 //! key of a CA, so the certificate issuer is set up by hand (docs/operate/pki.md).
 
+use std::collections::BTreeSet;
+
+use ca::pki::{Chain, inspect, read_crl};
 use chancery_client::Reason;
 use chancery_client::proto::ca::v1::{
     CertificateIssuer, GetCertificateIssuerRequest, ListCertificateProfilesRequest, PkiProfile,
@@ -8,8 +11,8 @@ use chancery_client::proto::ca::v1::{
 };
 use chancery_client::proto::cluster::v1::{GetNamespaceRequest, Namespace, UpdateNamespaceRequest};
 use chancery_client::proto::compat::v1::Mount;
-use cli_common::input::pagination::fetch_all;
-use cli_common::input::values::{from_wire_duration, short_name};
+use cli_common::input::pagination::{fetch_all, fetch_crls};
+use cli_common::input::values::{from_wire_duration, now, short_name};
 use cli_common::output::counted;
 use cli_common::{Exit, Failure};
 use vault_role::{Destination, Role, profile_name};
@@ -160,25 +163,38 @@ async fn plan_revocations(
     if issuer.url.is_empty() && !urls.list("crl_distribution_points").is_empty() {
         let name = short_name(&issuer.name);
         item.warnings.push(format!(
-            "Vault's certificates name a CRL, and new ones do not: run `chancery pki issuer update {name} --url URL`"
+            "Vault's certificates name a CRL, and new ones do not: run `chancery ca issuer update {name} --url URL`"
         ));
     }
-    if ca.is_empty() || !issuer.versions.iter().any(|version| version.chain.first() == ca.first()) {
+    let version = issuer.versions.iter().find(|version| version.chain.first() == ca.first());
+    let spki = ca.first().and_then(|der| Some(inspect(der).ok()?.spki)).unwrap_or_default();
+    let Some((number, Ok(chain))) = version.map(|it| (it.version, Chain::validate(&it.chain, &spki, now()))) else {
         item.detail = format!("`{}` is not Vault's CA, so Vault must keep serving its own CRL", issuer.subject);
         plan.note(item);
         return Ok(());
+    };
+    if migration.vault.list(&format!("{path}/issuers")).await.is_ok_and(|issuers| issuers.len() > 1) {
+        item.warnings
+            .push("if the mount's other issuers have other keys, Vault must keep serving their CRLs".to_owned());
     }
-    let serials = migration.vault.list(&format!("{path}/certs/revoked")).await?;
+    let crl = fetch_crls(&migration.client.pki(), issuer.name.clone(), number).await?;
+    let listed = read_crl(&crl, &chain, now()).map_err(|refusal| Failure::new(Exit::Failed, refusal.message))?;
+    let listed: BTreeSet<String> = listed.iter().map(|entry| entry.serial.to_hex()).collect();
+    let mut serials = migration.vault.list(&format!("{path}/certs/revoked")).await?;
+    serials.retain(|serial| !listed.contains(&format!("{:0>40}", serial.replace([':', '-'], ""))));
     if !serials.is_empty() {
         item.action = Action::Update;
-        item.detail = format!("copies {}, unless already copied", counted(serials.len() as u64, "revocation"));
+        item.detail = format!("copies {}", counted(serials.len() as u64, "revocation"));
     }
     let (path, parent) = (path.to_owned(), mount.namespace.clone());
     plan.add(item, async move {
         // One certificate that cannot be revoked here must not keep the others valid.
         let mut result = Ok(());
         for serial in serials {
-            let certificate = migration.vault.read(&format!("{path}/cert/{serial}")).await?.text("certificate").into();
+            let record = migration.vault.read(&format!("{path}/cert/{serial}")).await?;
+            let found = crypto::pki_file::certificates(record.text("certificate").as_bytes()).unwrap_or_default();
+            // Another issuer of the mount may have signed it.
+            let Some(certificate) = found.into_iter().find(|der| chain.has_signed(der)) else { continue };
             let request = RevokeCertificateRequest { parent: parent.clone(), certificate, ..Default::default() };
             // The precondition is that the certificate has not expired.
             if let Err(error) = migration.client.pki().revoke_certificate(request).await

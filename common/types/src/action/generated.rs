@@ -137,7 +137,7 @@ actions! {
     DeleteRelationship = "FederationService"."DeleteRelationship", Mutate, Approval;
     ListRelationships = "FederationService"."ListRelationships", Read, Exempt;
     LearnBundle = "FederationService"."LearnBundle", Mutate, Approval;
-    IssueCertificate = "SvidService"."IssueCertificate", Use, Grant;
+    GetSvidRoot = "AuthorityService"."GetSvidRoot", Read, Exempt;
     DeleteAgent = "AgentService"."DeleteAgent", Mutate, Approval;
     GetInclusionProof = "AuditService"."GetInclusionProof", Read, Exempt;
     LearnKeys = "AgentService"."LearnKeys", Mutate, Approval;
@@ -294,4 +294,5 @@ actions! {
     ExecutePlan = "ApprovalService"."ExecutePlan", Mutate, Exempt;
     ListAccess = "EvaluationService"."ListAccess", Read, Exempt;
     RefusedRequest = "ClusterService"."RefusedRequest", Read, Exempt;
+    SetSvidRoot = "AuthorityService"."SetSvidRoot", Mutate, Approval;
 }

@@ -55,11 +55,11 @@ impl Action {
         matches!(self.oversight(), Oversight::Approval | Oversight::Delegable)
     }
 
-    /// Returns whether the action issues a certificate or JWT. Agents request these credentials before they are needed,
+    /// Returns whether the action issues an SVID. Agents request these credentials before they are needed,
     /// and request all of them at once after an outage.
     #[must_use]
     pub const fn is_issuance(self) -> bool {
-        matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
+        matches!(self, Self::IssueSvid | Self::IssueJwtSvid)
     }
 
     /// Returns the action of the RPC with the gRPC path `/package.Service/Method`.

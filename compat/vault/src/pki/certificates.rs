@@ -57,6 +57,20 @@ pub(super) async fn revoke(call: &mut Call<'_>, engine: Engine<'_>) -> Result<Re
     Ok(Reply::Data(json!({"revocation_time": seconds, "revocation_time_rfc3339": text, "state": "revoked"})))
 }
 
+/// Revokes the certificate of a lease, whose ID is `MOUNT/issue/ROLE/SERIAL`.
+pub(crate) async fn revoke_lease(call: &mut Call<'_>, path: &[&str]) -> Result<Reply, Error> {
+    // Every revocation is synchronous.
+    call.fields.bool("sync")?;
+    let id = call.fields.string("lease_id")?.unwrap_or_else(|| path.join("/"));
+    let (_, serial) = id.rsplit_once('/').unwrap_or_default();
+    let request = wire::RevokeCertificateRequest { serial: parse_serial(serial)?, ..Default::default() };
+    let Some((mount, _)) = call.client.find_mount(&id).await? else {
+        return Err(Error::invalid("unknown lease: pass the `lease_id` of a certificate"));
+    };
+    call.client.invoke_in(&mount, request).await?;
+    Ok(Reply::Empty)
+}
+
 /// Converts a serial number with colons or hyphens to the native form.
 fn parse_serial(text: &str) -> Result<String, Error> {
     let digits = text.replace([':', '-'], "");

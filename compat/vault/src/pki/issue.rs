@@ -23,10 +23,26 @@ pub(super) async fn issue(call: &mut Call<'_>, engine: Engine<'_>, role: &str) -
 
 /// Signs a CSR.
 pub(super) async fn sign(call: &mut Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
-    let text = call.fields.string("csr")?.unwrap_or_default();
-    let csr = crypto::pki_file::certificate_request(text.as_bytes());
-    let csr = csr.map_err(|error| Error::invalid(format!("cannot use `csr`: {error}")))?;
+    let csr = take_csr(&mut call.fields)?;
     create(call, engine, role, Key::Csr(csr)).await
+}
+
+pub(super) fn take_csr(fields: &mut Fields) -> Result<Vec<u8>, Error> {
+    let csr = crypto::pki_file::certificate_request(fields.string("csr")?.unwrap_or_default().as_bytes());
+    csr.map_err(|error| Error::invalid(format!("cannot use `csr`: {error}")))
+}
+
+/// Takes the lifetime from `ttl` or `not_after`.
+pub(super) fn take_ttl(fields: &mut Fields, now: Time) -> Result<Option<Millis>, Error> {
+    match (fields.duration("ttl")?.filter(|ttl| *ttl != Millis::ZERO), fields.string("not_after")?) {
+        (ttl, None) => Ok(ttl),
+        (None, Some(text)) => {
+            let end =
+                text.parse().map_err(|_| Error::invalid("`not_after` must be a time such as 2030-01-31T00:00:00Z"))?;
+            Ok(Some(time::time("not_after", &end)?.since(now)))
+        }
+        (Some(_), Some(_)) => Err(Error::invalid("set either `ttl` or `not_after`")),
+    }
 }
 
 /// The source of the certificate's key.
@@ -42,12 +58,13 @@ struct Parameters {
     common_name: Option<String>,
     alt_names: Vec<String>,
     ip_sans: Vec<String>,
+    uri_sans: Vec<String>,
     excludes_common_name: bool,
     ttl: Option<Millis>,
 }
 
 /// The parameters that say how to encode the response.
-struct Encoding {
+pub(super) struct Encoding {
     format: Format,
     is_pkcs8: bool,
     omits_root: bool,
@@ -67,48 +84,46 @@ async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -
         let profile = found.spec.as_ref().ok_or_else(|| Error::invalid(format!("unknown role: {role}")))?;
         let mut warnings = Vec::new();
         *request = parameters.to_request(&found, profile, &mut warnings)?;
-        Ok((request.generated_key_type(), warnings))
+        let has_lease = serde_json::from_str::<Role>(&profile.vault_settings).is_ok_and(|role| role.generate_lease);
+        Ok((request.generated_key_type(), has_lease, warnings))
     };
     let result = call.client.invoke_on(&PkiRole::new(engine.mount, role)?, Default::default(), prepare).await;
-    let ((key_type, warnings), issued) = result.map_err(|failure| match failure {
+    let ((key_type, has_lease, warnings), issued) = result.map_err(|failure| match failure {
         Failure::Rejected(error) => error,
         Failure::Refused(refusal, _) => to_error(refusal),
     })?;
     warnings.into_iter().for_each(|warning| call.warn(warning));
-    Ok(Reply::Data(encoding.encode(&issued, key_type)))
+    let data = encoding.encode(&issued, key_type);
+    // A lease is only another name for a certificate in the inventory.
+    if !has_lease || issued.name.is_empty() {
+        return Ok(Reply::Data(data));
+    }
+    let seconds =
+        issued.expire_time.zip(issued.create_time).map_or(0, |(end, start)| end.seconds.abs_diff(start.seconds));
+    Ok(Reply::Leased(data, format!("{}/issue/{role}/{}", engine.mount.path(), issued.serial), seconds))
 }
 
 /// A name that the role does not allow is status 400, because clients take 403 to mean that their token is bad.
-fn to_error(refusal: Refusal) -> Error {
+pub(super) fn to_error(refusal: Refusal) -> Error {
     if refusal.cause() == Some(Cause::NameNotAllowed) { Error::invalid(refusal.message) } else { refusal.into() }
 }
 
 impl Parameters {
     fn take(fields: &mut Fields, engine: Engine<'_>, key: Key, now: Time) -> Result<Self, Error> {
-        fields.refuse("uri_sans", "certificates have only DNS names and IP addresses; for a SPIFFE ID, use an SVID")?;
-        fields.refuse("other_sans", "certificates have only DNS names and IP addresses")?;
+        fields.refuse("other_sans", "certificates have only DNS names, IP addresses, URIs and email addresses")?;
         fields.refuse("user_ids", "a request cannot add to the subject")?;
         fields.refuse("serial_number", "a request cannot add to the subject")?;
         if fields.string("issuer_ref")?.is_some_and(|reference| !engine.is_issuer(&reference)) {
             return Err(Error::invalid("a mount has one issuer: omit `issuer_ref`"));
         }
-        let ttl = match (fields.duration("ttl")?.filter(|ttl| *ttl != Millis::ZERO), fields.string("not_after")?) {
-            (ttl, None) => ttl,
-            (None, Some(text)) => {
-                let end = text
-                    .parse()
-                    .map_err(|_| Error::invalid("`not_after` must be a time such as 2030-01-31T00:00:00Z"))?;
-                Some(time::time("not_after", &end)?.since(now))
-            }
-            (Some(_), Some(_)) => return Err(Error::invalid("set either `ttl` or `not_after`")),
-        };
         Ok(Self {
             key,
             common_name: fields.string("common_name")?,
             alt_names: fields.list("alt_names")?.unwrap_or_default(),
             ip_sans: fields.list("ip_sans")?.unwrap_or_default(),
+            uri_sans: fields.list("uri_sans")?.unwrap_or_default(),
             excludes_common_name: fields.bool("exclude_cn_from_sans")?.unwrap_or(false),
-            ttl,
+            ttl: take_ttl(fields, now)?,
         })
     }
 
@@ -120,14 +135,21 @@ impl Parameters {
         warnings: &mut Vec<String>,
     ) -> Result<wire::CreateCertificateRequest, Error> {
         let role = serde_json::from_str::<Role>(&profile.vault_settings).ok();
-        let (dns_names, ip_addresses): (Vec<_>, Vec<_>) =
-            self.names(role.as_ref(), warnings)?.into_iter().partition(|name| name.dns_name().is_some());
+        let (common_name, names) = self.names(profile, role.as_ref(), warnings)?;
         let mut request = wire::CreateCertificateRequest {
-            dns_names: dns_names.iter().map(ToString::to_string).collect(),
-            ip_addresses: ip_addresses.iter().map(ToString::to_string).collect(),
+            common_name: common_name.unwrap_or_default(),
             ttl: lifetime(self.ttl, found, profile, role.as_ref(), warnings).map(time::duration),
             ..Default::default()
         };
+        for name in names {
+            let list = match name {
+                CertificateName::Ip(_) => &mut request.ip_addresses,
+                CertificateName::Uri(_) => &mut request.uris,
+                CertificateName::Email(_) => &mut request.email_addresses,
+                _ => &mut request.dns_names,
+            };
+            list.push(name.to_string());
+        }
         match &self.key {
             Key::Csr(csr) => request.csr.clone_from(csr),
             Key::Generated(key_type, bits) => {
@@ -138,16 +160,24 @@ impl Parameters {
         Ok(request)
     }
 
-    /// Returns the distinct names, starting with the common name. `role` is `None` for a native profile.
-    fn names(&self, role: Option<&Role>, warnings: &mut Vec<String>) -> Result<Vec<CertificateName>, Error> {
-        let mut common_name = self.common_name.as_deref().map(CertificateName::parse).transpose()?;
-        let listed = self.alt_names.iter().chain(&self.ip_sans).map(|text| CertificateName::parse(text));
+    /// Returns the common name and the alternative names. `role` is `None` for a native profile.
+    fn names(
+        &self,
+        profile: &Profile,
+        role: Option<&Role>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(Option<String>, Vec<CertificateName>), Error> {
+        let mut common_name = self.common_name.clone();
+        let listed = self.alt_names.iter().chain(&self.ip_sans).map(|text| {
+            if text.contains('@') { CertificateName::parse_email(text) } else { CertificateName::parse_host(text) }
+        });
+        let listed = listed.chain(self.uri_sans.iter().map(|text| CertificateName::parse_uri(text)));
         let mut names = listed.collect::<Result<Vec<_>, _>>()?;
         let (uses_name, uses_sans) = role.map_or((true, true), |role| (role.use_csr_common_name, role.use_csr_sans));
         if let Key::Csr(csr) = &self.key
             && (uses_name || uses_sans)
         {
-            let (csr_names, csr_common_name) = CertificateRequest::unverified_parts(csr)?;
+            let (csr_names, csr_common_name) = CertificateRequest::unverified_names(csr)?;
             if uses_name && csr_common_name.is_some() {
                 if common_name.is_some() && common_name != csr_common_name {
                     warnings.push("`common_name` was ignored, because the role has `use_csr_common_name`".to_owned());
@@ -156,31 +186,24 @@ impl Parameters {
             }
             if uses_sans {
                 if names.iter().any(|name| !csr_names.contains(name)) {
-                    warnings
-                        .push("`alt_names` and `ip_sans` were ignored, because the role has `use_csr_sans`".to_owned());
+                    warnings.push("the alternative names were ignored, because the role has `use_csr_sans`".to_owned());
                 }
                 names = csr_names;
             }
         }
-        match common_name {
-            Some(common_name) => {
-                if self.excludes_common_name && !names.contains(&common_name) {
-                    warnings.push(
-                        "`exclude_cn_from_sans` has no effect: the common name is always an alternative name"
-                            .to_owned(),
-                    );
-                }
-                names.retain(|name| *name != common_name);
-                names.insert(0, common_name);
-            }
-            None if names.is_empty() || role.is_some_and(|role| role.require_cn) => {
-                return Err(Error::invalid(
-                    "the common_name field is required, and must be a DNS name or an IP address",
-                ));
-            }
-            None => {}
+        // Only a native profile fills in names. Otherwise the CSR's would be used, whatever the role says.
+        if common_name.is_none() && role.is_some_and(|role| role.require_cn || names.is_empty()) {
+            return Err(Error::invalid("the common_name field is required"));
         }
-        Ok(names)
+        if self.excludes_common_name && common_name.is_some() {
+            let chosen = profile.choose_names(common_name.as_deref(), names.clone())?;
+            if chosen.iter().any(|name| !matches!(name, CertificateName::Common(_)) && !names.contains(name)) {
+                warnings.push(
+                    "`exclude_cn_from_sans` has no effect: this common name is an alternative name too".to_owned(),
+                );
+            }
+        }
+        Ok((common_name, names))
     }
 }
 
@@ -234,11 +257,12 @@ fn choose_key(
         LeafKeyType::Rsa => (wire::CertificateKeyType::Rsa, round_up([2_048, 3_072, 4_096])),
         LeafKeyType::Ecdsa => (wire::CertificateKeyType::Ecdsa, round_up([256, 384, 521])),
         LeafKeyType::Ed25519 => (wire::CertificateKeyType::Ed25519, 0),
+        LeafKeyType::MlDsa => return Err(Error::invalid("an ML-DSA key cannot be generated: send a CSR to `sign`")),
     })
 }
 
 impl Encoding {
-    fn take(fields: &mut Fields) -> Result<Self, Error> {
+    pub(super) fn take(fields: &mut Fields) -> Result<Self, Error> {
         let format = match fields.string("format")?.as_deref() {
             None | Some("pem") => Format::Pem,
             Some("der") => Format::Der,
@@ -253,7 +277,7 @@ impl Encoding {
         Ok(Self { format, is_pkcs8, omits_root: fields.bool("remove_roots_from_chain")?.unwrap_or(false) })
     }
 
-    fn encode(&self, issued: &wire::Certificate, key_type: wire::CertificateKeyType) -> Value {
+    pub(super) fn encode(&self, issued: &wire::Certificate, key_type: wire::CertificateKeyType) -> Value {
         let encode =
             |label, der: &[u8]| if self.format == Format::Der { encode_base64(der) } else { to_pem(label, der) };
         let mut chain: Vec<String> = issued.chain.iter().map(|der| encode("CERTIFICATE", der)).collect();
@@ -261,7 +285,7 @@ impl Encoding {
         let mut set = |name: &str, value: Value| drop(data.insert(name.to_owned(), value));
         let mut bundle = vec![encode("CERTIFICATE", &issued.certificate)];
         let names = match key_type {
-            wire::CertificateKeyType::Unspecified => None,
+            wire::CertificateKeyType::Unspecified | wire::CertificateKeyType::MlDsa => None,
             wire::CertificateKeyType::Rsa => Some(("rsa", "RSA PRIVATE KEY")),
             wire::CertificateKeyType::Ecdsa => Some(("ec", "EC PRIVATE KEY")),
             wire::CertificateKeyType::Ed25519 => Some(("ed25519", "PRIVATE KEY")),

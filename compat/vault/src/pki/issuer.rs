@@ -1,6 +1,8 @@
 //! The CA certificates and the CRL of a mount. Like the files under `/pki/`, they are public and are not audited.
 
-use serde_json::json;
+use axum::body::{Body, Bytes};
+use gateway::vault::CaVersion;
+use serde_json::{Map, Value, json};
 
 use super::{CERTIFICATE_DER, CERTIFICATE_PEM, Engine, to_pem};
 use crate::call::Call;
@@ -22,13 +24,35 @@ pub(super) enum File {
     IssuerCrl,
 }
 
-/// Returns a file of the issuer's active version.
-pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, file: File) -> Result<Reply, Error> {
-    let name = engine.issuer.as_str();
-    let Some((version, chain)) = call.client.active_ca(engine.issuer)? else {
-        let message = format!("the mount has no CA yet: an admin sets it up with `chancery pki issuer create {name}`");
-        return Err(if file == File::List { Error::not_found() } else { Error::invalid(message) });
+/// Returns a file of the version that `path` names.
+pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, path: &[&str], file: File) -> Result<Reply, Error> {
+    let (name, versions) = (engine.issuer.as_str(), call.client.ca_versions(engine.issuer)?);
+    let Some(active) = versions.last() else {
+        let message = format!("the mount has no CA yet: an admin sets it up with `chancery ca issuer create {name}`");
+        return match file {
+            // Consul recognizes a new mount by this.
+            File::CaDer | File::CaPem | File::ChainPem => Ok(Reply::Empty),
+            File::List => Err(Error::not_found()),
+            _ => Err(Error::invalid(message)),
+        };
     };
+    let imported = versions.iter().find(|version| version.is_imported);
+    let selected = match path {
+        ["issuer", reference, ..] if !engine.is_issuer(reference) => {
+            match reference.strip_prefix(&format!("{name}.")) {
+                Some(number) => versions.iter().find(|version| version.number.to_string() == number),
+                // Any other reference can only be Vault's ID or name for the imported CA.
+                None => imported,
+            }
+        }
+        // Certificates that Vault issued have these URLs, and later ones have others.
+        ["ca" | "crl"] => imported.filter(|it| it.chain.not_after() > call.client.node_time()).or(Some(active)),
+        _ => Some(active),
+    };
+    let selected = selected.ok_or_else(|| Error::unsupported_path("there is no such issuer: list `issuers`"))?;
+    let id =
+        |it: &CaVersion| if it.number == active.number { name.to_owned() } else { format!("{name}.{}", it.number) };
+    let (chain, version) = (&selected.chain, Some(selected.number).filter(|_| path != ["crl", "pem"]));
     let crl = |is_pem| call.client.crl(engine.issuer, version, is_pem);
     let blocks = || chain.certificates().iter().map(|der| to_pem("CERTIFICATE", der)).collect::<Vec<_>>();
     let own = || to_pem("CERTIFICATE", chain.certificate());
@@ -46,18 +70,35 @@ pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, file: File) -> Res
         }
         File::Issuer => {
             let ca_chain: Vec<String> = blocks().into_iter().map(|block| block + "\n").collect();
-            Reply::Data(
-                json!({"certificate": own() + "\n", "ca_chain": ca_chain, "issuer_id": name, "issuer_name": name}),
-            )
+            let id = id(selected);
+            Reply::Data(json!({"certificate": own() + "\n", "ca_chain": ca_chain, "issuer_id": id, "issuer_name": id}))
         }
         File::List => {
-            Reply::Data(json!({"keys": [name], "key_info": {name: {"is_default": true, "issuer_name": name}}}))
+            let info =
+                |it: &CaVersion| (id(it), json!({"is_default": it.number == active.number, "issuer_name": id(it)}));
+            let key_info: Map<String, Value> = versions.iter().map(info).collect();
+            Reply::Data(json!({"keys": key_info.keys().collect::<Vec<_>>(), "key_info": key_info}))
         }
-        File::CrlDer => Reply::Raw("application/pkix-crl", crl(false).await?),
-        File::CrlPem => Reply::Raw("application/x-pem-file", crl(true).await?),
-        File::CrlJson | File::IssuerCrl => {
-            let pem = String::from_utf8(crl(true).await?).unwrap_or_default();
-            Reply::Data(if file == File::IssuerCrl { json!({ "crl": pem }) } else { record(pem.trim_end().to_owned()) })
+        File::CrlDer | File::CrlPem => {
+            let (size, chunks) = crl(file == File::CrlPem).await?;
+            let media_type = if file == File::CrlPem { "application/x-pem-file" } else { "application/pkix-crl" };
+            Reply::Stream(media_type, Some(size), Body::from_stream(futures::stream::iter(chunks)))
         }
+        File::CrlJson => embed(record("@".to_owned()), crl(true).await?, true),
+        File::IssuerCrl => embed(json!({"crl": "@"}), crl(true).await?, false),
     })
+}
+
+/// Returns `data` with a PEM file in place of `@`. It can be large, so each chunk is escaped only when it is sent.
+fn embed(data: Value, (mut remaining, chunks): gateway::Download, is_trimmed: bool) -> Reply {
+    let (_, media_type, envelope) = Reply::Data(data).encode(Vec::new());
+    let mut ends = envelope.split(|byte| *byte == b'@').map(|end| Ok(Bytes::copy_from_slice(end)));
+    let escaped = chunks.map(move |chunk| {
+        let chunk = chunk?;
+        remaining -= chunk.len();
+        let text = if is_trimmed && remaining == 0 { chunk.trim_ascii_end() } else { &chunk };
+        std::io::Result::Ok(Bytes::from(String::from_utf8_lossy(text).replace('\n', "\\n")))
+    });
+    let parts = ends.next().into_iter().chain(escaped).chain(ends.next());
+    Reply::Stream(media_type, None, Body::from_stream(futures::stream::iter(parts)))
 }

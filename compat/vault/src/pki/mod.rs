@@ -1,24 +1,29 @@
 //! The PKI engine. A mount has one certificate issuer, and its roles are that issuer's profiles in its namespace.
 //!
 //! - `issue` serves `issue` and `sign`, `roles` the profiles, and `certificates` the inventory.
-//! - `issuer` serves the CA certificates and the CRL, which are public.
+//! - `hierarchy` creates roots and subordinate CAs.
+//! - `issuer` serves the CA certificates and the CRLs, which are public, and `tidy` the routes for maintenance.
 
 mod certificates;
+mod hierarchy;
 mod issue;
 mod issuer;
 mod roles;
+mod tidy;
 
 use gateway::vault::Mount;
 use types::CertificateIssuerName;
 
+pub(crate) use self::certificates::revoke_lease;
 use self::issuer::File;
 use crate::call::{Call, Method, routes};
 use crate::fields::encode_base64;
 use crate::reply::{Error, Reply};
 
-/// The media types of certificates.
+/// The media types of certificates and of OCSP responses.
 const CERTIFICATE_DER: &str = "application/pkix-cert";
 const CERTIFICATE_PEM: &str = "application/pem-certificate-chain";
+const OCSP_RESPONSE: &str = "application/ocsp-response";
 
 /// A PKI mount.
 #[derive(Clone, Copy)]
@@ -30,8 +35,8 @@ pub(crate) struct Engine<'a> {
 /// Serves the path `rest` below a PKI mount.
 pub(crate) async fn handle(call: &mut Call<'_>, rest: &[&str], engine: Engine<'_>) -> Result<Reply, Error> {
     match rest {
-        ["issuer", reference, ..] if !engine.is_issuer(reference) => {
-            Err(Error::unsupported_path("a mount has one issuer: use `issuer/default`"))
+        ["issuer", reference, ..] if !engine.is_issuer(reference) && call.method != Method::Read => {
+            Err(Error::unsupported_path("only the mount's active issuer signs: use `issuer/default`"))
         }
         ["cert", "delta-crl"] => Err(advice(&["crl", "delta"])),
         _ => route(call, rest, engine).await,
@@ -40,18 +45,31 @@ pub(crate) async fn handle(call: &mut Call<'_>, rest: &[&str], engine: Engine<'_
 
 routes! {
     fn route(call, rest, engine: Engine<'_>) {
-        Read ["ca"] | ["issuer", _, "der"] | ["cert", "ca", "raw"] => issuer::read(call, engine, File::CaDer).await,
+        Read ["ca"] | ["issuer", _, "der"] | ["cert", "ca", "raw"] =>
+            issuer::read(call, engine, rest, File::CaDer).await,
         Read ["ca", "pem"] | ["issuer", _, "pem"] | ["cert", "ca", "raw", "pem"] =>
-            issuer::read(call, engine, File::CaPem).await,
-        Read ["cert", "ca"] => issuer::read(call, engine, File::CaJson).await,
-        Read ["ca_chain"] => issuer::read(call, engine, File::ChainPem).await,
-        Read ["cert", "ca_chain"] => issuer::read(call, engine, File::ChainJson).await,
-        Read ["issuer", _] | ["issuer", _, "json"] => issuer::read(call, engine, File::Issuer).await,
-        List ["issuers"] => issuer::read(call, engine, File::List).await,
-        Read ["crl"] | ["issuer", _, "crl", "der"] => issuer::read(call, engine, File::CrlDer).await,
-        Read ["crl", "pem"] | ["issuer", _, "crl", "pem"] => issuer::read(call, engine, File::CrlPem).await,
-        Read ["cert", "crl"] => issuer::read(call, engine, File::CrlJson).await,
-        Read ["issuer", _, "crl"] => issuer::read(call, engine, File::IssuerCrl).await,
+            issuer::read(call, engine, rest, File::CaPem).await,
+        Read ["cert", "ca"] => issuer::read(call, engine, rest, File::CaJson).await,
+        Read ["ca_chain"] => issuer::read(call, engine, rest, File::ChainPem).await,
+        Read ["cert", "ca_chain"] => issuer::read(call, engine, rest, File::ChainJson).await,
+        Read ["issuer", _] | ["issuer", _, "json"] => issuer::read(call, engine, rest, File::Issuer).await,
+        List ["issuers"] => issuer::read(call, engine, rest, File::List).await,
+        Read ["crl"] | ["issuer", _, "crl", "der"] => issuer::read(call, engine, rest, File::CrlDer).await,
+        Read ["crl", "pem"] | ["issuer", _, "crl", "pem"] => issuer::read(call, engine, rest, File::CrlPem).await,
+        Read ["cert", "crl"] => issuer::read(call, engine, rest, File::CrlJson).await,
+        Read ["issuer", _, "crl"] => issuer::read(call, engine, rest, File::IssuerCrl).await,
+        Read ["ocsp", ..] => Ok(Reply::Raw(OCSP_RESPONSE, call.client.ocsp(engine.issuer, &call.ocsp_request).await)),
+        Write ["ocsp"] => Ok(Reply::Raw(OCSP_RESPONSE, call.client.ocsp(engine.issuer, &call.ocsp_request).await)),
+
+        Read ["crl", "rotate"] | ["crl", "rotate-delta"] | ["config", "crl"] => tidy::respond(call, engine, rest).await,
+        Read ["tidy-status"] | ["config", "auto-tidy"] => tidy::respond(call, engine, rest).await,
+        Write ["tidy"] | ["tidy-cancel"] | ["config", "auto-tidy"] => tidy::respond(call, engine, rest).await,
+
+        Write ["root", "generate", "internal"] => hierarchy::generate_root(call, engine).await,
+        Write ["intermediate", "generate", "internal"] => hierarchy::generate_intermediate(call, engine).await,
+        Write ["root", "sign-intermediate"] | ["issuer", _, "sign-intermediate"] =>
+            hierarchy::sign_intermediate(call, engine).await,
+        Write ["intermediate", "set-signed"] => hierarchy::set_signed(call, engine).await,
 
         Write ["issue", role] | ["issuer", _, "issue", role] => issue::issue(call, engine, role).await,
         Write ["sign", role] | ["issuer", _, "sign", role] => issue::sign(call, engine, role).await,
@@ -82,26 +100,24 @@ impl Engine<'_> {
 /// Returns the error for a route that is not served.
 fn advice(path: &[&str]) -> Error {
     Error::unsupported_path(match path {
-        ["issue" | "sign" | "roles", _] | ["revoke" | "roles" | "certs" | "ca" | "ca_chain" | "crl"] => {
+        ["issue" | "sign" | "roles", _] | ["revoke" | "roles" | "certs" | "ca" | "ca_chain" | "crl" | "tidy"] => {
             return Error::unsupported_method();
         }
         ["sign-verbatim", ..] | ["issuer", _, "sign-verbatim", ..] => "every certificate needs a role: use `sign/ROLE`",
-        ["root" | "issuer", .., "sign-intermediate" | "sign-self-issued"] => {
-            "Chancery signs no CA certificates: have your root CA sign the request"
+        ["root" | "issuer", .., "sign-self-issued"] => "a cross-signed root would have no name constraints",
+        ["root" | "intermediate", "generate", "exported"] => {
+            "a CA's private key cannot be exported: use `generate/internal`"
         }
         ["revoke-with-key"] => "use `revoke`",
-        ["crl" | "unified-crl" | "ocsp" | "unified-ocsp", ..] | ["issuer", _, "crl", ..] => {
-            "use `crl`, which is always current and complete"
-        }
-        ["tidy" | "tidy-status" | "tidy-cancel"] | ["config", "auto-tidy"] => {
-            "expired certificates are removed automatically"
+        ["crl" | "unified-crl" | "unified-ocsp", ..] | ["issuer", _, "crl", ..] => {
+            "use `crl` or `ocsp`, which are always current and complete"
         }
         ["acme" | "eab", ..] | ["config", "acme"] | ["roles" | "issuer", _, "acme", ..] => {
-            "ACME is on the API port: see `chancery pki acme-key create`"
+            "ACME is on the API port: see `chancery ca acme-key create`"
         }
-        ["config", "urls" | "crl" | "cluster"] => "use `chancery pki issuer update`",
+        ["config", "urls" | "crl" | "cluster"] => "use `chancery ca issuer update`",
         ["root" | "intermediate" | "issuer" | "issuers" | "key" | "keys" | "config", ..] => {
-            "manage the mount's CA with `chancery pki issuer`"
+            "manage the mount's CA with `chancery ca issuer`"
         }
         _ => "a PKI mount serves `issue`, `sign`, `revoke`, `roles`, `cert`, `certs`, `ca`, `ca_chain` and `crl`",
     })

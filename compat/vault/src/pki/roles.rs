@@ -62,10 +62,17 @@ pub(super) async fn write(call: &mut Call<'_>, engine: Engine<'_>, name: &str) -
         Ok(warnings)
     };
     let result = call.client.invoke_on(&PkiRole::new(engine.mount, name)?, Default::default(), translate).await;
+    // Consul writes its role at every start, although only a cluster admin can change one.
+    if matches!(&result, Err(Failure::Refused(refusal, _)) if refusal.reason == Reason::PermissionDenied)
+        && let Ok(Reply::Data(stored)) = read(call, engine, name).await
+        && stored == Value::Object(role.to_json())
+    {
+        return Ok(Reply::Data(stored));
+    }
     let (warnings, stored) = result.map_err(|failure| {
         let mut error: Error = failure.into_error();
         if error.reason == Some(Reason::NotFound) {
-            error.message += &format!("; set up the mount's CA with `chancery pki issuer create {}`", engine.issuer);
+            error.message += &format!("; set up the mount's CA with `chancery ca issuer create {}`", engine.issuer);
         }
         error
     })?;

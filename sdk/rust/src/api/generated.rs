@@ -179,16 +179,13 @@ service! {
 }
 
 service! {
-    /// Issues SVIDs and certificates. Calls fail with NO_AUTHORITY if no CA can sign, and with PERMISSION_DENIED if the
+    /// Issues SVIDs. Calls fail with NO_AUTHORITY if no CA can sign, and with PERMISSION_DENIED if the
     /// namespace denies the profile.
     Svids in ca, from svids;
     /// Issues an X.509-SVID for an entry that the calling agent serves.
     read issue_x509(IssueX509SvidRequest) -> IssueX509SvidResponse;
-    /// Issues a JWT-SVID for an entry that the calling agent serves. The token is valid for at most 5 minutes.
+    /// Issues a JWT-SVID for an entry that the calling agent serves. The token lasts for its `jwt_svid_ttl`.
     read issue_jwt(IssueJwtSvidRequest) -> IssueJwtSvidResponse;
-    /// Issues a TLS server or client certificate without a SPIFFE ID, for software that does not support SPIFFE. These
-    /// certificates cannot be revoked individually.
-    read issue_certificate(IssueCertificateRequest) -> IssueCertificateResponse;
 }
 
 service! {
@@ -219,6 +216,10 @@ service! {
     /// Marks a CA as compromised. The CA stops signing immediately, and is removed from the bundle once agents have
     /// replaced the SVIDs that it signed.
     mutate taint(TaintAuthorityRequest) -> Authority;
+    /// Returns the lasting root of SVIDs.
+    read get_svid_root(GetSvidRootRequest) -> SvidRoot;
+    /// Chooses, changes or removes the lasting root of SVIDs. Each SVID gets the new chain when it is renewed.
+    mutate set_svid_root(SetSvidRootRequest) -> SvidRoot;
     /// Returns the API roots and the additional API names. Any authenticated caller can read them.
     read get_api_tls(GetApiTlsRequest) -> ApiTls;
     /// Generates the next API root, replacing any that was prepared earlier. The root signs nothing until it is activated.
@@ -421,8 +422,8 @@ service! {
     read get_issuer(GetCertificateIssuerRequest) -> CertificateIssuer;
     /// Lists issuers, ordered by name. The versions have no `csr` and no `chain`.
     read list_issuers(ListCertificateIssuersRequest) -> ListCertificateIssuersResponse;
-    /// Returns the current certificate revocation lists (CRLs) of an issuer.
-    read get_crl(GetCrlRequest) -> GetCrlResponse;
+    /// Streams the current certificate revocation lists (CRLs) of an issuer. Over HTTP, they are under `/pki/`.
+    stream get_crl(GetCrlRequest) -> GetCrlResponse;
     /// Creates or replaces a profile. Only cluster admins can call this.
     mutate set_profile(SetCertificateProfileRequest) -> PkiProfile;
     /// Deletes a profile. Certificates that were already issued are not revoked.
@@ -438,8 +439,8 @@ service! {
     read get_certificate(GetCertificateRequest) -> Certificate;
     /// Lists the certificates in a namespace, ordered by expiry, without `certificate` and `chain`.
     read list_certificates(ListCertificatesRequest) -> ListCertificatesResponse;
-    /// Revokes a certificate permanently. When the call succeeds, every node's CRL lists it. Revoking it again changes
-    /// nothing.
+    /// Revokes a certificate permanently. When the call succeeds, every node's CRL and OCSP responder report it. Revoking
+    /// it again changes nothing.
     mutate revoke_certificate(RevokeCertificateRequest) -> Certificate;
 }
 
@@ -462,7 +463,8 @@ service! {
     /// must be its requester or a `deployer`, and be authorized for each step. This is the only way to execute a plan of
     /// several steps, unless it only creates namespaces, keys and certificate issuers.
     mutate execute_plan(ExecutePlanRequest) -> ExecutePlanResponse;
-    /// Cancels a pending approval. The caller must be its requester or a break-glass admin.
+    /// Cancels a pending approval. The caller must be its requester or a break-glass admin. If only the requester may
+    /// cancel it, a caller that has signed it withdraws its signature instead.
     mutate delete(DeleteApprovalRequest) -> DeleteApprovalResponse;
     /// Returns a pending approval with its steps. A requester needs no role to read its own.
     read get(GetApprovalRequest) -> Approval;

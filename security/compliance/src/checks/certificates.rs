@@ -14,7 +14,7 @@ pub(super) static CHECKS: &[Check] = &[
         description: "Fails for a certificate issuer whose chain has less left than 30 days, or than the default \
                       lifetime of one of its profiles. Have the CSR signed between the two commands. For a self-signed \
                       issuer, run only the first, with `--self-signed` instead of `--out`.",
-        remediation: "chancery pki issuer renew ISSUER --out FILE && chancery pki issuer import ISSUER --file CHAIN",
+        remediation: "chancery ca issuer renew ISSUER --out FILE && chancery ca issuer import ISSUER --file CHAIN",
         rule: issuer_renewal,
     },
     Check {
@@ -23,7 +23,7 @@ pub(super) static CHECKS: &[Check] = &[
         description: "Fails for a valid certificate that has less left than 14 days and than a fifth of its lifetime, \
                       unless a later one has the same names. Revoke a certificate that is no longer needed. Expired \
                       certificates are not examined, and Chancery cannot tell which certificate a server presents.",
-        remediation: "chancery pki certificate issue PROFILE --dns NAME --replace-key --out DIR --namespace NAMESPACE",
+        remediation: "chancery ca issue --profile PROFILE --dns NAME --replace-key --out DIR --namespace NAMESPACE",
         rule: certificate_renewal,
     },
     Check {
@@ -32,7 +32,7 @@ pub(super) static CHECKS: &[Check] = &[
         description: "Fails for a certificate issuer that has a chain but no URL, because clients cannot find its CRL \
                       by themselves. It does not test that the URL works. Certificates that were already issued do not \
                       change.",
-        remediation: "chancery pki issuer update ISSUER --url URL",
+        remediation: "chancery ca issuer update ISSUER --url URL",
         rule: crl_url,
     },
 ];

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use types::detection::Severity;
-use types::limits::JWT_SVID_TTL;
+use types::limits::{JWT_SVID_TTL, JWT_SVID_TTL_MAX};
 use types::{Action, Millis};
 
 use super::report::Observation;
@@ -89,7 +89,8 @@ impl Hosts {
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.jwt_holders.retain(JWT_LIMITS, now, |_, age, _| age < JWT_SVID_TTL);
+        self.jwt_holders
+            .retain(JWT_LIMITS, now, |_, age, is_full| age < if is_full { JWT_SVID_TTL } else { JWT_SVID_TTL_MAX });
         self.rows.retain(LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
     }
 }

@@ -67,6 +67,11 @@ impl Event {
             event.source = EvidenceSource::Unverified;
             event.address = event.address.or_else(|| event.address_in("from"));
         }
+        // A plan's steps are attributed to its author. The address and the credential are those of the deployer.
+        let is_step = event.text("approval").is_some() && !event.is_one_of(&[Action::ExecutePlan]);
+        if let Some(author) = event.text("requested_by").filter(|name| is_step && *name != event.subject) {
+            (event.subject, event.address, event.credential) = (author.to_owned(), None, String::new());
+        }
         event.count = event.number("calls").or_else(|| event.number("items")).unwrap_or(1).max(1);
         event
     }

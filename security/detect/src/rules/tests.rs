@@ -287,11 +287,15 @@ fn privilege_escalation_needs_an_own_grant_before_the_use() {
     let grant = |second, grantee: &str| {
         record(second, ADMIN, "OperatorService.GrantRole", "", "", json!({"grantee": grantee, "role": "key-user"}))
     };
+    let step = json!({"grantee": ADMIN, "role": "key-user", "approval": "approvals/4", "requested_by": ADMIN});
+    let step = record(0, "operators/ci", "OperatorService.GrantRole", "", "", step);
     let apply = record(0, ADMIN, "PolicyService.ApplyPolicies", "", "", json!({}));
     let decrypt =
         |second, policy: &str| record(second, ADMIN, "CryptoService.Decrypt", &key(0), "", json!({"policy": policy}));
     for (events, expected) in [
         ([grant(0, ADMIN), decrypt(1, "roles/key-user")], Some(Severity::High)),
+        // A deployer has executed the admin's plan.
+        ([step, decrypt(1, "roles/key-user")], Some(Severity::High)),
         // The node's log can be read before the cluster's.
         ([decrypt(1, "roles/key-user"), grant(0, ADMIN)], Some(Severity::High)),
         ([decrypt(0, "roles/key-user"), grant(1, ADMIN)], Some(Severity::Low)),

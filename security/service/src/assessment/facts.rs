@@ -218,7 +218,7 @@ fn entries(state: &State, now: Time) -> Vec<facts::Entry> {
         entries.extend(rows.filter(|(_, entry)| !entry.has_expired(now)).map(|(name, entry)| facts::Entry {
             resource: format!("namespaces/{namespace}/entries/{name}"),
             spiffe_id: entry.spec().spiffe_id.as_str().to_owned(),
-            svid_ttl: entry.spec().svid_ttl,
+            svid_ttl: entry.spec().longest_ttl(),
             mesh: entry.spec().mesh,
         }));
     }

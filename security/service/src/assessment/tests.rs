@@ -297,6 +297,7 @@ fn entries_decide_the_mesh_checks() {
             labels: Labels::default(),
             federates_with: BTreeSet::new(),
             mesh,
+            jwt_svid_ttl: None,
         };
         cluster.apply(EntryCommand::Create {
             namespace: default(),

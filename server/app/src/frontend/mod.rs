@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use futures::{Stream, StreamExt as _};
-use gateway::{Gateway, ReadCrl};
+use gateway::Gateway;
 use kernel::http::HttpApi;
 use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
@@ -54,21 +54,27 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listeners: ApiListeners) -> io::
 
     let budget = MemoryBudget::default();
     let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
-    let json_api = json_api.merge(ca_service::http::pki::router(node));
+    let json_api =
+        json_api.merge(ca_service::http::pki::router(HttpApi { node: Arc::clone(node), budget: budget.clone() }));
     let json_api = self::console::mount(node, json_api, budget.clone());
     let grpc = Router::for_node(node, FrontEnd::Grpc, budget.clone())?.with_health_and_reflection(node)?;
-    let read_crl: ReadCrl =
-        |node, issuer, version, is_pem| Box::pin(ca_service::http::pki::read_crl(node, issuer, version, is_pem));
-    let gateway =
-        || Gateway::new(HttpApi { node: Arc::clone(node), budget: budget.clone() }, crate::features::find, read_crl);
     let serve_port = |listener, tls, grpc, routes| {
         serve_connections(node, incoming(listener, tls, &node.limiters.api, node), grpc, routes)
     };
     let serve_compat = |listener, routes| serve_port(listener, Arc::clone(&compat_tls), Router::empty(), routes);
-    let aws = aws.map(|listener| serve_compat(listener, aws_api::router(gateway())));
-    let vault = vault.map(|listener| serve_compat(listener, vault_api::router(gateway())));
+    let aws = aws.map(|listener| serve_compat(listener, aws_api::router(new_gateway(node, &budget))));
+    let vault = vault.map(|listener| serve_compat(listener, vault_api::router(new_gateway(node, &budget))));
     tokio::join!(serve_port(api, Arc::new(tls), grpc, json_api), OptionFuture::from(vault), OptionFuture::from(aws));
     Ok(())
+}
+
+fn new_gateway(node: &Arc<Node>, budget: &MemoryBudget) -> Gateway {
+    Gateway::new(
+        HttpApi { node: Arc::clone(node), budget: budget.clone() },
+        crate::features::find,
+        |node, issuer, version, is_pem| Box::pin(ca_service::crls::download(node, issuer, version, is_pem)),
+        |node, issuer, source, request| Box::pin(ca_service::ocsp::respond(node, issuer, source, request)),
+    )
 }
 
 /// Returns a configuration like that of the API port, which also allows TLS 1.2. The common Java client for Vault

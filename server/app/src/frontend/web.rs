@@ -4,12 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use kernel::http::HttpApi;
+use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
 use tokio::net::TcpListener;
 use types::limits::WEB_CONNECTION_LIFETIME;
 
 use super::grpc::Router;
-use super::{incoming, plain, serve_connections};
+use super::{incoming, new_gateway, plain, serve_connections};
 
 const HTTP_1: &[u8] = b"http/1.1";
 
@@ -28,7 +30,11 @@ pub(crate) async fn serve(listener: TcpListener, node: &Arc<Node>) -> io::Result
     Ok(())
 }
 
-/// Serves only `/pki/`, without TLS, until the port closes. Its connections count toward the web port's limit.
+/// Serves only `/pki/` and the public routes of Vault's PKI mounts, without TLS, until the port closes. Its connections
+/// count toward the web port's limit.
 pub(crate) async fn serve_pki(listener: TcpListener, node: &Arc<Node>) {
-    plain::serve(listener, &node.limiters.web, &node.started, &node.drain, ca_service::http::pki::router(node)).await;
+    let budget = MemoryBudget::default();
+    let mounts = vault_api::public_router(new_gateway(node, &budget));
+    let routes = ca_service::http::pki::router(HttpApi { node: Arc::clone(node), budget }).merge(mounts);
+    plain::serve(listener, &node.limiters.web, &node.started, &node.drain, routes).await;
 }

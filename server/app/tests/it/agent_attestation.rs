@@ -12,9 +12,9 @@ use server::config::WebSettings;
 use transport::tls::Identity;
 use types::Reason;
 
-use crate::federation::{own_bundle, start_cluster, start_web_server_at};
+use crate::federation::{start_cluster, start_web_server_at};
 use crate::support::{Cluster, now, reason, wait_until};
-use crate::svid_revocation::issue_certificate;
+use crate::svid_revocation::host_certificate;
 
 /// A fake OIDC identity provider.
 struct FakeIssuer {
@@ -145,6 +145,14 @@ async fn jwt_attestation_enrolls_agents_and_respects_bans() {
 
 /// Gets a client certificate for `key` from a new certificate issuer. Returns the issuer's root and the certificate.
 async fn issue_ordinary_certificate(client: &Client, key: &P256Signer, name: &str) -> (Vec<Vec<u8>>, Vec<u8>) {
+    let namespace = wire::Namespace {
+        name: "namespaces/default".to_owned(),
+        dns_suffixes: vec![name.to_owned()],
+        ..Default::default()
+    };
+    let update_mask = Some(prost_types::FieldMask { paths: vec!["dns_suffixes".to_owned()] });
+    let update = wire::UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() };
+    client.namespaces().update(update).await.expect("grant the suffix");
     let (issuer_name, profile_name) = ("certificateIssuers/corp", "namespaces/default/certificateProfiles/clients");
     let issuer =
         ca::CertificateIssuer { name: issuer_name.to_owned(), subject: "CN=Corp".to_owned(), ..Default::default() };
@@ -174,9 +182,9 @@ async fn issue_ordinary_certificate(client: &Client, key: &P256Signer, name: &st
 async fn certificate_attestation_binds_proof_to_agent_key() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;
-    let machine = issue_certificate(&client, ca::CertificateProfile::Client, "web-1.dc.example").await;
+    let (machine, machine_root) = host_certificate("web-1.dc.example");
     let (mut roots, ordinary) = issue_ordinary_certificate(&client, &machine.key, "web-1.dc.example").await;
-    roots.extend(client.bundles().get(ca::GetBundleRequest {}).await.expect("get bundle").x509_authorities);
+    roots.push(machine_root);
     let attestor = ca::Attestor {
         name: "attestors/machines".to_owned(),
         trust_source: Some(ca::attestor::TrustSource::Roots(ca::X509PopRoots { certificates: roots })),
@@ -225,11 +233,8 @@ async fn issuer_keys_are_fetched_by_oidc_discovery() {
     let authorities = dir.path().join("roots.pem");
     let web = WebSettings { authorities: Some(authorities.clone()), ..WebSettings::default() };
     let (nodes, client) = start_cluster("here.example", web).await;
-    // `localhost` and 127.0.0.1 are reserved for the node.
-    let website = crate::svid_revocation::issue_certificate(&client, ca::CertificateProfile::Server, "127.0.0.2").await;
-    let roots = own_bundle(&client).await.x509_authorities;
-    std::fs::write(&authorities, roots.iter().map(|root| ::ca::certificate_pem(root)).collect::<String>())
-        .expect("writes");
+    let (website, root) = host_certificate("127.0.0.2");
+    std::fs::write(&authorities, ::ca::certificate_pem(&root)).expect("writes");
     let mut platform = FakeIssuer::new();
     let jwks = platform.jwks();
     platform.issuer = format!(

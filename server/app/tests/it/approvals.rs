@@ -294,3 +294,60 @@ async fn plan_is_validated_on_a_copy_and_executed_under_one_approval() {
     root.crypto().encrypt(encrypt_request("namespaces/hr/keys/files")).await.expect("encrypts");
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn plan_survives_logouts_but_is_not_proposed_if_void_or_redacted() {
+    let cluster = Cluster::form(1).await;
+    let root = cluster.client().await;
+    let (alice, signer) = enroll_admin(&cluster, &root, "alice").await;
+    let outsider = JsonClient::admin(&cluster).enroll_operator("outsider").await;
+    let name = create_key(&root, "cards").await;
+    require_one_approval(&root).await;
+    let request = async |steps: Vec<wire::Step>| {
+        let create = wire::CreateApprovalRequest { steps, plan: true, ..Default::default() };
+        root.approvals()
+            .create(create)
+            .await
+            .map(|row| wire::ExecutePlanRequest { name: row.name, ..Default::default() })
+    };
+
+    // The stored request would have the displayed hash in place of an imported secret, and a new one would be lost.
+    for secret_id in ["0123456789abcdef0123456789abcdef", ""] {
+        let (name, secret_id) = ("loginRoles/billing".to_owned(), secret_id.to_owned());
+        let secret = proto::access::v1::CreateLoginSecretRequest { name, secret_id, ..Default::default() };
+        let refused = request(vec![step(Action::CreateLoginSecret, &secret)]).await.expect_err("has a secret");
+        assert!(refused.to_string().contains("send it directly"), "{refused}");
+    }
+
+    // Each logout invalidates the authorization of every step.
+    let grant = |number: u32| {
+        let principal = format!("spiffe://test.chancery/ns/default/w{number}");
+        let binding = wire::Binding { principal, role: "key-user".into(), scope: PARENT.into(), ..Default::default() };
+        step(Action::GrantRole, &wire::GrantRoleRequest { binding: Some(binding), ..Default::default() })
+    };
+    let execute = request((0..100).map(grant).collect()).await.expect("requests");
+    approve(&alice, &signer).await;
+    let log_out = async {
+        loop {
+            let Ok(created) = outsider.call("TokenService.CreateAccessToken", &json!({})).await else { continue };
+            let token = outsider.with_bearer(created["token"].as_str().expect("has a token"));
+            drop(token.call("TokenService.Logout", &json!({})).await);
+        }
+    };
+    let approvals = root.approvals();
+    tokio::select! {
+        result = approvals.execute_plan(execute) => assert!(result.is_ok(), "{result:?}"),
+        () = log_out => {}
+    }
+
+    let update_mask = Some(prost_types::FieldMask { paths: vec!["description".to_owned()] });
+    let update =
+        kms::UpdateKeyRequest { name: name.clone(), description: "new".into(), update_mask, ..Default::default() };
+    let execute = request(vec![grant(100), step(Action::UpdateKey, &update)]).await.expect("requests");
+    root.keys().disable(kms::DisableKeyRequest { name, ..Default::default() }).await.expect("disables");
+    assert!(approve(&alice, &signer).await.reset_index > 0);
+    // The state machine's refusal has another text.
+    let refused = approvals.execute_plan(execute).await.expect_err("is void");
+    assert!(refused.to_string().contains("is void, because"), "{refused}");
+    cluster.stop_all().await;
+}

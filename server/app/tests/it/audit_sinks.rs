@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
-use proto::ca::v1::CertificateProfile;
 use proto::kms::v1 as kms;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::Value;
@@ -16,9 +15,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use crate::federation::own_bundle;
 use crate::support::{Cluster, ClusterOptions, wait_until};
-use crate::svid_revocation::{Workload, issue_certificate};
+use crate::svid_revocation::{Workload, host_certificate};
 
 type Events = Arc<Mutex<Vec<Value>>>;
 
@@ -116,9 +114,8 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     let cluster = Cluster::form_with_options(ClusterOptions { sinks, ..ClusterOptions::default() }).await;
     let client = cluster.client().await;
 
-    let identity = issue_certificate(&client, CertificateProfile::Server, "127.0.0.9").await;
-    let roots = own_bundle(&client).await.x509_authorities;
-    std::fs::write(&ca_file, roots.iter().map(|root| ca::certificate_pem(root)).collect::<String>()).expect("writes");
+    let (identity, root) = host_certificate("127.0.0.9");
+    std::fs::write(&ca_file, ca::certificate_pem(&root)).expect("writes");
     tokio::spawn(serve_syslog(syslog, identity, Arc::clone(&syslog_events)));
 
     let (parent, key_id) = ("namespaces/default".to_owned(), "orders".to_owned());

@@ -17,12 +17,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use types::{Reason, SpkiHash};
 
-use crate::federation::{own_bundle, start_web_server_at};
+use crate::federation::start_web_server_at;
 use crate::http_api::Http;
 use crate::registration_entries::{enroll_agent, entry};
 use crate::support::provider::{CLIENT_ID, TestProvider};
 use crate::support::{Cluster, WAIT_TIMEOUT, now, wait_until};
-use crate::svid_revocation::issue_certificate;
+use crate::svid_revocation::host_certificate;
 
 const ALICE: &str = "users/corp/alice";
 
@@ -286,16 +286,14 @@ async fn jwt_svid_and_its_token_end_with_revocation() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn unknown_key_is_fetched_at_once() {
     let nodes = Cluster::form(3).await;
-    let client = nodes.client().await;
     let follower = Api(nodes.channel((nodes.leader().await + 1) % 3));
-    // `localhost` and 127.0.0.1 are reserved for the nodes.
-    let website = issue_certificate(&client, ca::CertificateProfile::Server, "127.0.0.2").await;
+    let (website, root) = host_certificate("127.0.0.2");
     let published = Arc::new(Mutex::new(String::new()));
     let document = Arc::clone(&published);
     let port = start_web_server_at("127.0.0.2", website, move || document.lock().clone(), String::new()).await;
     let [old, new] = ["old", "new"].map(|key_id| TestProvider::new(&format!("https://127.0.0.2:{port}"), key_id));
     *published.lock() = old.jwks();
-    let ca_certificates = own_bundle(&client).await.x509_authorities;
+    let ca_certificates = vec![root];
     follower
         .set_provider(access::IdentityProvider { use_discovery: true, ca_certificates, ..old.config("corp") })
         .await;

@@ -27,9 +27,6 @@ async fn set_up() -> (Cluster, JsonClient, JsonClient) {
         "allowWildcards": true,
     });
     admin.must("PkiService.SetCertificateProfile", &json!({"profile": profile})).await;
-    // This waits until the node has an active authority.
-    let host = json!({"parent": NAMESPACE, "profile": "CERTIFICATE_PROFILE_SERVER", "dnsNames": ["example.org"]});
-    admin.must("SvidService.IssueCertificate", &host).await;
     let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
     (cluster, admin, agent)
 }
@@ -64,10 +61,6 @@ fn routes(name: &str) -> Vec<(&'static str, Value)> {
     let mut calls = Vec::new();
     if !is_template {
         calls.push(("PkiService.CreateCertificate", json!({"profile": PROFILE, "csr": csr(), field: [name]})));
-    }
-    if !is_template && !is_wildcard {
-        let request = json!({"parent": NAMESPACE, "profile": "CERTIFICATE_PROFILE_SERVER", field: [name]});
-        calls.push(("SvidService.IssueCertificate", request));
     }
     if !is_address && !is_wildcard {
         let mut create = entry(&[name]);

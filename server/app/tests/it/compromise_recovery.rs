@@ -25,6 +25,7 @@ use crate::support::{Cluster, now, wait_until};
 const PARENT: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/orders";
 const ISSUER: &str = "certificateIssuers/corp";
+const PROFILE: &str = "namespaces/default/certificateProfiles/web";
 const PLAINTEXT: &[u8] = b"an order";
 /// The index of the compromised voter.
 const COMPROMISED: usize = 2;
@@ -40,6 +41,8 @@ async fn removed_node_cannot_impersonate_the_cluster_or_read_new_keys() {
     admin.must("KeyService.CreateKey", &signing_key).await;
     let issuer = json!({"issuer": {"name": ISSUER, "subject": "CN=Corp"}, "selfSigned": true});
     admin.must("PkiService.CreateCertificateIssuer", &issuer).await;
+    let profile = json!({"profile": {"name": PROFILE, "issuer": ISSUER, "ipRanges": ["192.0.2.0/24"]}});
+    admin.must("PkiService.SetCertificateProfile", &profile).await;
     let request = kms_wire::EncryptRequest { name: KEY.into(), plaintext: PLAINTEXT.into(), ..Default::default() };
     let ciphertext = client.crypto().encrypt(request).await.expect("encrypts").ciphertext;
     let anns_ciphertext = encrypt_for_subject(&client, "ann").await;
@@ -75,6 +78,9 @@ async fn removed_node_cannot_impersonate_the_cluster_or_read_new_keys() {
     assert_eq!(exposed, ["namespaces/default/keys/releases"]);
     assert_eq!((recovery.nodes, recovery.exposed_key_count, recovery.exposed_subject_count), (vec![3], 1, 1));
     assert_eq!(admin.must("PkiService.GetCertificateIssuer", &json!({"name": ISSUER})).await["activeVersion"], 2);
+    let profile =
+        admin.must("PkiService.GetCertificateProfile", &json!({"name": PROFILE, "includeChains": true})).await;
+    assert_eq!(profile["roots"], json!([profile["chain"][0]]), "agents must not deliver the stolen root");
 
     // Clients with the old pin and CA file still work. The new ones come only from the admin socket.
     assert!(cluster.accepts_pin(0).await && is_trusted(&old_pins, &serving_certificate(&cluster).await));

@@ -17,7 +17,7 @@ use types::TrustDomain;
 
 use crate::registration_entries::{enroll_agent, entry};
 use crate::support::{Cluster, ClusterOptions, wait_until};
-use crate::svid_revocation::{Workload, issue_certificate};
+use crate::svid_revocation::{Workload, host_certificate};
 
 const LOCAL_DOMAIN: &str = "here.example";
 const REMOTE_DOMAIN: &str = "there.example";
@@ -183,10 +183,8 @@ async fn p54_p56_wrong_host_certificate_fails_without_immediate_retry() {
     let authorities = dir.path().join("roots.pem");
     let web = WebSettings { authorities: Some(authorities.clone()), ..WebSettings::default() };
     let (local, local_client) = start_cluster(LOCAL_DOMAIN, web).await;
-    let other = issue_certificate(&local_client, ca::CertificateProfile::Server, "elsewhere.example").await;
-    let roots = own_bundle(&local_client).await.x509_authorities;
-    std::fs::write(&authorities, roots.iter().map(|root| ::ca::certificate_pem(root)).collect::<String>())
-        .expect("writes");
+    let (other, root) = host_certificate("elsewhere.example");
+    std::fs::write(&authorities, ::ca::certificate_pem(&root)).expect("writes");
     let port = start_web_server(other, String::new(), String::new()).await;
 
     let failures = async |name: &str| {

@@ -49,6 +49,7 @@ const EDITS: &[(&str, &str)] = &[
     (", budget: {items: 9, period: 1d}", ""),
     (", svid_ttl: 2h", ""),
     (", token_ttl: 2d", ""),
+    ("SvidRoot, issuer: corp", "SvidRoot"),
     ("KMS.example", "192.0.2.7"),
 ];
 

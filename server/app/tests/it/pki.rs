@@ -78,10 +78,7 @@ impl CompanyRoot {
 
     /// Verifies a certificate for [`HOST`] against this root and the issuer's current CRLs.
     async fn verify(&self, client: &JsonClient, certificate: &Value) -> Result<(), rustls::Error> {
-        let response = client.must("PkiService.GetCrl", &json!({"name": ISSUER})).await;
-        let crls = items(&response["crls"]).iter().filter(|crl| crl["version"] == certificate["issuerVersion"]);
-        let crls: Vec<_> = crls.map(|crl| CertificateRevocationListDer::from(bytes(&crl["der"]))).collect();
-        assert_eq!(crls.len(), 1, "{response}");
+        let crls = [CertificateRevocationListDer::from(crl(client, &certificate["issuerVersion"]).await)];
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(self.der())).expect("valid root");
         let builder = WebPkiServerVerifier::builder_with_provider(roots.into(), ::crypto::tls::provider());
@@ -147,13 +144,20 @@ async fn issues_revokes_and_renews_under_a_company_root() {
     assert_eq!(root.verify(&requester, &second).await, Ok(()));
     assert!(serials(&requester, &expiring).await.is_empty());
     // Both versions have the same subject, so a client may use either CRL.
-    let newer = requester.must("PkiService.GetCrl", &json!({"name": ISSUER, "version": 2})).await;
+    let newer = crl(&requester, &json!(2)).await;
     let serial = ca::Serial::from_hex(text(&first["serial"])).expect("valid serial number");
-    assert!(bytes(&newer["crls"][0]["der"]).windows(20).any(|window| window == serial.as_bytes().as_slice()));
+    assert!(newer.windows(20).any(|window| window == serial.as_bytes().as_slice()));
 
     let delete = json!({"name": ISSUER});
     assert_eq!(reason(&admin, "PkiService.DeleteCertificateIssuer", &delete).await, Reason::PreconditionFailed);
     cluster.stop_all().await;
+}
+
+/// Returns a version's DER CRL, which must fit in one part of the stream.
+async fn crl(client: &JsonClient, version: &Value) -> Vec<u8> {
+    let part = client.must("PkiService.GetCrl", &json!({"name": ISSUER, "version": version})).await;
+    let pem = String::from_utf8(bytes(&part["pem"])).expect("text");
+    STANDARD.decode(pem.lines().filter(|line| !line.starts_with('-')).collect::<String>()).expect("base64")
 }
 
 /// Creates the namespace, its profile, and an issuer whose chain expires in 20 days. Returns the import request.
@@ -176,9 +180,9 @@ async fn set_up_issuer(admin: &JsonClient, root: &CompanyRoot) -> Value {
     let import = root.sign(&pending, 20, "ca");
     let active = admin.must(IMPORT, &import).await;
     assert_eq!(active["status"], "CERTIFICATE_ISSUER_STATUS_EXPIRING");
-    assert!(text(&active["warning"]).contains("pki issuer renew corp"), "{active}");
+    assert!(text(&active["warning"]).contains("ca issuer renew corp"), "{active}");
     let status = admin.must("ClusterService.GetStatus", &json!({})).await;
-    assert!(text(&status["expiryWarnings"][0]).contains("pki issuer describe corp"), "{status}");
+    assert!(text(&status["expiryWarnings"][0]).contains("ca issuer describe corp"), "{status}");
     import
 }
 

@@ -284,7 +284,7 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
         unless { context.settings has rotation_period && context.settings.rotation_period <= duration("90d") };
         @id("ttl")
         forbid (principal,
-            action in [Action::"CreateEntry", Action::"UpdateEntry", Action::"IssueCertificate"], resource)
+            action in [Action::"CreateEntry", Action::"UpdateEntry"], resource)
         unless { context.settings has ttl && context.settings.ttl <= duration("30m") };"#;
     apply(&admin, NAMESPACE, policy).await;
 
@@ -322,16 +322,11 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
         let entry = json!({"name": "namespaces/default/entries/api", "svidTtl": ttl});
         let update = json!({"entry": entry, "updateMask": "svidTtl"});
         let creates = [create("first", Some("600s")), create("second", ttl)];
-        // An IP address makes the cluster the target, but the namespace's policies still apply.
-        let certificate = json!({
-            "parent": NAMESPACE, "profile": "CERTIFICATE_PROFILE_SERVER", "ipAddresses": ["10.0.0.1"], "ttl": ttl,
-        });
         [
             ("EntryService.CreateEntry", create("api", ttl)),
             ("EntryService.UpdateEntry", update.clone()),
             ("EntryService.BatchWriteEntries", json!({"parent": NAMESPACE, "creates": creates})),
             ("EntryService.BatchWriteEntries", json!({"parent": NAMESPACE, "updates": [update]})),
-            ("SvidService.IssueCertificate", certificate),
         ]
     };
     for (rpc, request) in calls(Some("600s")) {
@@ -464,7 +459,6 @@ async fn namespace_policy_cannot_reach_outside_its_namespace() {
     let changes = json!({"set": {"own": "permit (principal, action, resource);"}});
     let quota = json!({"namespace": {"name": NAMESPACE, "maxKeys": 10}, "updateMask": "maxKeys"});
     let re_encrypt = json!({"parent": NAMESPACE, "ciphertext": ciphertext, "destinationName": FOREIGN});
-    let address = json!({"parent": NAMESPACE, "profile": "CERTIFICATE_PROFILE_SERVER", "ipAddresses": ["10.0.0.1"]});
     let (hidden, denied) = (Reason::NotFound, Reason::PermissionDenied);
     for (rpc, request, reason) in [
         ("CryptoService.Encrypt", json!({"name": FOREIGN}), hidden),
@@ -473,7 +467,6 @@ async fn namespace_policy_cannot_reach_outside_its_namespace() {
         ("NamespaceService.DestroyNamespace", json!({"name": NAMESPACE}), hidden),
         ("OperatorService.ListOperators", json!({}), denied),
         ("AuditService.Search", json!({}), denied),
-        ("SvidService.IssueCertificate", address, denied),
         ("PolicyService.ApplyPolicies", json!({"parent": "cluster", "changes": changes}), denied),
         ("PolicyService.ApplyPolicies", json!({"parent": "namespaces/other", "changes": changes}), denied),
         ("OperatorService.GrantRole", grant("operators/tenant", "auditor", "cluster"), denied),

@@ -1,7 +1,8 @@
 //! Tests for SVIDs as API credentials: revocation, quarantine, agent bans and tainted authorities, and how agents learn
-//! of them. Also covers certificate profiles and certificates without a SPIFFE ID.
+//! of them. Also covers the kinds of SVIDs that a namespace denies.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use chancery_client::{Client, Error, IndexToken, ResponseStream};
@@ -13,11 +14,11 @@ use proto::cluster::v1::{
 use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 use transport::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
-use types::{Profile, Reason};
+use types::{Millis, NodeId, Profile, Reason};
 
 use crate::key_aliases::enroll_operator;
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::{Cluster, WAIT_TIMEOUT, reason};
+use crate::support::{Cluster, WAIT_TIMEOUT, now, reason};
 
 const API: &str = "spiffe://test.chancery/ns/default/api";
 
@@ -67,29 +68,24 @@ async fn update_namespace(client: &Client, path: &str, settings: Namespace) {
     client.namespaces().update(update).await.expect("changes");
 }
 
-/// Allows the `default` namespace to issue certificates for DNS names under `suffix`.
-async fn allow_dns_suffix(client: &Client, suffix: &str) {
-    update_namespace(client, "dns_suffixes", Namespace { dns_suffixes: vec![suffix.to_owned()], ..Default::default() })
-        .await;
-}
-
-/// Issues a certificate without a SPIFFE ID for a DNS name or IP address, and returns it with its key.
-pub(crate) async fn issue_certificate(client: &Client, profile: ca::CertificateProfile, name: &str) -> Workload {
-    let (ip_addresses, dns_names): (Vec<_>, Vec<_>) =
-        [name.to_owned()].into_iter().partition(|name| name.parse::<std::net::IpAddr>().is_ok());
-    if ip_addresses.is_empty() {
-        allow_dns_suffix(client, name).await;
-    }
-    let request = ca::IssueCertificateRequest {
-        parent: "namespaces/default".to_owned(),
-        profile: profile.into(),
-        dns_names,
-        ip_addresses,
-        ..Default::default()
+/// Returns a TLS certificate for a DNS name or IP address with its key, and its root, which no cluster knows.
+pub(crate) fn host_certificate(name: &str) -> (Workload, Vec<u8>) {
+    let (root_key, key) = (P256Signer::generate(), P256Signer::generate());
+    let serial = || ::ca::Serial::from_random(crypto::entropy::array());
+    let root = ::ca::generate_api_root(&root_key, serial()).expect("creates a root");
+    let request = ::ca::NodeSigningRequest {
+        node: NodeId(1),
+        key: &::ca::RequestedKey::from_spki(&key.spki_der()).expect("valid key"),
+        dns_names: &Vec::from_iter(::ca::DnsName::parse(name).ok().filter(|_| name.parse::<IpAddr>().is_err())),
+        addresses: &Vec::from_iter(name.parse::<IpAddr>().ok()),
+        spiffe_id: None,
+        ttl: Millis::from_hours(1),
+        serial: serial(),
+        now: now(),
     };
-    let issued = client.svids().issue_certificate(request).await.expect("signs");
-    let key = P256Signer::from_pkcs8(&issued.private_key).expect("parse key");
-    Workload { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() }
+    let issued = ::ca::ApiRootIssuer::new(&root, &root_key).expect("key matches").issue_node(&request).expect("signs");
+    let (serial, chain) = (issued.serial.to_hex(), vec![issued.certificate.into_der()]);
+    (Workload { chain, key, serial, connection: OnceLock::new() }, root)
 }
 
 fn revoke_request() -> ca::RevokeSvidsRequest {
@@ -340,57 +336,8 @@ async fn entry_watch_streams_changes_until_operator_is_revoked() {
     assert_eq!(next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn non_spiffe_certificates_require_namespace_dns_suffix() {
-    let nodes = Cluster::form(1).await;
-    let client = nodes.client().await;
-    let registrar = enroll_operator(&nodes, "rita", Some(("entry-admin", "namespaces/default"))).await;
-    let request = |names: &[&str], addresses: &[&str]| ca::IssueCertificateRequest {
-        parent: "namespaces/default".to_owned(),
-        profile: ca::CertificateProfile::Server.into(),
-        dns_names: names.iter().map(|name| (*name).to_owned()).collect(),
-        ip_addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
-        ..Default::default()
-    };
-    let try_issue = async |client: &Client, request| reason(client.svids().issue_certificate(request).await);
-    let name = ["db.pay.example"];
-    assert_eq!(try_issue(&registrar, request(&name, &[])).await, Err(Some(Reason::OutsideNamespace)));
-    allow_dns_suffix(&client, "pay.example").await;
-
-    let issued = registrar.svids().issue_certificate(request(&name, &[])).await.expect("signs");
-    let key = P256Signer::from_pkcs8(&issued.private_key).expect("parse key");
-    let leaf = issued.chain.first().expect("chain should have a leaf");
-    assert_eq!(::ca::spki_hash_of_cert(leaf).expect("reads"), ::ca::spki_hash(&key.spki_der()));
-    let own_csr = ::ca::certificate_request(&key).expect("build CSR");
-    let with_csr =
-        registrar.svids().issue_certificate(ca::IssueCertificateRequest { csr: own_csr, ..request(&name, &[]) }).await;
-    assert!(with_csr.expect("signs").private_key.is_empty(), "no private key should be returned for a CSR");
-    assert_eq!(try_issue(&registrar, request(&name, &["10.0.0.7"])).await, Err(Some(Reason::PermissionDenied)));
-    assert_eq!(
-        try_issue(&client, request(&name, &["10.0.0.7"])).await,
-        Ok(()),
-        "a cluster admin may request IP addresses"
-    );
-    assert_eq!(try_issue(&client, request(&[], &["10.0.0"])).await, Err(Some(Reason::InvalidArgument)));
-    let host = Workload { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() };
-    assert_eq!(
-        host.who_am_i(&nodes).await,
-        None,
-        "a certificate without a SPIFFE ID should not authenticate to the API"
-    );
-}
-
-/// Requests a credential of the given profile: an SVID for the workload `api`, or a certificate for a host.
-async fn issue_profile(client: &Client, agent: &Client, profile: Profile) -> Result<(), Error> {
-    let issue_for_host = async |profile: ca::CertificateProfile| {
-        let request = ca::IssueCertificateRequest {
-            parent: "namespaces/default".to_owned(),
-            profile: profile.into(),
-            dns_names: vec!["db.pay.example".to_owned()],
-            ..Default::default()
-        };
-        client.svids().issue_certificate(request).await.map(drop)
-    };
+/// Requests an SVID of the given kind for the workload `api`.
+async fn issue_profile(agent: &Client, profile: Profile) -> Result<(), Error> {
     match profile {
         Profile::X509Svid => Workload::issue(agent).await.map(drop),
         Profile::JwtSvid => {
@@ -398,8 +345,6 @@ async fn issue_profile(client: &Client, agent: &Client, profile: Profile) -> Res
             let request = ca::IssueJwtSvidRequest { entry, audience, ..Default::default() };
             agent.svids().issue_jwt(request).await.map(drop)
         }
-        Profile::Server => issue_for_host(ca::CertificateProfile::Server).await,
-        Profile::Client => issue_for_host(ca::CertificateProfile::Client).await,
     }
 }
 
@@ -409,12 +354,11 @@ async fn denied_profile_is_refused_with_hint() {
     let client = nodes.client().await;
     let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
     client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
-    allow_dns_suffix(&client, "pay.example").await;
     for denied in Profile::ALL {
         let denied_profiles = vec![denied.to_string()];
         update_namespace(&client, "denied_profiles", Namespace { denied_profiles, ..Default::default() }).await;
         for profile in Profile::ALL {
-            match issue_profile(&client, &agent, profile).await {
+            match issue_profile(&agent, profile).await {
                 Ok(()) => assert_ne!(profile, denied, "a denied profile was issued"),
                 Err(error) => {
                     assert_eq!((profile, error.reason()), (denied, Some(Reason::PermissionDenied)), "{error}");

@@ -22,6 +22,8 @@ use crate::support::{Cluster, now};
 const NAMESPACE: &str = "namespaces/pay";
 const ISSUER: &str = "certificateIssuers/corp";
 const ISSUE: &str = "PUT issue/web_server";
+/// `CN=Old Root`.
+const SUBJECT_DER: &[u8] = b"\x30\x13\x31\x11\x30\x0f\x06\x03\x55\x04\x03\x0c\x08Old Root";
 
 /// A connection to the Vault port, and a token.
 type Session = (Channel, String);
@@ -68,7 +70,58 @@ async fn imported_ca_issues_under_roles_and_keeps_its_revocations() {
     let (_, crl) = send(&(cluster.vault_channel(0), String::new()), "GET crl/pem", &Value::Null).await;
     let serials: Vec<_> = read_crl(&crl, &chain, now()).expect("valid CRL").iter().map(|entry| entry.serial).collect();
     assert_eq!(serials, [old_serial, unstored_serial, stored_serial]);
+    Box::pin(check_revocation_data_after_renewal(&native, &admin, &chain, &serials)).await;
     cluster.stop_all().await;
+}
+
+async fn check_revocation_data_after_renewal(native: &JsonClient, admin: &Session, old: &Chain, revoked: &[Serial]) {
+    native.must("PkiService.RenewCertificateIssuer", &json!({"name": ISSUER, "selfSigned": true})).await;
+    let (_, issued) = call(admin, ISSUE, &json!({"common_name": "c.example.org", "ttl": "1h"})).await;
+    let anonymous = &(admin.0.clone(), String::new());
+    let der = send(anonymous, "GET issuer/default/der", &Value::Null).await.1.to_vec();
+    let spki = inspect(&der).expect("a certificate").spki;
+    let new = &Chain::validate(&[der], &spki, now()).expect("a valid root");
+    for (path, chain) in [
+        ("crl", old),
+        ("issuer/3db0f993-cb1a-a47d-c483-17d06e6f64d7/crl/der", old),
+        ("issuer/corp.1/crl/pem", old),
+        ("issuer/default/crl/der", new),
+    ] {
+        let (_, crl) = send(anonymous, &format!("GET {path}"), &Value::Null).await;
+        assert_eq!(read_crl(&crl, chain, now()).expect(path).len(), revoked.len());
+    }
+
+    for serial in revoked {
+        assert_eq!(ocsp_status(anonymous, old, *serial).await, "revoked");
+    }
+    // Only the imported key may have signed a serial number that the cluster does not recognize.
+    let unstored = check_key_pair(new, &issued["data"]);
+    let mut invented = *unstored.as_bytes();
+    invented[1] ^= 1;
+    let invented = Serial::from_bytes(&invented).expect("20 bytes");
+    assert_eq!(ocsp_status(anonymous, old, invented).await, "good");
+    assert_eq!(ocsp_status(anonymous, new, invented).await, "unauthorized");
+    assert_eq!(ocsp_status(anonymous, new, unstored).await, "good");
+    assert_eq!(call(admin, "PUT revoke", &json!({"certificate": issued["data"]["certificate"]})).await.0, 200);
+    assert_eq!(ocsp_status(anonymous, new, unstored).await, "revoked", "the cached response is replaced");
+}
+
+/// Asks about a certificate of a P-256 root named [`SUBJECT_DER`], with a GET.
+async fn ocsp_status(session: &Session, chain: &Chain, serial: Serial) -> &'static str {
+    let tlv = |tag: u8, content: &[u8]| [&[tag, u8::try_from(content.len()).expect("short")][..], content].concat();
+    let spki = inspect(chain.certificate()).expect("a certificate").spki;
+    let hash = |bytes: &[u8]| tlv(4, &crypto::any_hash::AnyHash::Sha1.digest(bytes));
+    let digits: Vec<u8> = serial.as_bytes().iter().copied().skip_while(|digit| *digit == 0).collect();
+    let sha1 = tlv(0x30, &[6, 5, 0x2b, 14, 3, 2, 26, 5, 0]);
+    let id = tlv(0x30, &[sha1, hash(SUBJECT_DER), hash(&spki[spki.len() - 65..]), tlv(2, &digits)].concat());
+    let request = (0..4).fold(id.clone(), |inner, _| tlv(0x30, &inner));
+    let (_, response) = send(session, &format!("GET ocsp/{}", STANDARD.encode(request)), &Value::Null).await;
+    match response.windows(id.len() + 1).find(|window| window.starts_with(&id)).and_then(<[u8]>::last) {
+        Some(0x80) => "good",
+        Some(0xa1) => "revoked",
+        _ if response[..] == [0x30, 3, 0x0a, 1, 6] => "unauthorized",
+        _ => "another response",
+    }
 }
 
 /// Creates the namespace and the mount, and imports a root that has revoked one certificate.
@@ -83,8 +136,8 @@ async fn set_up_mount(admin: &JsonClient, serial: Serial) -> Chain {
     let public = admin.must("KeyService.GetPublicKey", &json!({"name": wrapping["name"]})).await;
 
     let key = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
-    let (subject, ttl) = (Subject::parse("CN=Old Root,O=Example").expect("valid subject"), Millis::from_days(365));
-    let chain = key.self_signed(&subject, Serial::from_random([1; 32]), ttl, now()).expect("signs");
+    let (subject, ttl) = (Subject::parse("CN=Old Root").expect("valid subject"), Millis::from_days(365));
+    let chain = key.self_signed(&subject, 0, Serial::from_random([1; 32]), ttl, now()).expect("signs");
     let revoked = vec![RevokedCertificate { serial, revoked_at: now(), reason: RevocationReason::KeyCompromise }];
     let contents = CrlContents { number: 1, this_update: now(), next_update: now().after(ttl), revoked };
     let public = STANDARD.decode(text(&public["der"])).expect("base64");
@@ -99,7 +152,7 @@ async fn set_up_mount(admin: &JsonClient, serial: Serial) -> Chain {
     let refusal = admin.call("PkiService.CreateCertificateIssuer", &request).await.expect_err("has no CRL");
     assert!(refusal.message.contains("invalid CRL"), "{refusal}");
     request["imported"]["crl"] = json!(STANDARD.encode(sign_crl(&key, &chain, &contents).expect("signs")));
-    assert_eq!(admin.must("PkiService.CreateCertificateIssuer", &request).await["subject"], "CN=Old Root,O=Example");
+    assert_eq!(admin.must("PkiService.CreateCertificateIssuer", &request).await["subject"], "CN=Old Root");
     chain
 }
 

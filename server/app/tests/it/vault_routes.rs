@@ -92,6 +92,8 @@ async fn every_route_works_and_needs_permission() {
     let chain = Box::pin(ca_certificates(&mut api)).await;
     Box::pin(roles(&mut api)).await;
     Box::pin(certificates(&mut api, &chain)).await;
+    Box::pin(maintenance(&mut api)).await;
+    Box::pin(subordinate_cas(&mut api)).await;
     Box::pin(tokens(&mut api)).await;
 
     let route_of = |request: &String| vault_api::routes().find(|route| matches(route, request));
@@ -240,7 +242,8 @@ async fn signatures_and_macs(api: &mut Api) {
 
 /// Gives the mount `pki` a CA, and returns its chain.
 async fn ca_certificates(api: &mut Api) -> Chain {
-    let (status, response) = send(&api.no_role, "GET pki/ca", NONE).await;
+    assert_eq!(send(&api.anonymous, "GET pki/ca/pem", NONE).await.0, 204);
+    let (status, response) = send(&api.no_role, "GET pki/cert/ca", NONE).await;
     assert!(status == 400 && text(&response["errors"][0]).contains("no CA yet"), "{response}");
     let root = json!({"issuer": {"name": "certificateIssuers/pki", "subject": "CN=Web CA"}, "selfSigned": true});
     api.native.must("PkiService.CreateCertificateIssuer", &root).await;
@@ -319,6 +322,8 @@ async fn certificates(api: &mut Api, chain: &Chain) {
         let file = file(&api.respond(&format!("GET pki/cert/{serial}{form}"), NONE).await, member, form);
         assert_eq!(pki_file::certificates(&file).expect("a certificate"), [der.as_slice()], "{form}");
     }
+    let lease = json!({"lease_id": format!("pki/issue/Web_server/{serial}"), "sync": true});
+    api.check("PUT sys/leases/revoke", lease, NONE).await;
     for (path, member) in [
         ("crl", None),
         ("issuer/default/crl/der", None),
@@ -330,6 +335,72 @@ async fn certificates(api: &mut Api, chain: &Chain) {
         let file = file(&api.public(&format!("GET pki/{path}"), NONE).await, member, path);
         let listed: Vec<_> = read_crl(&file, chain, now()).expect("a CRL").iter().map(|row| Some(row.serial)).collect();
         assert_eq!(listed, [inspect(der).expect("parses").serial], "{path}");
+    }
+}
+
+/// The test of an imported CA checks real OCSP requests.
+async fn maintenance(api: &mut Api) {
+    for request in ["GET pki/ocsp/AAAA", "PUT pki/ocsp"] {
+        assert_eq!(decode_bytes(&api.public(request, NONE).await), [0x30, 3, 0x0a, 1, 1], "malformedRequest");
+    }
+    let token = json!(api.no_role.1);
+    for (request, expected) in [
+        ("GET pki/crl/rotate", json!({"success": true})),
+        ("GET pki/crl/rotate-delta", json!({"success": true})),
+        ("GET pki/config/crl", json!({"expiry": "259200s"})),
+        ("PUT pki/tidy", NONE),
+        ("PUT pki/tidy-cancel", json!({"state": "Finished"})),
+        ("GET pki/tidy-status", json!({"state": "Finished"})),
+        ("PUT pki/config/auto-tidy", json!({"enabled": true})),
+        ("GET pki/config/auto-tidy", json!({"enabled": true})),
+    ] {
+        assert_contains(&api.with_token(&token, request, NONE).await["data"], &expected, request);
+    }
+}
+
+/// A tenant renews the issuer `pki-mesh` under the root `pki-top`, as Consul does.
+async fn subordinate_cas(api: &mut Api) {
+    let new_ca = |name: &str| json!({"common_name": name, "key_type": "ec"});
+    for path in ["top", "mesh", "spare"] {
+        api.check(&format!("PUT sys/mounts/pki-{path}"), json!({"type": "pki"}), NONE).await;
+    }
+    let root = api.check("PUT pki-top/root/generate/internal", new_ca("Top"), json!({})).await;
+    let request = api.check("PUT pki-mesh/intermediate/generate/internal", new_ca("Mesh"), json!({})).await;
+    let other_key = api.check("PUT pki-spare/intermediate/generate/internal", new_ca("Spare"), json!({})).await;
+    api.check_error("PUT pki-top/root/sign-intermediate", request.clone(), 400, "exactly one CA profile").await;
+    let profile = json!({
+        "name": "namespaces/default/certificateProfiles/mesh-ca", "issuer": "certificateIssuers/pki-top",
+        "dnsSuffixes": ["example.org"], "caller": "operators/consul", "subordinateCa": true,
+        "forIssuer": "certificateIssuers/pki-mesh",
+    });
+    api.native.must("PkiService.SetCertificateProfile", &json!({"profile": profile})).await;
+    api.check_error("PUT pki-top/root/sign-intermediate", request.clone(), 400, "cannot use this profile").await;
+
+    let consul = api.native.enroll_operator("consul").await;
+    api.native.grant("operators/consul", "certificate-requester", "namespaces/default").await;
+    let token = consul.must("TokenService.CreateAccessToken", &json!({})).await["token"].take();
+    let repeated = api.with_token(&token, "PUT pki-mesh/intermediate/generate/internal", new_ca("Next")).await;
+    assert_eq!(repeated["data"], request);
+    let mut signed = NONE;
+    for route in ["root", "issuer/default"] {
+        let body = json!({"csr": request["csr"], "format": "pem_bundle", "ttl": "99999h"});
+        signed = api.with_token(&token, &format!("PUT pki-top/{route}/sign-intermediate"), body).await["data"].take();
+        api.with_token(&token, "PUT pki-mesh/intermediate/set-signed", json!({"certificate": signed["certificate"]}))
+            .await;
+        assert_eq!(api.public("GET pki-mesh/cert/ca_chain", NONE).await["data"]["ca_chain"], signed["certificate"]);
+        assert_eq!(signed["issuing_ca"], root["certificate"]);
+    }
+    let role = json!({"allowed_domains": ["example.org"], "allow_subdomains": true, "key_type": "ec", "ttl": 3_600});
+    for (request, body, status) in [
+        ("PUT pki-top/root/sign-intermediate", other_key, 400),
+        ("PUT pki-spare/root/generate/internal", new_ca("Mine"), 403),
+        ("PUT pki-top/intermediate/generate/internal", new_ca("Mine"), 403),
+        ("PUT pki-spare/intermediate/set-signed", json!({"certificate": signed["certificate"]}), 403),
+        ("PUT pki-mesh/intermediate/generate/exported", new_ca("Mine"), 404),
+        ("PUT pki/roles/Web_server", role, 200),
+        ("PUT pki/roles/Web_server", json!({"allow_any_name": true}), 403),
+    ] {
+        assert_eq!(send(&api.client(&token), request, body).await.0, status, "{request}");
     }
 }
 
@@ -393,7 +464,7 @@ fn matches(route: &str, request: &str) -> bool {
         start.replace("Read", "GET").replace("Write", "PUT").replace("List", "LIST").replace("Delete", "DELETE");
     let pattern: Vec<_> = pattern.trim_end_matches(']').split(',').map(str::trim).collect();
     let path: Vec<_> = request.split('?').next().unwrap_or_default().split('/').collect();
-    path[0] == start && matches_path(&pattern, &path[1..])
+    path[0].split('-').next() == Some(start.as_str()) && matches_path(&pattern, &path[1..])
 }
 
 /// Returns the file in a member of `data`, or else in the body. It must be PEM unless `path` is that of a DER file.

@@ -56,7 +56,7 @@ pub fn drill(options: &DrillOptions) -> Result<DrillReport, BackupError> {
     let mut issuer_keys = 0;
     for version in state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values()) {
         certificate_issuers::load(&keyring, &state, &version.key)?;
-        issuer_keys += 1;
+        issuer_keys += u64::from(version.key.hsm_key.is_none());
     }
     Ok(DrillReport {
         verified: backup.verified,

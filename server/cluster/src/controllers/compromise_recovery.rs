@@ -91,10 +91,11 @@ async fn renew_issuer(
             let root = version.chain.as_ref().filter(|chain| chain.certificates().len() == 1)?;
             Some(root.not_after().since(version.created).clamp(ISSUER_ROOT_TTL_MIN, ISSUER_ROOT_TTL_MAX))
         });
+        let path_length = issuer.path_length();
         let serial = ca::Serial::from_random(crypto::entropy::array());
-        let chain = root_ttl.map(|ttl| key.self_signed(&issuer.subject, serial, ttl, now));
+        let chain = root_ttl.map(|ttl| key.self_signed(&issuer.subject, path_length, serial, ttl, now));
         let chain = chain.transpose().map_err(issue_error_to_refusal)?.map(Box::new);
-        let key = Box::new(certificate_issuers::wrap(&keyring, &state, &key, &issuer.subject)?);
+        let key = Box::new(certificate_issuers::wrap(&keyring, &state, &key, &issuer.subject, path_length)?);
         Ok(CompromiseCommand::RenewIssuer { name, key, chain })
     };
     unsealed.keyring.run_blocking(None, build).await

@@ -96,7 +96,7 @@ pub(crate) async fn start_raft(
     let active_root = roots.iter().find(|root| root.epoch == active).ok_or(SealError::UnsealFailed)?;
     let others: Vec<&Root> = roots.iter().filter(|root| root.epoch != active).collect();
     let storage_cipher = Arc::new(StorageCipher::new(&others, active_root, id)?);
-    let keyring = Arc::new(Keyring::new(cluster, roots));
+    let keyring = Arc::new(Keyring::new(cluster, roots).with_hsm(node.config.hsm.clone()));
     let (machine, channels) = StateMachine::new(Some(id), node.config.versions, keyring.key_cache());
     let seed_members = read_members(&node.data_dir)?;
     node.pins.replace(seed_members.all.values().map(|member| member.spki));

@@ -9,7 +9,6 @@ mod aws_kms_client;
 mod file;
 pub mod fuzzing;
 mod hex;
-mod hsm;
 mod parameters;
 mod passphrase;
 mod pkcs11;
@@ -58,8 +57,8 @@ pub enum SealError {
     #[error("the pkcs11 seal needs an HSM: add `[seal.pkcs11]` to this node's configuration")]
     HsmNotConfigured,
     /// An HSM operation failed.
-    #[error(transparent)]
-    Hsm(#[from] hsm::HsmError),
+    #[error("pkcs11 seal: {0}")]
+    Hsm(#[from] kernel::keystore::hsm::HsmError),
     /// A call to AWS KMS failed.
     #[error(transparent)]
     AwsKms(#[from] aws_kms_client::AwsKmsError),

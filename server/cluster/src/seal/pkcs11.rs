@@ -2,12 +2,13 @@
 //! (docs/spec/seal.md).
 
 use crypto::{Secret, sealed_box};
+use kernel::keystore::hsm::seal as hsm;
 use serde::{Deserialize, Serialize};
 use types::ClusterId;
 
+use super::SealError;
 use super::hex::Hex;
 use super::slot::SealContext;
-use super::{SealError, hsm};
 
 /// The parameters of a pkcs11 seal in `seal.json`. The module path is deliberately absent: an attacker who edits the
 /// file must not be able to choose the code that the node loads.

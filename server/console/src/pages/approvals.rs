@@ -77,6 +77,9 @@ pub(crate) async fn delete(context: Context) -> Response {
         let (name, request_id) = (format!("approvals/{id}"), context.request_id());
         let request = DeleteApprovalRequest { name, request_id, validate_only: false };
         match context.call(request).await {
+            Ok(response) if response.signature_withdrawn => {
+                return context.redirect(APPROVALS.path, &format!("Withdrew your signature from request {id}."));
+            }
             Ok(_) => return context.redirect(APPROVALS.path, &format!("Deleted request {id}.")),
             Err(error) => failure = Some(error),
         }
@@ -129,6 +132,7 @@ fn single_request(approval: &Approval) -> Option<Value> {
 
 fn action(approval: &Approval) -> Cell {
     match approval.plan {
+        true if approval.completed_steps == 0 => Cell::name("chancery apply"),
         true => Cell::name("chancery apply")
             .note(format!("{} of {} steps done", approval.completed_steps, approval.step_count)),
         false => Cell::name(&approval.action),
@@ -170,5 +174,6 @@ fn table(approvals: &[Approval]) -> Part {
 
 fn progress(approval: &Approval) -> Cell {
     let (given, required) = (approval.signatures.len(), approval.required_approvals as usize);
-    Cell::badge(if given >= required { Tone::Good } else { Tone::Info }, &format!("{given} of {required}"))
+    let badge = Cell::badge(if given >= required { Tone::Good } else { Tone::Info }, &format!("{given} of {required}"));
+    if approval.reset_index > 0 && given < required { badge.note("reset by another change") } else { badge }
 }

@@ -290,6 +290,15 @@ async fn overview_shows_external_authorities_only_if_there_are_any() {
 }
 
 #[tokio::test]
+async fn overview_shows_the_lasting_root_only_if_there_is_one() {
+    let admin = Browser::with_role("admin", "cluster");
+    assert!(!admin.get("/console/").await.html.contains("Lasting root"));
+    let (issuer, warnings) = ("certificateIssuers/corp".to_owned(), vec!["the issuer is away".to_owned()]);
+    admin.reply(Action::GetSvidRoot, &proto::ca::v1::SvidRoot { issuer, warnings, ..Default::default() });
+    assert!(admin.get("/console/").await.html.contains("The issuer is away"));
+}
+
+#[tokio::test]
 async fn overview_lists_all_renewals_in_one_notice() {
     let admin = Browser::with_role("admin", "cluster");
     let expiry_warnings = vec!["run `renew a`".to_owned(), format!("run `{HOSTILE}`")];

@@ -36,7 +36,8 @@ impl ApiConnection {
 
     /// Returns the source address of the connection that is attached to a request's `extensions`.
     pub fn source(extensions: &http::Extensions) -> Option<SocketAddr> {
-        extensions.get::<Self>().map(|connection| connection.source)
+        let plain = || extensions.get::<axum::extract::ConnectInfo<SocketAddr>>().map(|info| info.0);
+        extensions.get::<Self>().map(|connection| connection.source).or_else(plain)
     }
 
     /// Protects a request's connection from eviction if `is_known` returns true.

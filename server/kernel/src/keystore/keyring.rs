@@ -14,6 +14,7 @@ use parking_lot::RwLock;
 use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, Revision, RootId, TokenId, limits};
 
 use crate::common::fair_semaphore::{FairSemaphore, Turn};
+use crate::keystore::hsm::Hsm;
 use crate::keystore::key_cache::KeyCache;
 use crate::keystore::key_sets;
 use crate::keystore::key_sets::ClusterKeys;
@@ -21,6 +22,8 @@ use crate::keystore::root_key::Root;
 
 /// The keys of an unsealed node.
 pub struct Keyring {
+    /// The HSM that holds the keys of some certificate issuers.
+    pub hsm: Arc<Hsm>,
     cluster: ClusterId,
     roots: RwLock<BTreeMap<u32, Arc<EpochKeys>>>,
     /// The HMAC key for pseudonyms of sensitive values in audit records. Derived on first use.
@@ -85,6 +88,7 @@ impl Keyring {
             std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(u32::MAX));
         let threads = (cores / 2).max(1);
         let keyring = Self {
+            hsm: Arc::new(Hsm::new(None)),
             cluster,
             roots: RwLock::default(),
             pseudonym_key: OnceLock::new(),
@@ -98,6 +102,12 @@ impl Keyring {
             keyring.add_root_key(Arc::new(root));
         }
         keyring
+    }
+
+    /// Returns this keyring with the node's HSM, if it has one.
+    #[must_use]
+    pub fn with_hsm(self, config: Option<config::Pkcs11Config>) -> Self {
+        Self { hsm: Arc::new(Hsm::new(config)), ..self }
     }
 
     /// Returns a keyring with the same root keys and its own cache. A dry run must use one if it can create a
@@ -232,7 +242,21 @@ impl Keyring {
         namespace: Option<&NamespaceName>,
         work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let permit = self.acquire_cpu_permit(namespace).await?;
+        self.run_signing(false, namespace, work).await
+    }
+
+    /// Like [`Self::run_blocking`], for work that signs with a certificate issuer. If that uses the HSM, the work waits
+    /// in the HSM's queue instead, so that a slow HSM delays nothing else.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or `Internal` if it panics.
+    pub async fn run_signing<T: Send + 'static>(
+        &self,
+        uses_hsm: bool,
+        namespace: Option<&NamespaceName>,
+        work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let permit = if uses_hsm { &self.hsm.turns } else { &self.cpu_permits }.acquire(namespace.cloned()).await?;
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             work()

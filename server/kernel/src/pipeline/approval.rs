@@ -6,17 +6,18 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::CreateApprovalRequest;
-use state::{ApprovalCommand, ApprovalStep, Command, PlannedCommand, Reply, RequesterKind, State};
+use state::{ApprovalCommand, ApprovalStep, Command, PlanCheck, PlannedCommand, Reply, RequesterKind, State};
 use types::approvals::{at_step, awaiting_signatures, is_atomic};
 use types::limits::{MESSAGE_BYTES_MAX, PLAN_STEPS_MAX};
 use types::{Action, Cause, Principal, Reason, Refusal, Revision, Role};
 
+use super::admission::admit;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::context::{Response, ResponseFuture};
 use super::mutation::erased::{AnyMutation, erase};
 use super::mutation::execution::execute_on_leader;
-use super::mutation::plan::{self, Validator, holds_role};
+use super::mutation::plan::{self, Validator, holds_role, is_privileged};
 use super::mutation::{Mutation, MutationContext, Prepared, ensure_request_id};
 use super::query::trim;
 use super::target::Target;
@@ -153,10 +154,9 @@ impl Mutation<()> for wire::CreateApprovalRequest {
             return Err(Refusal::invalid("`steps` must have exactly one item, unless `plan` is set").into());
         };
         // The request may be redacted, so it can be authorized but not executed.
-        let (mut message, target) = validator.decode(step, false)?;
+        let (message, target) = validator.decode(step, false)?;
         validator.authorize(&message, &target).await?;
         // Store only what a real call can match. No client could show an unknown field.
-        message.request_id().clear();
         let steps = vec![ApprovalStep { action: message.action(), request: message.encode(), target: None }];
         Ok(Prepared::new(CheckedSteps { steps, replaces: Vec::new() }))
     }
@@ -168,7 +168,7 @@ impl Mutation<()> for wire::CreateApprovalRequest {
             checked.ok_or_else(|| Refusal::new(Reason::Internal, "the steps were not checked"))?;
         let kind = match &caller.principal {
             Principal::Operator(name) if caller.spki.is_some() && state.is_admin(name) => RequesterKind::Approver,
-            _ if caller.is_admin(state) || holds_role(state, caller, Role::Deployer) => RequesterKind::Privileged,
+            _ if is_privileged(state, caller) => RequesterKind::Privileged,
             _ => RequesterKind::Other,
         };
         Ok(Command::Approval(ApprovalCommand::Request { steps, is_plan: self.plan, kind, replaces }))
@@ -180,6 +180,12 @@ impl Mutation<()> for wire::CreateApprovalRequest {
             _ => Err(Refusal::new(Reason::Internal, "the request did not create an approval")),
         }
     }
+}
+
+/// The commands of a plan, and the root key epoch and key set under which their key material is wrapped.
+struct PreparedPlan {
+    steps: Vec<PlannedCommand>,
+    keys: (u32, u32),
 }
 
 impl Mutation<()> for wire::ExecutePlanRequest {
@@ -200,20 +206,48 @@ impl Mutation<()> for wire::ExecutePlanRequest {
         let completed = state.approved_plan(id, &caller.principal, is_deployer, effective_time(&state))?.completed;
         let steps: Vec<wire::Step> = state.approval_steps(id).skip(completed as usize).map(step_to_wire).collect();
         let validator = Validator { node, unsealed, state: &state, caller };
-        let (check, errors) = validator.run(&steps, (!self.validate_only).then_some(node)).await?;
-        match errors.into_iter().next() {
-            Some((index, refusal)) => Err(at_step(index, refusal).into()),
-            None => Ok(Prepared::new(check.commands)),
+        let messages =
+            steps.iter().filter(|_| !self.validate_only).filter_map(|step| validator.decode(step, true).ok());
+        let rsa_operations = messages.map(|(message, _)| message.cost(&state).rsa_operations).sum();
+        let cost = Cost { rsa_operations, ..plan::cost(&steps) };
+        admit(node, &state, &mut caller.clone(), Action::ExecutePlan, Some(&Target::Cluster), cost)?;
+        // Generate no slow key for a plan that would fail.
+        if rsa_operations > 0 {
+            commands_of(id, validator.run(&steps, None).await?)?;
         }
+        let steps = commands_of(id, validator.run(&steps, (!self.validate_only).then_some(node)).await?)?;
+        Ok(Prepared::new(PreparedPlan { steps, keys: (state.root_epoch(), state.key_set()) }))
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let steps = context.prepared.get::<Vec<PlannedCommand>>().cloned();
-        let steps = steps.ok_or_else(|| Refusal::new(Reason::Internal, "the steps were not checked"))?;
+        // All attempts share the commands, so a failed precondition does not cause their keys to be wrapped again.
+        let keys = (context.state.root_epoch(), context.state.key_set());
+        let Some(plan) = context.prepared.get::<PreparedPlan>().filter(|plan| plan.keys == keys) else {
+            return Err(Refusal::new(
+                Reason::Conflict,
+                "the cluster's keys were replaced during the request: try again",
+            ));
+        };
+        let steps = plan.steps.clone();
         Ok(Command::Approval(ApprovalCommand::Execute { approval: parse_name(&self.name)?, steps }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ExecutePlanResponse, Refusal> {
         Ok(wire::ExecutePlanResponse {})
     }
+}
+
+/// Returns the commands from a run of the approval `id`, unless a step failed or the approval is void.
+fn commands_of(
+    id: Revision,
+    (check, errors): (PlanCheck, Vec<(u32, Refusal)>),
+) -> Result<Vec<PlannedCommand>, Refusal> {
+    if let Some((index, refusal)) = errors.into_iter().next() {
+        return Err(at_step(index, refusal));
+    }
+    if check.matches.contains(&(id, true)) {
+        let message = format!("approvals/{} is void, because one of its resources has changed: request it again", id.0);
+        return Err(Refusal::new(Reason::ApprovalRequired, message).with_cause(Cause::ApprovalPending(id)));
+    }
+    Ok(check.commands)
 }

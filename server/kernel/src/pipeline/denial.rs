@@ -122,7 +122,6 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::ImportKey
         | A::CreateAlias
         | A::CreateEntry
-        | A::IssueCertificate
         | A::CreateCertificate
         | A::ListCertificates
         | A::ListCertificateProfiles

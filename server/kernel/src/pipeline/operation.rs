@@ -103,9 +103,11 @@ impl Operation {
         matches!(self.handler, Handler::Streaming(_))
     }
 
-    /// Returns whether the request is a list of steps, which may be larger than other requests.
-    pub fn takes_plan(&self) -> bool {
-        [Action::ValidatePlan.as_str(), Action::CreateApproval.as_str()].contains(&self.name)
+    /// Returns whether the request may be larger than others, because it has a plan or a CRL.
+    pub fn takes_large_request(&self) -> bool {
+        [Action::ValidatePlan, Action::CreateApproval, Action::CreateCertificateIssuer]
+            .map(Action::as_str)
+            .contains(&self.name)
     }
 
     /// Returns whether another node may forward the operation to this one.

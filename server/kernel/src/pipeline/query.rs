@@ -108,7 +108,7 @@ pub trait Query<F, Kind = Unary>: ApiRequest<Kind> + Send + Sized + 'static {
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal>;
 
     /// Returns everything that the query needs permission for, starting with its action on `target`.
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         vec![Access::new(Self::ACTION, target)]
     }
 
@@ -179,7 +179,7 @@ trait DynQuery<T>: Send {
     fn plaintext_items(&self, state: &StateView, target: &Target) -> u64;
     fn needs_newer_state(&self, state: &StateView) -> bool;
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal>;
-    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access>;
+    fn accesses(&self, state: &StateView, caller: &Caller, target: &Target) -> Vec<Access>;
     fn fallback_actions(&self) -> &'static [Action];
     fn execute<'a>(self: Box<Self>, context: &'a QueryContext<'_>) -> BoxFuture<'a, Result<(T, Detail), Refusal>>;
 }
@@ -211,8 +211,8 @@ impl<F: 'static, K: 'static, Q: Query<F, K>, T: 'static> DynQuery<T> for TypedQu
         self.query.target(state, caller)
     }
 
-    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
-        self.query.accesses(state, target)
+    fn accesses(&self, state: &StateView, caller: &Caller, target: &Target) -> Vec<Access> {
+        self.query.accesses(state, caller, target)
     }
 
     fn fallback_actions(&self) -> &'static [Action] {
@@ -382,7 +382,8 @@ fn authorize_query<T>(
     target: &Result<Target, Refusal>,
 ) -> Result<(), Refusal> {
     let target = target.as_ref().map_err(Clone::clone)?;
-    authorize_request(unsealed, state, caller, query.action, query.request.accesses(state, target)).or_else(|refusal| {
+    let accesses = query.request.accesses(state, caller, target);
+    authorize_request(unsealed, state, caller, query.action, accesses).or_else(|refusal| {
         if refusal.reason == Reason::RateLimited {
             return Err(refusal);
         }

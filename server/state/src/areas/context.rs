@@ -14,6 +14,8 @@ pub(crate) type HandlerResult = Result<Reply, Refusal>;
 pub(crate) struct ApplyContext<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) actor: &'a Principal,
+    /// The principal that asked for the change: the actor, or the requester of the plan that it executes.
+    pub(crate) requester: &'a Principal,
     /// Cluster time, against which deadlines are checked.
     pub(crate) now: Time,
     /// The leader's clock, or cluster time if that is later. Unlike cluster time, it advances while half of the nodes

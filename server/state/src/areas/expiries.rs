@@ -139,7 +139,7 @@ impl Expiry {
             }
             ExpiryKind::CertificateIssuer => (
                 format!("certificate issuer `{name}`"),
-                format!("run `chancery pki issuer describe {name}` for the next step"),
+                format!("run `chancery ca issuer describe {name}` for the next step"),
             ),
             ExpiryKind::AttestorRoots => (
                 format!("the last root of attestor `{name}`"),

@@ -38,8 +38,9 @@ mod values;
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
 use crate::model::{
-    AccessTokenCommand, AcmeCommand, ApprovalCommand, ClusterCommand, Command, CompromiseCommand, Durability,
-    JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply, RootKeyCommand,
+    AccessTokenCommand, AcmeCommand, ApprovalCommand, CertificateCommand, ClusterCommand, Command, CompromiseCommand,
+    Durability, JoinTokenCommand, KeyCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply,
+    RootKeyCommand,
 };
 use types::Action;
 
@@ -96,6 +97,8 @@ impl Proposal {
                 AccessTokenCommand::Create { token, .. } | AccessTokenCommand::CreateRenewable { token, .. },
             ) if token.kind().is_long_lived() => Durability::Preferred,
             Command::Acme(AcmeCommand::CreateKey { .. }) => Durability::Preferred,
+            // A lost CA could not be revoked, and its names could be granted to others.
+            Command::Certificate(CertificateCommand::CreateSubordinate { .. }) => Durability::Required,
             // These are frequent, and a client can simply repeat them after a restore.
             Command::AccessToken(_) | Command::Certificate(_) | Command::Acme(_) | Command::Posture(_) => {
                 Durability::Routine
@@ -128,7 +131,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &Proposal) -> HandlerR
     let command = &proposal.command;
     compromise::exposure::check_not_exposed(ctx.state, command)?;
     let (before, time) = (creators::AccessTables::of(ctx.state), ctx.now);
-    let mut reply = identity::shared_agents::guard(ctx, command, |ctx| run_handler(ctx, command))?;
+    let mut reply = identity::shared_agents::guard(ctx, command, |ctx| {
+        pki::subordinates::guard(ctx, command, |ctx| run_handler(ctx, command))
+    })?;
     if let Command::Operator(OperatorCommand::EnsureRevoked { name, with_secrets }) = command {
         reply = Reply::Count(if *with_secrets { creators::revoke_secrets(ctx, name) } else { 0 });
     }

@@ -110,7 +110,7 @@ impl State {
         if row.step_count.saturating_sub(row.completed) as usize != steps.len() {
             return Err(Refusal::new(Reason::Conflict, "another call has executed a step of the plan: try again"));
         }
-        let matches = Matches::of_plan(self, (approval, row), &proposal.actor, leader_time);
+        let matches = Matches::approved(self, (approval, row), &proposal.actor, leader_time);
         let last_real = Revision(self.index().saturating_sub(1));
         let (mut copy, mut effects, mut step_records) = (self.clone(), Vec::new(), Vec::new());
         for (index, step) in (row.completed..).zip(proposal.steps()) {
@@ -136,6 +136,7 @@ impl State {
             revision: Revision(self.index()),
             state: self,
             actor: &proposal.actor,
+            requester: matches.requester.as_ref().unwrap_or(&proposal.actor),
             effects: Vec::new(),
             detail: Detail::new(),
         };

@@ -7,7 +7,7 @@ use crate::areas;
 use crate::areas::access::approvals;
 use crate::areas::context::ApplyContext;
 use crate::areas::description::Description;
-use crate::model::{Command, GroupCommand, KeyCommand, OperatorCommand, PendingChange, Proposal, RoleCommand};
+use crate::model::{Command, GroupCommand, KeyCommand, PendingChange, Proposal, RoleCommand};
 use crate::store::{State, codec};
 
 /// The approvals whose next step is a proposal.
@@ -17,12 +17,17 @@ pub(crate) struct Matches {
     approvals: Vec<Revision>,
     /// One that has all its signatures, and the names of its approvers.
     approved: Option<(Revision, String)>,
+    /// The requester of that approval, unless it is the proposal's actor.
+    pub(super) requester: Option<Principal>,
+    /// The proposal's action, if it resets the signatures of other approvals.
+    resets: Option<Action>,
 }
 
 impl Matches {
-    /// Returns what the audit records of a plan say about its approval. Nothing advances.
-    pub(super) fn of_plan(state: &State, (id, row): (Revision, &PendingChange), actor: &Principal, at: Time) -> Self {
-        Self { approvals: Vec::new(), approved: Some((id, approver_names(state, row, actor, at))) }
+    /// Returns what the audit records say about an approval that has all its signatures. Nothing advances.
+    pub(super) fn approved(state: &State, (id, row): (Revision, &PendingChange), actor: &Principal, at: Time) -> Self {
+        let requester = (row.requester != *actor).then(|| row.requester.clone());
+        Self { approved: Some((id, approver_names(state, row, actor, at))), requester, ..Self::default() }
     }
 }
 
@@ -45,6 +50,7 @@ impl State {
             leader_time,
             state: self,
             actor: &proposal.actor,
+            requester: &proposal.actor,
             revision: Revision(index),
             effects: Vec::new(),
             detail: Detail::new(),
@@ -80,7 +86,10 @@ pub(crate) fn check(
             matches.approvals.push(id);
         }
         if void.is_none() && state.missing_signatures(row, leader_time) == 0 {
-            matches.approved.get_or_insert_with(|| (id, approver_names(state, row, actor, leader_time)));
+            if matches.approved.is_none() {
+                matches =
+                    Matches { approvals: matches.approvals, ..Matches::approved(state, (id, row), actor, leader_time) };
+            }
         } else if row.requester == *actor || row.completed > 0 {
             refusal = Some(void.unwrap_or_else(|| state.approval_required(Some((id, row)), leader_time)));
         }
@@ -88,12 +97,22 @@ pub(crate) fn check(
     if matches.approved.is_some() && !matches!(description.action, Action::ResetTime | Action::ConfirmTime) {
         state.check_time_is_known()?;
     }
-    if matches.approved.is_none() && description.needs_approval(state, proposal, leader_time) {
+    let changes_state = || -> Result<bool, Refusal> {
         let mut copy = state.clone();
-        if copy.run_unchecked(proposal, leader_time)? || copy.content_hash() != state.content_hash() {
-            return Err(refusal.unwrap_or_else(|| state.approval_required(None, leader_time)));
-        }
+        Ok(copy.run_unchecked(proposal, leader_time)? || copy.content_hash() != state.content_hash())
+    };
+    if matches.approved.is_none() && description.needs_approval(state, proposal, leader_time) && changes_state()? {
+        return Err(refusal.unwrap_or_else(|| state.approval_required(None, leader_time)));
     }
+    // Tenants and automated responses must not be able to keep resetting signatures, and neither must a logout.
+    let is_emergency_stop = || {
+        description.impact.revokes_access
+            && !matches!(command, Command::AccessToken(_))
+            && state.approval_table().len() > 0
+            && state.has_admin_role(actor)
+            && changes_state().unwrap_or_default()
+    };
+    matches.resets = (matches.approved.is_some() || is_emergency_stop()).then_some(description.action);
     Ok(matches)
 }
 
@@ -105,6 +124,12 @@ pub(crate) fn consume(ctx: &mut ApplyContext<'_>, matches: &Matches) {
     if let Some((approval_id, approvers)) = &matches.approved {
         ctx.audit_text("approval", &format!("approvals/{}", approval_id.0));
         ctx.audit_text("approved_by", approvers);
+    }
+    if let Some(requester) = &matches.requester {
+        ctx.audit_text("requested_by", &requester.to_string());
+    }
+    if let Some(action) = matches.resets {
+        approvals::reset_signatures(ctx, action);
     }
 }
 
@@ -145,10 +170,6 @@ pub(super) fn target_version(state: &State, command: &Command) -> u64 {
             hash_number(&(key, rotation))
         }),
         Command::ApiTls(_) => hash_number(&state.api_tls_row().get(&()).map(|row| &row.names)),
-        // An admin must not be able to void its own removal, such as by shortening its credential.
-        Command::Operator(
-            OperatorCommand::Revoke { .. } | OperatorCommand::EnsureRevoked { .. } | OperatorCommand::Suspend { .. },
-        ) => 0,
         _ => state.resource_revision(command).0,
     }
 }

@@ -49,7 +49,7 @@ impl PlanCheck {
             let Some(row) = state.approval(*id) else { return false };
             let index = row.completed.saturating_add(position);
             *is_void = *is_void || check_not_void(state, (*id, row), index, command, last_real).is_err();
-            (row.requester == proposal.actor || (row.is_plan && proposal.origin.is_deployer))
+            state.may_execute(row, &proposal.actor, proposal.origin.is_deployer, leader_time)
                 && state.step_table().get(&(*id, index)).is_some_and(|s| s.action == action && s.request == request)
         });
         let target = (state.resource_revision(command) <= last_real).then(|| target_version(state, command));

@@ -100,7 +100,7 @@ pub struct ApprovalStep {
 /// executing one does not rewrite the others.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PendingChange {
-    /// Hash of [`types::approvals::plan_bytes`], which approvers sign.
+    /// Hash of [`types::approvals::plan_bytes`]. Approvers sign [`Self::signed_hash`].
     pub change_hash: [u8; 32],
     /// Hash of the next step's [`types::approvals::change_bytes`]. `None` if the steps must take effect together.
     pub next_hash: Option<[u8; 32]>,
@@ -123,6 +123,9 @@ pub struct PendingChange {
     pub leader_time: Time,
     /// The approvers' signatures.
     pub signatures: BTreeMap<OperatorName, Signature>,
+    /// The last entry that reset the signatures, because it changed what they were given for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reset: Option<Revision>,
 }
 
 /// An operator's signed approval of a change.

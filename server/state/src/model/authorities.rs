@@ -1,7 +1,8 @@
 //! The voters' signing authorities.
 
+use ca::Serial;
 use serde::{Deserialize, Serialize};
-use types::{NodeId, SpkiHash, Time};
+use types::{CertificateIssuerName, NodeId, SpkiHash, Time};
 
 /// A change to the voters' signing authorities.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -43,6 +44,49 @@ pub enum AuthorityCommand {
         /// SHA-256 of the authority's public key.
         authority: SpkiHash,
     },
+    /// Chooses the certificate issuer that certifies the authorities, or none.
+    SetIssuer(Option<CertificateIssuerName>),
+    /// Stores that issuer's certificate for an authority.
+    Certify {
+        /// The voter that owns the authority.
+        node: NodeId,
+        /// The certificate.
+        certificate: Box<AuthorityCertificate>,
+    },
+}
+
+/// The lasting root of SVIDs (`docs/spec/identities.md` §16).
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SvidRoot {
+    /// The issuer that certifies the authorities. It exists, but may still wait for its first chain.
+    pub issuer: Option<CertificateIssuerName>,
+    /// The certificates that this issuer and earlier ones have signed, oldest first, until a while after they expire.
+    pub certificates: Vec<AuthorityCertificate>,
+    /// When the last certificate of a compromised authority expires. The bundle omits the root while this is set.
+    pub withheld_until: Option<Time>,
+    /// Whether the bundle omits the root until an admin chooses it again.
+    pub is_unconfirmed: bool,
+}
+
+/// A certificate issuer's certificate for the key and the subject of an authority.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AuthorityCertificate {
+    /// SHA-256 of the authority's public key.
+    pub authority: SpkiHash,
+    /// The ID of the issuer key that signed it.
+    pub issuer_key: SpkiHash,
+    /// Serial number.
+    pub serial: Serial,
+    /// End of validity.
+    pub not_after: Time,
+    /// The certificate. Empty once it is revoked.
+    pub der: Vec<u8>,
+    /// The authority's own CRL, which lists nothing, in DER. Empty once the certificate is revoked.
+    pub crl: Vec<u8>,
+    /// When the authority left the bundle.
+    pub revoked: Option<Time>,
+    /// Whether the authority was tainted before that.
+    pub is_compromised: bool,
 }
 
 /// A step in an authority's lifecycle.

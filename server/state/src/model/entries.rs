@@ -68,6 +68,9 @@ pub struct EntryBody {
     pub federates_with: BTreeSet<TrustDomain>,
     /// If set, the workloads are proxies that may ask their agent about traffic to the entry's SPIFFE ID.
     pub mesh: Option<MeshMode>,
+    /// Lifetime of each JWT-SVID, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jwt_svid_ttl: Option<Millis>,
 }
 
 /// An atomic batch of changes to registration entries. Each entry may appear only once.

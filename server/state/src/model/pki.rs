@@ -120,6 +120,19 @@ pub enum CertificateCommand {
     /// Removes one batch of certificates, and the retired issuer versions, that expired long ago. Proposed by the
     /// leader.
     Prune,
+    /// Like `Create`, for a subordinate CA.
+    CreateSubordinate {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// The CA profile under which it was signed.
+        profile: CertificateProfileName,
+        /// That profile's revision at the time.
+        revision: Revision,
+        /// The certificate.
+        certificate: Box<SignedCertificate>,
+        /// If the profile is for an issuer, the ID of that issuer's key and its new chain, which the leader validated.
+        chain: Option<(SpkiHash, Box<Chain>)>,
+    },
 }
 
 /// A CA outside the SPIFFE bundle that signs ordinary certificates.
@@ -186,10 +199,14 @@ pub struct CertificateIssuerKey {
     pub key_type: IssuerKeyType,
     /// The public key, as a DER SubjectPublicKeyInfo.
     pub spki: Vec<u8>,
-    /// The private key (PKCS#8), wrapped as in `docs/spec/wrapping.md`.
+    /// The private key (PKCS#8), wrapped as in `docs/spec/wrapping.md`. With `hsm_key`, the plaintext is empty, and
+    /// this only records the key set, so that a recovery knows which keys a compromised node could use.
     pub key_wrapped: Vec<u8>,
     /// The certificate request for the upstream CA (PKCS#10, DER).
     pub csr: Vec<u8>,
+    /// The label of the private key, if it is in the nodes' HSM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hsm_key: Option<String>,
 }
 
 /// The rules under which a namespace gets certificates from an issuer.
@@ -240,6 +257,9 @@ pub struct Certificate {
     pub profile: Option<CertificateProfileName>,
     /// The principal that requested it.
     pub requester: Option<Principal>,
+    /// Whether it has a name that the profile filled in for that caller. It is then revoked with that identity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub identifies_requester: bool,
     /// Its subject alternative names.
     pub names: Vec<CertificateName>,
     /// Start of validity.
@@ -267,7 +287,7 @@ pub struct CertificateRevocation {
 
 /// The certificates that a CA revoked before its key was imported. Their expiry is unknown, so they are kept as long as
 /// the key.
-pub type ImportedCrl = Vec<(Serial, CertificateRevocation)>;
+pub type ImportedCrl = ca::pki::RevocationList;
 
 impl CertificateIssuer {
     /// Returns the version that signs certificates, with its number.
@@ -282,10 +302,22 @@ impl CertificateIssuer {
         self.active()?.1.chain.as_ref()
     }
 
+    /// Returns the path length that the newest version requests. This parses DER, so it is not for `apply`.
+    #[must_use]
+    pub fn path_length(&self) -> u8 {
+        self.versions.last_key_value().map_or(0, |(_, version)| ca::pki::requested_path_length(&version.key.csr))
+    }
+
     /// Returns the version that waits for its chain, with its number.
     #[must_use]
     pub fn pending(&self) -> Option<(u32, &CertificateIssuerVersion)> {
         self.find(|version| version.state == CertificateIssuerState::Pending)
+    }
+
+    /// Returns whether the key of any version is in the HSM.
+    #[must_use]
+    pub fn uses_hsm(&self) -> bool {
+        self.versions.values().any(|version| version.key.hsm_key.is_some())
     }
 
     /// Returns the version whose key has the given ID, with its number.

@@ -259,8 +259,9 @@ tables! {
     /// Keyed by path.
     69 mount_table: HotTable<String, Mount>, plain(put_mount, remove_mount);
     70 login_role_table: Table<LoginRoleName, LoginRole>, indexed(put_login_role, remove_login_role, set_login_role);
-    /// Keyed by the ID of the issuer key.
-    71 imported_crl_table: Table<SpkiHash, crate::model::ImportedCrl>, plain(put_imported_crl, remove_imported_crl);
+    /// Keyed by the ID of the issuer key and the number of the part. Every imported key has part 0.
+    71 imported_crl_table: Table<(SpkiHash, u32), crate::model::ImportedCrl>,
+        plain(put_imported_crl, remove_imported_crl);
     72 external_authorities_row: Table<(), ExternalAuthorities>,
         single(put_external_authorities, remove_external_authorities);
     /// The AWS credentials that were created before this entry are revoked.
@@ -273,6 +274,8 @@ tables! {
     76 unprotected_table: HotTable<MaterialId, UnprotectedMaterial>, plain(put_unprotected, remove_unprotected);
     /// Keyed by the approval and the index of the step.
     77 step_table: Table<(Revision, u32), crate::model::ApprovalStep>, plain(put_step, remove_step);
+    /// Empty until a lasting root is first chosen.
+    78 svid_root_row: Table<(), crate::model::SvidRoot>, single(put_svid_root);
 }
 
 const _: () = {

@@ -108,7 +108,7 @@ impl ApprovalFixture {
     }
 
     pub(crate) fn approve(&mut self, name: &'static str, approval: Revision) -> Result<Reply, Refusal> {
-        let change = self.cluster.state.approval(approval).map_or([0; 32], |row| row.change_hash);
+        let change = self.cluster.state.approval(approval).map_or([0; 32], state::rows::PendingChange::signed_hash);
         let cluster = self.cluster.state.cluster().expect("formed").id;
         let signer = self.signers.get(name).expect("known admin");
         let (spki, signature) = (signer.spki_der(), signer.sign(&signed_bytes(cluster, approval, &change)));
@@ -832,11 +832,107 @@ fn plan_whose_last_step_is_void_changes_nothing() {
     let approval_id = fixture.approved_plan(&steps);
     fixture.execute_approved(apply_policies(None, &[("b", "text")], &[])).expect("is approved");
     assert_eq!(fixture.validate(&root(), &steps).matches, [(approval_id, true)]);
+    fixture.approve("alice", approval_id).expect("signs again after the other change");
     let before = fixture.cluster.state.content_hash();
     let outcome = fixture.execute_plan(&root(), approval_id, &steps);
     let refused = outcome.reply.expect_err("is void");
     assert!(refused.message.contains("was changed after"), "{refused}");
     assert_eq!((fixture.cluster.state.content_hash(), outcome.step_records.len()), (before, 0));
+}
+
+/// Otherwise a requester could undo a later revocation, or join a group after it has been given a role.
+#[test]
+fn signature_cannot_be_held_back_until_access_has_changed() {
+    let grant = || RoleCommand::Grant(binding("operators/root key-decrypter namespaces/default"));
+    let revoke = RoleCommand::Revoke(binding("operators/root key-decrypter namespaces/default"));
+    let join: PlanStep = (Action::UpdateGroup, update_group("devs", &["operators/root"], &[]).into());
+    let cases: [(PlanStep, Vec<Command>); 3] = [
+        ((Action::GrantRole, grant().into()), vec![grant().into(), revoke.into()]),
+        (join.clone(), vec![RoleCommand::Grant(binding("groups/devs key-decrypter namespaces/default")).into()]),
+        (join, vec![apply_policies(None, &[("a", "text")], &[])]),
+    ];
+    for (step, changes) in cases {
+        let mut fixture = ApprovalFixture::with_threshold(1);
+        fixture.execute_approved(create_group("devs", &[])).expect("is approved");
+        let plan = fixture.approved_plan(std::slice::from_ref(&step));
+        let call = fixture.request_approval(step.0, &state::codec::encode_command(&step.1));
+        fixture.approve("alice", call).expect("approves");
+        let old = fixture.cluster.state.approval(call).and_then(|row| row.signatures.values().next().cloned());
+        let state::rows::Signature { spki, signature, .. } = old.expect("is signed");
+        for change in changes {
+            fixture.execute_approved(change).expect("is approved");
+        }
+        let by_plan = fixture.execute_plan(&root(), plan, std::slice::from_ref(&step)).reply;
+        for reply in [by_plan, fixture.execute_step(&root(), &step).reply] {
+            let refused = reply.expect_err("was signed for an earlier state");
+            assert!(refused.message.contains("review it and sign again"), "{refused}");
+        }
+        let replay = ApprovalCommand::Approve { approval: call, spki, signature };
+        assert_eq!(refusal_reason(fixture.approve_as("alice", replay.into())), Some(Reason::InvalidSignature));
+        fixture.approve("alice", call).expect("signs again");
+        fixture.execute_step(&root(), &step).reply.expect("needs no new request");
+    }
+}
+
+#[test]
+fn only_approved_changes_and_stops_by_admins_reset_signatures() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    fixture.enroll("carol", &P256Signer::generate()).expect("enrolled");
+    let tenant_role = binding("operators/carol key-user namespaces/default");
+    fixture.execute_approved(RoleCommand::Grant(tenant_role.clone())).expect("is approved");
+    let pending = [Action::RevokeOperator, Action::CreateJoinToken, Action::GrantRole];
+    let pending = pending.map(|action| fixture.request_approval(action, b"pending"));
+    let mut kept_after = |change: &dyn Fn(&mut ApprovalFixture) -> Result<Reply, Refusal>| {
+        for approval in pending {
+            fixture.approve("alice", approval).expect("approves");
+        }
+        change(&mut fixture).expect("succeeds");
+        pending.map(|id| fixture.cluster.state.approval(id).is_some_and(|row| !row.signatures.is_empty()))
+    };
+    let delegated = |fixture: &mut ApprovalFixture| {
+        let step = (Action::RevokeRole, RoleCommand::Revoke(tenant_role.clone()).into());
+        let mut proposal = fixture.step_proposal(&workload("tenant"), &step);
+        proposal.origin.is_delegated = true;
+        fixture.cluster.propose(proposal).reply
+    };
+    assert_eq!(kept_after(&delegated), [true; 3]);
+    let token = |fixture: &mut ApprovalFixture| {
+        let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
+        fixture.execute_approved(join_token(1, JoinKind::Node, expires))
+    };
+    assert_eq!(kept_after(&token), [true, true, false]);
+    let stop = |fixture: &mut ApprovalFixture| {
+        fixture.cluster.execute(OperatorCommand::Suspend { name: operator_name("carol") })
+    };
+    assert_eq!(kept_after(&stop), [true, false, false]);
+    assert_eq!(kept_after(&stop), [true; 3], "a repeated stop changes nothing");
+}
+
+#[test]
+fn signer_can_withdraw_and_suspension_stops_a_plan() {
+    let (mut fixture, steps, ci) = (ApprovalFixture::with_threshold(1), plan(), workload("ci"));
+    let approval_id = fixture.approved_plan(&steps);
+    assert_eq!(fixture.approve_as("alice", delete_approval(approval_id)), Ok(Reply::Done));
+    assert_eq!(refusal_reason(fixture.execute_plan(&ci, approval_id, &steps).reply), Some(Reason::ApprovalRequired));
+
+    let suspend = OperatorCommand::Suspend { name: operator_name("root") };
+    fixture.approve_as("bob", suspend.into()).expect("needs no approval");
+    fixture.approve("alice", approval_id).expect("approves");
+    assert_eq!(refusal_reason(fixture.execute_plan(&ci, approval_id, &steps).reply), Some(Reason::NotFound));
+}
+
+#[test]
+fn plan_that_a_deployer_executes_is_attributed_to_its_requester() {
+    let (mut fixture, steps) = (ApprovalFixture::with_threshold(1), plan());
+    let approval_id = fixture.approved_plan(&steps);
+    let outcome = fixture.execute_plan(&workload("ci"), approval_id, &steps);
+    outcome.reply.expect("is approved");
+    for leaf in outcome.step_records {
+        let record = String::from_utf8(leaf.bytes).expect("is JSON");
+        assert!(record.contains(r#""requested_by":{"text":"operators/root"}"#), "{record}");
+    }
+    let left = fixture.cluster.state.remaining_access(&operator_name("root")).items;
+    assert!(left.iter().any(|row| row.is_direct && row.item.to_string().contains("auditor")));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::time::publish_authority;
 fn authorities(name: &str) -> Bundle {
     let key = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
     let (subject, serial) = (Subject::parse("CN=Other").expect("valid subject"), Serial::from_random([1; 32]));
-    let root = key.self_signed(&subject, serial, Millis::from_days(365), INIT_TIME).expect("signs");
+    let root = key.self_signed(&subject, 0, serial, Millis::from_days(365), INIT_TIME).expect("signs");
     let jwt_keys = vec![JwtKey::from_spki(name, &P256Signer::generate().spki_der()).expect("valid key")];
     let empty = Bundle::empty(TrustDomain::parse("example.org").expect("valid name"));
     Bundle { roots: vec![root.certificate().to_vec()], jwt_keys, ..empty }

@@ -48,6 +48,7 @@ mod snapshot;
 mod steady_clock;
 mod stored_types;
 mod svid_revocations;
+mod svid_root;
 mod tenants;
 mod time;
 mod trust;

@@ -2,12 +2,15 @@
 //! `apply` never parses them.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use ca::pki::{CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject};
+use ca::pki::{
+    CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject, SubordinateCa, Usage,
+};
 use ca::{DnsName, Serial};
 use state::rows::{ApiRoot, CertificateIssuerKey, CertificateIssuerSettings, QuarantineReason};
 use state::{
-    ApiTlsCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, Command, EntryBody,
-    EntryCommand, NamespaceCommand, NamespaceSettings, Reply, SignedCertificate, State,
+    AccessTokenCommand, ApiTlsCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand,
+    Command, EntryBody, EntryCommand, NamespaceCommand, NamespaceSettings, Reply, RevocationAction, SignedCertificate,
+    State,
 };
 use types::limits::{
     CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_PER_NAMESPACE_MAX,
@@ -19,6 +22,7 @@ use types::{
 
 use crate::common::{Cluster, INIT_TIME, entry_body, ns, proposal};
 use crate::restore::restore;
+use crate::trust::revocation_command;
 
 type Outcome = Result<Reply, Reason>;
 
@@ -55,22 +59,22 @@ fn chain(days: u64) -> Box<Chain> {
     Box::new(state::codec::decode(&[fields, &day(days).0.to_be_bytes()].concat()).expect("stored form of a chain"))
 }
 
-fn key(id: u8) -> Box<CertificateIssuerKey> {
+pub(crate) fn key(id: u8) -> Box<CertificateIssuerKey> {
     // The size is that of a wrapped RSA key with 4,096 bits.
     let (id, key_type, key_wrapped) = (SpkiHash([id; 32]), IssuerKeyType::Rsa4096, vec![id; 2_424]);
-    Box::new(CertificateIssuerKey { id, key_type, spki: vec![1], key_wrapped, csr: vec![1] })
+    Box::new(CertificateIssuerKey { id, key_type, spki: vec![1], key_wrapped, csr: vec![1], hsm_key: None })
 }
 
 fn settings(url: &str) -> CertificateIssuerSettings {
     CertificateIssuerSettings { url: Some(url.to_owned()), crl_lifetime: CRL_LIFETIME_DEFAULT }
 }
 
-fn create_issuer(id: u8, chain: Option<Box<Chain>>) -> CertificateIssuerCommand {
+pub(crate) fn create_issuer(id: u8, chain: Option<Box<Chain>>) -> CertificateIssuerCommand {
     let (subject, settings) = (Subject::parse("CN=Corp").expect("valid subject"), settings("http://pki.example.org"));
     CertificateIssuerCommand::Create { name: corp(), subject, settings, key: key(id), chain, imported_crl: None }
 }
 
-fn renew(id: u8) -> CertificateIssuerCommand {
+pub(crate) fn renew(id: u8) -> CertificateIssuerCommand {
     CertificateIssuerCommand::Renew { name: corp(), key: key(id), chain: None }
 }
 
@@ -98,7 +102,7 @@ fn set_profile(suffix: &str) -> CertificateProfileCommand {
     let spec = Box::new(Profile {
         dns_suffixes: vec![DnsName::parse(suffix).expect("valid name")],
         allow_wildcards: true,
-        ip_ranges: vec![IpRange::parse("127.0.0.0/8").expect("valid range")],
+        ip_ranges: ["127.0.0.0/8", "172.0.0.0/8"].map(|range| IpRange::parse(range).expect(range)).to_vec(),
         max_ttl: Millis::from_days(100),
         ..Profile::default()
     });
@@ -205,7 +209,7 @@ fn apply_checks_names_against_the_current_state() {
         ("127.0.0.2", Ok(())),
         ("example.com", Err(Reason::PermissionDenied)),
         ("10.0.0.1", Err(Reason::PermissionDenied)),
-        ("127.0.0.1", Err(Reason::PermissionDenied)),
+        ("127.0.0.1", Ok(())),
         ("kms.lb.example.org", Err(Reason::PermissionDenied)),
         ("*.lb.example.org", Err(Reason::PermissionDenied)),
         ("db.ops.internal.example.org", Err(Reason::OutsideNamespace)),
@@ -222,6 +226,91 @@ fn apply_checks_names_against_the_current_state() {
     assert_eq!(issue(&mut cluster, signed(20, "*.internal.example.org", 90)), Ok(()));
     run(&mut cluster, NamespaceCommand::Update { name: ns("pay"), settings: grant("pay.example.org") }).expect("set");
     assert_eq!(issue(&mut cluster, signed(21, "example.org", 90)), Err(Reason::OutsideNamespace));
+}
+
+/// Returns a command that gives a namespace a client profile with these common names, every SPIFFE ID and `localhost`.
+fn set_patterns(namespace: &str, patterns: &str) -> CertificateProfileCommand {
+    let patterns: Vec<String> = patterns.split(' ').map(str::to_owned).collect();
+    let spec = Box::new(Profile {
+        caller: Some("operators/{name}".parse().expect("valid template")),
+        common_names: patterns,
+        uris: vec!["spiffe://*".to_owned()],
+        short_names: vec!["localhost".to_owned()],
+        usages: vec![ca::pki::Usage::Client],
+        ..Profile::default()
+    });
+    CertificateProfileCommand::Set { namespace: ns(namespace), name: web(), issuer: corp(), spec }
+}
+
+#[test]
+fn other_names_belong_to_the_most_specific_pattern() {
+    let mut cluster = cluster();
+    run(&mut cluster, set_patterns("pay", "* pay-{name} shared a-*")).expect("set");
+    run(&mut cluster, set_patterns("ops", "* ops-{name} shared *-b system:node:*")).expect("set");
+    let own = cluster.state.trust_domain().expect("is initialized").id();
+    let cases = [
+        ("CN=billing_rw".to_owned(), Ok(())),
+        ("CN=pay-root".to_owned(), Ok(())),
+        ("CN=shared".to_owned(), Ok(())),
+        ("localhost".to_owned(), Ok(())),
+        ("spiffe://cluster.local/ns/ops/a".to_owned(), Ok(())),
+        (format!("{own}/ns/pay/a"), Ok(())),
+        ("CN=ops-alice".to_owned(), Err(Reason::OutsideNamespace)),
+        ("CN=System:Node:a".to_owned(), Err(Reason::OutsideNamespace)),
+        ("CN=a-b".to_owned(), Err(Reason::OutsideNamespace)),
+        ("CN=db.ops.internal.example.org".to_owned(), Err(Reason::OutsideNamespace)),
+        ("CN=a_b.ops.internal.example.org".to_owned(), Err(Reason::OutsideNamespace)),
+        (format!("{own}/ns/ops/a"), Err(Reason::OutsideNamespace)),
+        (format!("{own}/chancery/server"), Err(Reason::OutsideNamespace)),
+        (own.to_string(), Err(Reason::OutsideNamespace)),
+        (format!("{own}/ns/pay/login/ci"), Err(Reason::PermissionDenied)),
+        ("CN=spiffe.chancery.internal".to_owned(), Err(Reason::PermissionDenied)),
+    ];
+    for (number, (name, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(issue(&mut cluster, signed(number, &name, 1)), expected, "{name}");
+    }
+    assert_eq!(issue(&mut cluster, signed(20, &format!("{own}/ns/pay/a"), 2)), Err(Reason::InvalidArgument));
+    let presented = || Some(signed(21, "CN=ops-alice", 1));
+    assert_eq!(run(&mut cluster, revoke("pay", 21, presented())), Err(Reason::OutsideNamespace));
+    run(&mut cluster, revoke("ops", 21, presented())).expect("revoked");
+    assert_eq!(run(&mut cluster, set_patterns("ops", "pay-{name}")), Err(Reason::OutsideNamespace));
+}
+
+#[test]
+fn wildcard_uri_gives_no_federated_id_and_no_denied_svid() {
+    let mut cluster = cluster();
+    let uris = ["spiffe://*", "spiffe://partner.test/pay/*"].map(str::to_owned).to_vec();
+    let spec = Box::new(Profile { uris, ..Profile::default() });
+    run(&mut cluster, CertificateProfileCommand::Set { namespace: ns("pay"), name: web(), issuer: corp(), spec })
+        .expect("set");
+    let own = format!("{}/ns/pay/a", cluster.state.trust_domain().expect("is initialized").id());
+    let issue_all = |cluster: &mut Cluster, first: usize| {
+        let ids = [(0, "spiffe://partner.test/pay/a"), (1, "spiffe://partner.test/admin"), (2, own.as_str())];
+        ids.map(|(number, id)| issue(cluster, signed(first + number, id, 1)))
+    };
+    assert_eq!(issue_all(&mut cluster, 1), [Ok(()); 3]);
+
+    let endpoint = ca::Endpoint { url: "https://partner.test/bundle".to_owned(), profile: ca::EndpointProfile::Web };
+    let federate = state::FederationCommand::Set {
+        trust_domain: types::TrustDomain::parse("partner.test").expect("valid name"),
+        endpoint: Some(endpoint),
+        document: Some(r#"{"keys": [], "spiffe_sequence": 1}"#.to_owned()),
+    };
+    run(&mut cluster, Command::Federation(federate)).expect("federates");
+    let settings = NamespaceSettings { denied_profiles: [types::Profile::X509Svid].into(), ..grant("example.org") };
+    run(&mut cluster, NamespaceCommand::Update { name: ns("pay"), settings }).expect("updated");
+    assert_eq!(issue_all(&mut cluster, 4), [Ok(()), Err(Reason::PermissionDenied), Err(Reason::PermissionDenied)]);
+}
+
+#[test]
+fn authority_rotation_allows_for_the_lifetime_of_jwt_svids() {
+    let (mut cluster, ttl) = (cluster(), Millis::from_hours(20));
+    let EntryCommand::Create { namespace, name, body } = create_entry("a", "example.org") else { unreachable!() };
+    let long = EntryBody { jwt_svid_ttl: Some(ttl), ..body.clone() };
+    run(&mut cluster, EntryCommand::Create { namespace: ns("pay"), name: name.clone(), body: long }).expect("created");
+    assert_eq!(cluster.state.svid_ttl_max(INIT_TIME), ttl);
+    run(&mut cluster, EntryCommand::Update { namespace, name, body }).expect("updated");
+    assert_eq!([INIT_TIME, day(1)].map(|now| cluster.state.svid_ttl_max(now)), [ttl, Millis::from_hours(1)]);
 }
 
 /// Returns a command that creates an entry of `pay` with one DNS name, which may use the variable `host`.
@@ -268,18 +357,18 @@ fn later_suffix_takes_its_names_from_entries_and_warns() {
 #[test]
 fn address_belongs_to_the_narrowest_range() {
     let set_range = |namespace: &str| {
-        let ip_ranges = vec![IpRange::parse("127.1.0.0/16").expect("valid range")];
+        let ip_ranges = vec![IpRange::parse("172.1.0.0/16").expect("valid range")];
         let (name, spec) = ("hosts".parse().expect("valid name"), Profile { ip_ranges, ..Profile::default() });
         CertificateProfileCommand::Set { namespace: ns(namespace), name, issuer: corp(), spec: Box::new(spec) }
     };
     let mut cluster = cluster();
     run(&mut cluster, set_range("ops")).expect("set");
-    assert_eq!(issue(&mut cluster, signed(1, "127.2.0.1", 90)), Ok(()));
-    assert_eq!(issue(&mut cluster, signed(2, "127.1.0.1", 90)), Err(Reason::OutsideNamespace));
-    let presented = Some(signed(3, "127.1.0.1", 90));
+    assert_eq!(issue(&mut cluster, signed(1, "172.2.0.1", 90)), Ok(()));
+    assert_eq!(issue(&mut cluster, signed(2, "172.1.0.1", 90)), Err(Reason::OutsideNamespace));
+    let presented = Some(signed(3, "172.1.0.1", 90));
     assert_eq!(run(&mut cluster, revoke("pay", 3, presented)), Err(Reason::OutsideNamespace));
     run(&mut cluster, set_range("pay")).expect("shared");
-    assert_eq!(issue(&mut cluster, signed(4, "127.1.0.1", 90)), Ok(()));
+    assert_eq!(issue(&mut cluster, signed(4, "172.1.0.1", 90)), Ok(()));
 }
 
 #[test]
@@ -303,6 +392,65 @@ fn revocation_is_permanent_and_limited_to_the_namespace() {
     }
     assert_eq!(crl(&cluster.state), (3, vec![serial(1), serial(2), serial(3)]));
     assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn identity_is_revoked_with_the_certificates_that_name_it() {
+    const IDS: &str = "spiffe://example.org/ns/default";
+    let mut cluster = cluster();
+    let mut number = 0;
+    let mut request = |cluster: &mut Cluster, caller: &str, requester: &str, name: &str| {
+        let spec = Box::new(Profile {
+            caller: Some(caller.parse().expect("valid template")),
+            common_names: vec!["{name}".to_owned(), "host-*".to_owned()],
+            usages: vec![Usage::Client],
+            ..Profile::default()
+        });
+        run(cluster, CertificateProfileCommand::Set { namespace: ns("pay"), name: web(), issuer: corp(), spec })
+            .expect("set");
+        number += 1;
+        let certificate = Box::new(signed(number, name, 90));
+        let create = CertificateCommand::Create { namespace: ns("pay"), profile: web(), certificate };
+        cluster.execute_as(Principal::parse(requester).expect("valid principal"), create).reply.expect("issued");
+    };
+    for (path, name, common_name) in
+        [("", "api", "api"), ("", "web", "web"), ("/login", "ci", "ci"), ("", "api", "host-1")]
+    {
+        request(
+            &mut cluster,
+            &format!("{IDS}{path}/{{name}}"),
+            &format!("{IDS}{path}/{name}"),
+            &format!("CN={common_name}"),
+        );
+    }
+    request(&mut cluster, "operators/{name}", "operators/root", "CN=root");
+    run(&mut cluster, CertificateProfileCommand::Delete { namespace: ns("pay"), name: web() }).expect("deleted");
+
+    let steps: [(Command, usize); 5] = [
+        (revocation_command(&format!("{IDS}/api"), RevocationAction::Quarantine), 1),
+        (revocation_command(&format!("{IDS}/web"), RevocationAction::Revoke), 2),
+        (revocation_command(&format!("{IDS}/login/ci"), RevocationAction::Quarantine), 2),
+        (revocation_command(&format!("{IDS}/login/ci"), RevocationAction::Revoke), 3),
+        (AccessTokenCommand::RevokeAll { principal: crate::common::root() }.into(), 4),
+    ];
+    for (command, count) in steps {
+        run(&mut cluster, command).expect("applied");
+        let revoked: Vec<_> = [1, 2, 3, 5].into_iter().take(count).map(serial).collect();
+        assert_eq!(crl(&cluster.state), (count as u64, revoked));
+    }
+}
+
+#[test]
+fn revocation_outdates_the_crl_of_a_key_that_another_issuer_adopted() {
+    let mut cluster = cluster();
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+    run(&mut cluster, delete_issuer(true)).expect("deleted");
+    let mut adopt = create_issuer(1, Some(chain(200)));
+    let CertificateIssuerCommand::Create { name, .. } = &mut adopt else { unreachable!() };
+    *name = CertificateIssuerName::parse("other").expect("valid name");
+    run(&mut cluster, adopt).expect("created");
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+    assert_eq!(crl(&cluster.state), (1, vec![serial(1)]));
 }
 
 #[test]
@@ -455,15 +603,21 @@ fn quarantined_namespace_revokes_but_does_not_issue() {
 
 #[test]
 fn imported_issuer_keeps_revocations_and_accepts_new_ones() {
-    let revocation = state::rows::CertificateRevocation { at: INIT_TIME, reason: RevocationReason::KeyCompromise };
+    let entry = |number: u16| ca::pki::RevokedCertificate {
+        serial: Serial::from_integer(&number.to_be_bytes()).expect("positive"),
+        revoked_at: types::Time(1_000),
+        reason: RevocationReason::KeyCompromise,
+    };
+    let entries: Vec<_> = (1..=10_001).map(entry).collect();
     let mut command = create_issuer(1, Some(chain(200)));
     if let CertificateIssuerCommand::Create { imported_crl, .. } = &mut command {
-        *imported_crl = Some(vec![(serial(7), revocation)]);
+        *imported_crl = Some(ca::pki::RevocationList::new(&entries).expect("packs"));
     }
 
     let mut cluster = Cluster::initialized();
     run(&mut cluster, command).expect("imported");
-    assert_eq!(cluster.state.imported_revocations(&KEY), [(serial(7), revocation)]);
+    let parts: Vec<_> = cluster.state.imported_revocations(&KEY).map(|part| part.get(&entry(10_001).serial)).collect();
+    assert_eq!(parts, [None, Some(entry(10_001))]);
 
     // Its only user may revoke a certificate that has no DNS name or IP address.
     let nameless = || Some(SignedCertificate { names: Vec::new(), ..signed(8, "a.example.org", 90) });
@@ -473,5 +627,88 @@ fn imported_issuer_keeps_revocations_and_accepts_new_ones() {
     run(&mut cluster, revoke("pay", 8, nameless())).expect("revoked");
 
     run(&mut cluster, delete_issuer(true)).expect("deleted");
-    assert!(cluster.state.imported_revocations(&KEY).is_empty());
+    assert_eq!(cluster.state.imported_revocations(&KEY).count(), 0);
+}
+
+#[test]
+fn hsm_key_needs_an_unused_label_with_the_prefix() {
+    let mut cluster = Cluster::initialized();
+    run(&mut cluster, create_issuer(1, Some(chain(900)))).expect("creates");
+    let mut renew_in_hsm = |id, label: Option<&str>| {
+        let key = Box::new(CertificateIssuerKey { hsm_key: label.map(str::to_owned), ..*key(id) });
+        run(&mut cluster, CertificateIssuerCommand::Renew { name: corp(), key, chain: Some(chain(900)) }).map(drop)
+    };
+    assert_eq!(renew_in_hsm(2, Some("chancery-corp")), Ok(()));
+    for label in [None, Some("chancery-corp"), Some("company-root"), Some("chancery-a b")] {
+        assert_eq!(renew_in_hsm(3, label), Err(Reason::InvalidArgument), "{label:?}");
+    }
+    assert_eq!(renew_in_hsm(3, Some("chancery-corp-2")), Ok(()));
+}
+
+#[test]
+fn names_of_a_subordinate_ca_stay_in_its_namespace() {
+    let mut cluster = cluster();
+    let mesh = CertificateProfileName::parse("mesh").expect("valid name");
+    let set = |namespace: &str, spec: Profile| CertificateProfileCommand::Set {
+        namespace: ns(namespace),
+        name: mesh.clone(),
+        issuer: corp(),
+        spec: Box::new(spec),
+    };
+    let ca = |suffix: &str, domain: &str| Profile {
+        dns_suffixes: vec![DnsName::parse(suffix).expect("valid name")],
+        ip_ranges: vec![IpRange::parse("10.1.0.0/16").expect("valid range")],
+        uris: vec![format!("spiffe://{domain}/*")],
+        usages: vec![Usage::Server, Usage::Client],
+        caller: Some(ca::Template::parse("operators/root").expect("valid template")),
+        subordinate: Some(SubordinateCa { path_length: 0, for_issuer: None }),
+        ..Profile::default()
+    };
+    // These have the suffix of `ops`, and the cluster's trust domain.
+    for (suffix, domain) in
+        [("example.org", "mesh.test"), ("mesh.example.org", "example.org"), ("mesh.example.org", "org")]
+    {
+        assert_eq!(
+            run(&mut cluster, set("pay", ca(suffix, domain))),
+            Err(Reason::OutsideNamespace),
+            "{suffix} {domain}"
+        );
+    }
+    let granted = ca("mesh.example.org", "mesh.test");
+    run(&mut cluster, set("pay", granted.clone())).expect("set");
+
+    let revision = cluster.state.certificate_profile(&ns("pay"), &mesh).expect("exists").revision;
+    let create = |revision| CertificateCommand::CreateSubordinate {
+        namespace: ns("pay"),
+        profile: mesh.clone(),
+        revision,
+        certificate: Box::new(signed(1, "CN=pay mesh CA", 30)),
+        chain: None,
+    };
+    assert_eq!(run(&mut cluster, create(Revision(1))), Err(Reason::Conflict));
+    run(&mut cluster, create(revision)).expect("issued");
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+
+    let range = IpRange::parse("10.1.2.0/24").expect("valid range");
+    let later_grants: [Command; 6] = [
+        create_namespace("hr", 10, "hr.mesh.example.org").into(),
+        NamespaceCommand::Update { name: ns("pay"), settings: grant("pay.example.org") }.into(),
+        set("ops", Profile { ip_ranges: vec![range], ..Profile::default() }).into(),
+        set("ops", Profile { uris: vec!["spiffe://mesh.test/ops/*".to_owned()], ..Profile::default() }).into(),
+        set("ops", Profile { common_names: vec!["billing".to_owned()], ..Profile::default() }).into(),
+        set("ops", Profile { short_names: vec!["db".to_owned()], ..Profile::default() }).into(),
+    ];
+    for command in later_grants.clone() {
+        assert_eq!(run(&mut cluster, command.clone()), Err(Reason::OutsideNamespace), "{command:?}");
+    }
+    let delete = CertificateProfileCommand::Delete { namespace: ns("pay"), name: mesh.clone() };
+    for release in [set("pay", Profile { uris: Vec::new(), ..granted }), delete.clone()] {
+        assert_eq!(run(&mut cluster, release), Err(Reason::PreconditionFailed));
+    }
+    cluster.advance_to(day(31));
+    run(&mut cluster, delete).expect("deleted");
+    for command in later_grants {
+        run(&mut cluster, command).expect("granted");
+    }
+    assert_eq!(cluster.state.check(), Ok(()));
 }

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 	"github.com/spiffe/go-spiffe/v2/spiffetls/tlsconfig"
 	"github.com/spiffe/go-spiffe/v2/svid/jwtsvid"
@@ -86,7 +87,10 @@ func (w workload) execute(command []string) (string, error) {
 	case "listen":
 		return w.listen(command[1])
 	case "dial":
-		return w.dial(command[1], command[2])
+		return w.dial(w.x509, command[1], command[2])
+	case "dial-trusting":
+		trustDomain := spiffeid.RequireFromString(command[3]).TrustDomain()
+		return w.dial(must(x509bundle.Load(trustDomain, command[1])), command[2], command[3])
 	case "encrypt":
 		request := fmt.Sprintf(`{"name": %q, "plaintext": %q}`, command[3], command[4])
 		return w.call(ctx, command[1], command[2], "Encrypt", request, "ciphertext")
@@ -115,8 +119,8 @@ func (w workload) listen(clientID string) (string, error) {
 	return listener.Addr().String(), nil
 }
 
-func (w workload) dial(address, serverID string) (string, error) {
-	config := tlsconfig.MTLSClientConfig(w.x509, w.x509, authorize(serverID))
+func (w workload) dial(roots x509bundle.Source, address, serverID string) (string, error) {
+	config := tlsconfig.MTLSClientConfig(w.x509, roots, authorize(serverID))
 	connection, err := tls.DialWithDialer(&net.Dialer{Timeout: timeout}, "tcp", address, config)
 	if err != nil {
 		return "", err

@@ -174,7 +174,7 @@ fn timestamp(time: types::Time) -> Option<prost_types::Timestamp> {
 }
 
 fn workload(entry: String, values: BTreeMap<String, String>) -> Workload {
-    Workload { entry: entry.into(), values: ca::TemplateValues::new(values).expect("values") }
+    Workload { entry: entry.into(), values: ca::TemplateValues::new(values).expect("values"), profile: None }
 }
 
 fn wire_entry(name: &str, entry: &ca::Entry) -> ca_wire::Entry {

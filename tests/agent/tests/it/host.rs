@@ -154,6 +154,7 @@ fn delivery(dir: &Path) -> FileDelivery {
         user: format!("{}:{}", rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),
         spiffe_id: None,
         hint: None,
+        profile: None,
         pkcs12_password_file: None,
         signal: None,
         pid_file: None,
@@ -333,6 +334,62 @@ async fn sds_and_files_deliver_external_roots_until_removed() {
         let resources = client.unary(request).await.expect("responds").into_inner().resources;
         assert_eq!(validator_roots(secret(&resources[0])), [("test.chancery".to_owned(), expected)]);
     }
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn profile_certificate_is_shared_survives_restart_and_is_replaced_once_revoked() {
+    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("create temp dir"));
+    cluster.register("api", &[own_uid()], 1, "");
+    cluster.register("other", &[own_uid()], 2, "");
+    let config = |config: ServeConfig| {
+        let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
+        let delivery = FileDelivery { profile: Some("db".parse().expect("valid name")), ..delivery(dir.path()) };
+        ServeConfig { deliveries: vec![delivery], cache: Some(Arc::new(cache)), ..config }
+    };
+    let file = |name: &str| dir.path().join("files").join(name);
+    let delivered = |index: usize| {
+        let expected = cluster.certificates().get(index).map(|der| ca::certificate_pem(der));
+        let written = std::fs::read_to_string(file("fullchain.pem")).ok();
+        std::future::ready(written.filter(|pem| Some(pem) == expected.as_ref() && !file(".owed").exists()))
+    };
+    let agent = RunningAgent::start_with(cluster.clone(), config).await;
+    let (first, root) =
+        (eventually("the files", || delivered(0)).await, ca::certificate_pem(agent_tests::PROFILE_ROOT));
+    assert_eq!(std::fs::read_to_string(file("bundle.pem")).expect("should exist"), root);
+
+    let client = sds(&agent).await;
+    let request = |name: &str| wire::DiscoveryRequest { resource_names: vec![name.to_owned()], ..Default::default() };
+    let resources = client.unary(request("default#db")).await.expect("responds").into_inner().resources;
+    assert_eq!(certificate(&secret(&resources[0])), first.as_bytes());
+    let resources = client.unary(request("ROOTCA#db")).await.expect("responds").into_inner().resources;
+    let trusted = secret(&resources[0]).validation_context.and_then(|context| context.trusted_ca);
+    assert_eq!(trusted.expect("has roots").inline_bytes, root.as_bytes());
+    for (name, code) in [
+        (format!("{}#db", cluster.id("other")), tonic::Code::PermissionDenied),
+        (format!("{}#db", cluster.id("absent")), tonic::Code::InvalidArgument),
+        ("default#../db".to_owned(), tonic::Code::InvalidArgument),
+    ] {
+        assert_eq!(client.unary(request(&name)).await.expect_err("refused").code(), code, "{name}");
+    }
+    agent.stop().await;
+
+    std::fs::remove_file(file("fullchain.pem")).expect("removes");
+    let agent = RunningAgent::start_with(cluster.clone(), config).await;
+    eventually("the cached certificate", || delivered(0)).await;
+    agent.stop().await;
+
+    cluster.revoke_certificates();
+    let agent = RunningAgent::start_with(cluster.clone(), config).await;
+    eventually("a replacement for the revoked certificate", || delivered(1)).await;
+    let serial = ca::Serial::from_certificate(&svids(&agent).await[0].chain[0]).expect("parse serial number");
+    let (namespace, target) = (NamespaceName::default_namespace(), RevocationTarget::Serial(serial));
+    cluster.set_trust_policy([Revocation { namespace, target, max_sequence: Some(0) }], []);
+    eventually("a replacement after the revocation of its SVID", || delivered(2)).await;
+    cluster.delete("other");
+    cluster.delete("api");
+    eventually("the files are removed", || std::future::ready((!file("fullchain.pem").exists()).then_some(()))).await;
+    assert_eq!(cluster.certificates().len(), 3);
     agent.stop().await;
 }
 

@@ -331,17 +331,20 @@ async fn node_names_and_addresses_are_reserved() {
     let registrar = cluster.enroll("registrar", None).await;
     cluster.grant(&registrar, "entry-admin", "cluster").await;
     let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
-    root.ok("namespace update default --dns-suffix localhost --dns-suffix chancery.internal");
-    root.ok("ca root set-names kms.localhost 192.0.2.10");
-    let node_names = ["--ip 127.0.0.1", "--ip ::ffff:127.0.0.1", "--dns localhost", "--dns spiffe.chancery.internal"];
-    for name in node_names.into_iter().chain(["--dns kms.localhost", "--ip 192.0.2.10"]) {
-        registrar.fails(&format!("ca issue server {name} --out @certificate"), "reserved");
+    root.ok("namespace update default --dns-suffix example.org --dns-suffix chancery.internal");
+    root.ok("ca issuer create lab --subject CN=Lab --self-signed");
+    let names = "--dns-suffix example.org --dns-suffix chancery.internal --ip-range 192.0.2.0/24";
+    root.ok(&format!("ca profile create web --issuer lab {names}"));
+    root.ok("ca root set-names kms.example.org 192.0.2.10");
+    for name in ["--dns spiffe.chancery.internal", "--dns kms.example.org", "--ip 192.0.2.10", "--ip ::ffff:192.0.2.10"]
+    {
+        root.fails(&format!("ca issue {name} --out @certificate"), "reserved");
     }
     let create = "entry create web --parent agents/- --selector unix:uid:1";
-    registrar.fails(&format!("{create} --dns localhost"), "reserved");
-    registrar.ok(&format!("{create} --dns web.localhost"));
-    registrar.fails("entry update web --dns localhost", "reserved");
-    registrar.ok("ca issue server --ip 192.0.2.1 --dns web.localhost --out @certificate");
+    registrar.fails(&format!("{create} --dns kms.example.org"), "reserved");
+    registrar.ok(&format!("{create} --dns web.example.org"));
+    registrar.fails("entry update web --dns kms.example.org", "reserved");
+    root.ok("ca issue --ip 192.0.2.1 --dns web.example.org --out @certificate");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -135,7 +135,7 @@ fn check_approval(root: &Shell<'_>, alice: &Shell<'_>, ci: &Shell<'_>) {
     let first = request_and_approve();
     write("60d");
     let (_, error) = ci.run("apply @new.yaml", 5);
-    assert!(error.contains(&format!("{first} is void")) && error.contains("waiting for 2 admins"), "{error}");
+    assert!(error.contains(&format!("{first} has another diff")) && error.contains("waiting for 2 admins"), "{error}");
 
     write("90d");
     let second = request_and_approve();

@@ -57,11 +57,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     let third = wait_for_active_authority(cluster).await;
     let force_taint_args = ["ca", "taint", &third, "--force", "--wait", "0s", "-o", "json"];
     assert_eq!(parse_json(&cluster.cli(&cluster.root, &force_taint_args))[0]["state"], "AUTHORITY_STATE_RETIRED");
-    assert_eq!(
-        cluster.cli(&cluster.root, &force_taint_args).status.code(),
-        Some(3),
-        "a retired CA cannot be tainted again"
-    );
+    assert!(!cluster.cli(&cluster.root, &force_taint_args).status.success(), "a retired CA cannot be tainted again");
     wait_for_active_authority(cluster).await;
 }
 

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use chancery_client::{Client, api::request_id};
+use proto::ca::v1 as ca;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
@@ -26,6 +27,17 @@ async fn hsm_auto_unseals_and_failures_leave_node_sealed() {
     let name = create_key(&client, "orders").await;
     let encrypt = kms::EncryptRequest { name, plaintext: b"an order".to_vec(), ..Default::default() };
     let ciphertext = client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
+
+    // An issuer's key shares the module with the seal. Its root is signed in the HSM, and verified.
+    let issuer = ca::CertificateIssuer {
+        name: "certificateIssuers/corp".to_owned(),
+        subject: "CN=Corp".to_owned(),
+        hsm_key: "chancery-corp".to_owned(),
+        ..Default::default()
+    };
+    let create = ca::CreateCertificateIssuerRequest { issuer: Some(issuer), self_signed: true, ..Default::default() };
+    let issuer = client.pki().create_issuer(create).await.expect("should generate the key in the HSM");
+    assert_eq!((issuer.active_version, issuer.hsm_key.as_str()), (1, "chancery-corp"));
 
     // Neither a root key rotation nor a restart needs operator input.
     client

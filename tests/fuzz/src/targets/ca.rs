@@ -41,7 +41,7 @@ pub(super) const BUNDLE: Target = Target::new("ca-bundle", bundle, || {
 pub(super) const EXTERNAL_BUNDLE: Target = Target::new("ca-external-bundle", external_bundle, || {
     let key = IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, test_signer().to_pkcs8().expose()).unwrap();
     let (subject, serial) = (Subject::parse("CN=Other").unwrap(), Serial::from_random([3; 32]));
-    let roots = key.self_signed(&subject, serial, Millis::from_days(365), NOW).unwrap().certificates().to_vec();
+    let roots = key.self_signed(&subject, 0, serial, Millis::from_days(365), NOW).unwrap().certificates().to_vec();
     let jwt_keys = vec![JwtKey::from_spki("other", key.spki_der()).unwrap()];
     let own = Bundle { roots: ca_fixture().bundle.roots.clone(), ..jwt_bundle() };
     let document = own.with_external(&Bundle { roots, jwt_keys, ..jwt_bundle() }).to_json().unwrap();

@@ -63,6 +63,7 @@ pub const ALL: &[Target] = &[
     pki::CHAIN,
     pki::REQUEST,
     pki::CRL,
+    pki::OCSP,
     pki::TEXT,
     attest::TOKEN,
     attest::CLAIMS,

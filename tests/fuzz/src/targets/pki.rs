@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use ::ca::pki::{
-    CertificateName, CertificateRequest, Chain, CrlContents, IpRange, IssuerKey, IssuerKeyType, RevocationReason,
-    RevokedCertificate, Subject, crl_pem, inspect, read_crl, sign_crl,
+    CertificateName, CertificateRequest, Chain, CrlContents, IpRange, IssuerKey, IssuerKeyType, OcspRequest,
+    RevocationList, RevocationReason, RevokedCertificate, Subject, crl_pem, inspect, read_crl, sign_crl,
 };
 use ::crypto::pki_file;
 use ::types::Time;
@@ -39,6 +39,10 @@ pub(super) const CRL: Target = Target::new("ca-pki-crl", crl, || {
     vec![crl_pem(&der).into_bytes(), der]
 })
 .tokens(DER_TOKENS);
+
+/// An OCSP request, from an unauthenticated client.
+pub(super) const OCSP: Target =
+    Target::new("ca-pki-ocsp", ocsp, || ["ocsp-sha1.der", "ocsp-sha256.der"].map(fixture).to_vec()).tokens(DER_TOKENS);
 
 /// Certificate names, IP ranges and subjects. All are stored as text, so parsing must be stable.
 pub(super) const TEXT: Target = Target::new("ca-pki-text", stored_text, || {
@@ -78,6 +82,16 @@ fn chain(input: &[u8]) {
 fn crl(input: &[u8]) {
     // Only the seed's contents are signed.
     assert!(read_crl(input, &ISSUER_CHAIN, NOW).ok().is_none_or(|entries| entries.len() == 1));
+    if let Ok(list) = RevocationList::from_bytes(input.to_vec()) {
+        assert_eq!(RevocationList::new(&list.entries().collect::<Vec<_>>()).as_ref(), Ok(&list));
+        assert!(list.entries().all(|entry| list.get(&entry.serial).is_some()));
+    }
+}
+
+fn ocsp(input: &[u8]) {
+    let Some(request) = OcspRequest::parse(input) else { return };
+    // The CertID is the cache key. For a known issuer, a client can vary only its hash function and serial number.
+    assert!(!request.is_for(&ISSUER_CHAIN) || request.certificate_id().len() <= 173);
 }
 
 fn request(input: &[u8]) {

@@ -51,7 +51,7 @@ messages! {
         GenerateRandomRequest EncryptStreamRequest DecryptStreamRequest MaskRequest UnmaskRequest RemaskRequest UnmaskResponse;
     ca: IssueJwtSvidRequest IssueJwtSvidResponse RotateAuthoritiesRequest TaintAuthorityRequest SetAttestorRequest AttestRequest
         QuarantineIdentityRequest ReleaseIdentityRequest RevokeSvidsRequest ListRevocationsResponse SetRelationshipRequest ListRelationshipsResponse
-        WatchEntriesResponse IssueCertificateRequest IssueCertificateResponse DeleteAgentRequest BatchWriteEntriesRequest;
+        WatchEntriesResponse DeleteAgentRequest BatchWriteEntriesRequest;
     envoy: DiscoveryRequest DeltaDiscoveryRequest Secret;
     cluster: SuspendOperatorRequest ResumeOperatorRequest RenewOperatorRequest;
     cluster: StartRecoveryRequest GetRecoveryRequest FinishRecoveryRequest GetPinsRequest;
@@ -67,7 +67,8 @@ messages! {
     member: ListMembersRequest FindAgentRequest ListMeshAgentsRequest FlushActivityRequest CommitAuditHeadRequest;
     member: ListAuditRangesRequest;
     audit: AcceptGapRequest;
-    ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
+    ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest GetSvidRootRequest
+        SetSvidRootRequest;
     member: SignNodeSvidRequest RefreshIdentityProviderKeysRequest FetchDetectorCheckpointRequest;
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest
         GetGroupRequest ListGroupsRequest EvaluatePoliciesRequest SetIdentityProviderRequest

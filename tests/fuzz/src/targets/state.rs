@@ -135,6 +135,7 @@ fn commands() -> Vec<Command> {
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
         mesh: None,
+        jwt_svid_ttl: None,
     };
     let root = || OperatorName::parse("root").unwrap();
     let report = NodeReport {

@@ -76,6 +76,7 @@ fn delivery(dir: &Path, signal: &str) -> FileDelivery {
         user: format!("{}:{}", rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),
         spiffe_id: None,
         hint: None,
+        profile: None,
         pkcs12_password_file: None,
         signal: Some(signal.to_owned()),
         pid_file: Some(dir.join("pid")),

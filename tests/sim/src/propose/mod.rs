@@ -177,7 +177,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         | Command::Agent(AgentCommand::RedeemToken { .. })
         | Command::Attestor(AttestorCommand::Admit { .. }) => Principal::JoinToken,
         Command::Node(NodeCommand::Report(report)) => Principal::Node(report.node),
-        Command::Authority(AuthorityCommand::Publish { node, .. })
+        Command::Authority(AuthorityCommand::Publish { node, .. } | AuthorityCommand::Certify { node, .. })
         | Command::Node(NodeCommand::ReportErasure { node, .. })
         | Command::Usage(UsageCommand::Lease { node, .. })
         | Command::Usage(UsageCommand::Count { node, .. })
@@ -674,6 +674,7 @@ fn authority_command(world: &mut World, view: &State) -> Command {
             Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Retire })
         }
         _ if rng.chance(5) => Command::Authority(AuthorityCommand::Rotate),
+        _ if rng.chance(20) => crate::svid_root::command(rng, view),
         _ if !authorities.is_empty() && rng.chance(5) => {
             Command::Authority(AuthorityCommand::Taint { authority: *rng.pick(&authorities), force: rng.chance(20) })
         }

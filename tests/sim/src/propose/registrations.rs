@@ -69,6 +69,7 @@ pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
         labels: Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
         mesh: rng.chance(20).then_some(types::MeshMode::Enforce),
+        jwt_svid_ttl: None,
     };
     let is_new = rng.chance(60);
     // Send some writes in a batch with a delete, which must be rolled back if the write is refused. The choice reuses

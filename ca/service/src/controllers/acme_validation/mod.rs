@@ -97,6 +97,9 @@ async fn validate(config: &AcmeConfig, challenge: &AcmeValidation) -> Result<(),
         CertificateName::Dns(domain) | CertificateName::Wildcard(domain) => Host::Domain(domain.as_str()),
         CertificateName::Ip(IpAddr::V4(address)) => Host::Ipv4(*address),
         CertificateName::Ip(IpAddr::V6(address)) => Host::Ipv6(*address),
+        CertificateName::Uri(_) | CertificateName::Email(_) | CertificateName::Common(_) => {
+            return Err(Failure { kind: ProblemType::RejectedIdentifier, detail: format!("`{name}` is not a host") });
+        }
     };
     match challenge.kind {
         ChallengeKind::Http01 => self::http::validate(config, &resolver, &host.to_string(), token, expected).await,

@@ -23,7 +23,7 @@ use types::{AcmeOrderId, Action, Principal, Reason, Refusal, Time};
 use super::request::{AcmeRequest, account_of, authenticate, check_not_revoked, cost, find_certificate, target};
 use super::{certificate_settings, derive_id, resources};
 use crate::CaFeature;
-use crate::handlers::pki::{prepare_command, prepared_command};
+use crate::handlers::pki::prepared_command;
 
 macro_rules! signed_mutations {
     ($($request:ident => $action:ident,)*) => {$(
@@ -124,10 +124,12 @@ async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) ->
     if request.mutation() != Some(Action::FinalizeAcmeOrder) {
         return Ok(Prepared::default());
     }
-    let now = unsealed.signing_time()?;
-    let namespace = request.namespace().clone();
-    prepare_command(unsealed, Some(&namespace), Box::new(move |keyring, state| finalize(keyring, state, &request, now)))
-        .await
+    // A refusal from here is final, so a new leader must not base it on a stale state.
+    let (state, now) = (unsealed.fresh_state().await?, unsealed.signing_time()?);
+    let (keyring, namespace) = (Arc::clone(&unsealed.keyring), request.namespace().clone());
+    let uses_hsm = state.profile_uses_hsm(&namespace, &request.signed.path.profile);
+    let build = move || finalize(&keyring, &state, &request, now);
+    Ok(Prepared::new(unsealed.keyring.run_signing(uses_hsm, Some(&namespace), build).await?))
 }
 
 fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -256,21 +258,24 @@ fn sign(
 ) -> Result<SignedCertificate, Refusal> {
     let AcmePath { namespace, profile, .. } = path;
     order.check_ready(now)?;
-    state.check_requester_share(namespace, &Principal::AcmeAccount(namespace.clone(), order.account), 0)?;
+    let caller = &Principal::AcmeAccount(namespace.clone(), order.account);
+    state.check_requester_share(namespace, caller, 0)?;
     let names = order.names();
     let key = parse_csr(csr, &names)?.key;
     if account_key.matches_spki(key.spki_der()) {
         return Err(ProblemType::BadCsr.refusal("the CSR has the account's key: generate another one"));
     }
     state.acme_profile(namespace, profile)?.spec.check_key(&key).map_err(|refusal| bad_csr(&refusal))?;
-    let request = SigningRequest { namespace, profile, key: &key, names: &names, ttl: None, now, is_stored: true };
+    let request =
+        SigningRequest { namespace, profile, caller, key: &key, names: &names, ttl: None, now, is_stored: true };
     sign_certificate(keyring, state, &request)
 }
 
 /// Parses a CSR, whose common name and alternative names together must be exactly `names` (RFC 8555 §7.4).
 fn parse_csr(der: &[u8], names: &[CertificateName]) -> Result<CertificateRequest, Refusal> {
     let request = CertificateRequest::from_csr(der).map_err(|refusal| bad_csr(&refusal))?;
-    let requested: BTreeSet<&CertificateName> = request.names.iter().chain(&request.common_name).collect();
+    let common_name = request.common_name.as_deref().and_then(|text| CertificateName::parse_host(text).ok());
+    let requested: BTreeSet<&CertificateName> = request.names.iter().chain(&common_name).collect();
     if requested != names.iter().collect::<BTreeSet<_>>() {
         return Err(ProblemType::BadCsr.refusal("the CSR must have exactly the names of the order"));
     }

@@ -82,7 +82,7 @@ pub(super) fn account_of(caller: &Caller) -> Result<AcmeAccountId, Refusal> {
 pub(super) fn find_certificate(state: &State, namespace: &NamespaceName, der: &[u8]) -> Result<Serial, Refusal> {
     let serial =
         inspect(der)?.serial.filter(|serial| state.certificate(namespace, serial).is_some_and(|row| row.der == der));
-    let detail = "the certificate is not in this namespace's inventory: an admin can revoke it with `chancery pki \
+    let detail = "the certificate is not in this namespace's inventory: an admin can revoke it with `chancery ca \
                   certificate revoke --file`";
     serial.ok_or_else(|| ProblemType::Unauthorized.refusal(detail))
 }

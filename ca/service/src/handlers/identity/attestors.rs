@@ -223,8 +223,9 @@ fn verify_evidence(
         _ => Evidence::Token(&request.token),
     };
     let attested = row.attestor.attest(&evidence, &applicant, now).map_err(reject)?;
-    // An attestor may trust the root above a certificate issuer. A namespace must not enroll agents that way.
-    if request.x509_pop.as_ref().and_then(|proof| proof.chain.first()).is_some_and(|leaf| is_issued_here(state, leaf)) {
+    // An attestor may trust the root above a certificate issuer. A namespace must not enroll agents that way,
+    // whether with a certificate of a profile, an SVID or a subordinate CA.
+    if request.x509_pop.iter().flat_map(|proof| &proof.chain).any(|der| is_issued_here(state, der)) {
         return Err(reject("the certificate is from one of this cluster's certificate issuers".to_owned()));
     }
     Ok(VerifiedApplicant { name, row: row.clone(), applicant, attested })
@@ -235,7 +236,8 @@ fn verify_evidence(
 fn is_issued_here(state: &State, der: &[u8]) -> bool {
     let mut versions = state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values());
     Serial::from_certificate(der).is_some_and(|serial| state.has_certificate(&serial))
-        || versions.any(|version| version.chain.as_ref().is_some_and(|chain| chain.has_issued(der)))
+        || ca::spki_hash_of_cert(der).is_ok_and(|key| state.authority(&key).is_some())
+        || versions.any(|version| version.chain.as_ref().is_some_and(|chain| chain.has_signed(der)))
 }
 
 struct VerifiedApplicant {

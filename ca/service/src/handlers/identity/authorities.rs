@@ -10,7 +10,7 @@ use kernel::pipeline::query::{Consistency, Query};
 use kernel::pipeline::target::Target;
 use kernel::pipeline::{mutation, query};
 use kernel::request_fields;
-use kernel::wire::time::duration;
+use kernel::wire::time::{duration, timestamp};
 use proto::ca::v1 as wire;
 use state::{AuthorityCommand, Command, Reply, State};
 use types::{Reason, Refusal, ResourceKind};
@@ -43,7 +43,44 @@ pub(crate) fn bundle(state: &State) -> Result<wire::Bundle, Refusal> {
         tainted_jwt_authorities: tainted().map(|authority| authority.jwt_key.clone()).collect(),
         document,
         external_document: state.external_authorities().map(|row| row.document.clone()).unwrap_or_default(),
+        lasting_root: state.published_lasting_root().unwrap_or_default().to_vec(),
     })
+}
+
+fn svid_root(state: &State) -> wire::SvidRoot {
+    wire::SvidRoot {
+        issuer: state.svid_issuer().map(|name| format!("certificateIssuers/{name}")).unwrap_or_default(),
+        certificate: state.svid_issuer_chain().map(|chain| chain.root().to_vec()).unwrap_or_default(),
+        chain_end_time: state.svid_chain_end().and_then(timestamp),
+        warnings: state.svid_root_warnings(),
+    }
+}
+
+impl Query<CaFeature> for wire::GetSvidRootRequest {
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SvidRoot, Detail), Refusal> {
+        Ok((svid_root(&context.state), Detail::new()))
+    }
+}
+
+impl Mutation<CaFeature> for wire::SetSvidRootRequest {
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let issuer = (!self.issuer.is_empty()).then(|| resource_name::certificate_issuer(&self.issuer)).transpose()?;
+        Ok(Command::Authority(AuthorityCommand::SetIssuer(issuer)))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::SvidRoot, Refusal> {
+        Ok(svid_root(context.state))
+    }
 }
 
 impl Query<CaFeature> for wire::GetBundleRequest {

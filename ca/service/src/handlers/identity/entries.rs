@@ -46,7 +46,12 @@ fn entry_settings(body: EntryBody) -> Settings {
     // `apply` rejects an entry with more names, or with a template so long that every name from it is too long.
     let names =
         body.dns_names.into_iter().take(DNS_NAMES_MAX).filter(|name| name.len() <= 32 * DNS_NAME_BYTES_MAX).collect();
-    Settings { labels: Some(body.labels), ttl: Some(body.svid_ttl), names, ..Settings::default() }
+    Settings {
+        labels: Some(body.labels),
+        ttl: Some(body.svid_ttl).max(body.jwt_svid_ttl),
+        names,
+        ..Settings::default()
+    }
 }
 
 impl Mutation<CaFeature> for wire::CreateEntryRequest {

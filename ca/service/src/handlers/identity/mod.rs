@@ -5,7 +5,6 @@ pub(crate) mod agents;
 pub(crate) mod api_tls;
 pub(crate) mod attestors;
 pub(crate) mod authorities;
-pub(crate) mod certificates;
 pub(crate) mod entries;
 pub(crate) mod entry_batch;
 pub(crate) mod external_authorities;

@@ -65,7 +65,7 @@ impl RelayedQuery<CaFeature> for wire::IssueJwtSvidRequest {
 }
 
 /// Returns the DNS suffixes currently granted to a namespace, ignoring any that do not parse.
-pub(crate) fn dns_suffixes(state: &State, ns: &NamespaceName) -> Vec<DnsName> {
+fn dns_suffixes(state: &State, ns: &NamespaceName) -> Vec<DnsName> {
     let granted = state.namespace(ns).map(|row| row.settings.dns_suffixes.as_slice()).unwrap_or_default();
     granted.iter().filter_map(|suffix| DnsName::parse(suffix).ok()).collect()
 }
@@ -96,19 +96,20 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
             let names: Vec<_> = identity.dns_names.iter().cloned().map(CertificateName::Dns).collect();
             state.check_names_owned(ns, &names)?;
             let (grant, key) = (issuable.grant(), &RequestedKey::from_csr(&self.csr)?);
-            let issued = with_issuer(&unsealed, &state, |issuer, now| {
-                issuer.issue_svid(&SvidSigningRequest {
+            let (issued, signers) = with_issuer(&unsealed, &state, |issuer, now| {
+                let issued = issuer.issue_svid(&SvidSigningRequest {
                     identity,
                     agent: agent.as_ref(),
                     grant,
                     key,
                     serial: *serial,
                     now,
-                })
+                })?;
+                Ok((issued, state.authority_chain(issuer.key())))
             })?;
-            Ok((identity.spiffe_id.to_string(), issued, omitted))
+            Ok((identity.spiffe_id.to_string(), issued, signers, omitted))
         };
-        let (spiffe_id, issued, omitted): (_, IssuedCertificate, Vec<DnsName>) =
+        let (spiffe_id, issued, signers, omitted): (_, IssuedCertificate, Vec<Vec<u8>>, Vec<DnsName>) =
             context.node.local::<Signers>().run(&context.caller.principal, context.target.namespace()?, sign).await?;
         let serial = issued.serial.to_hex();
         let mut detail = Detail::new()
@@ -122,7 +123,7 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
         }
         let response = wire::IssueX509SvidResponse {
             expire_time: timestamp(issued.not_after),
-            chain: vec![issued.certificate.into_der()],
+            chain: std::iter::once(issued.certificate.into_der()).chain(signers).collect(),
             spiffe_id,
             serial,
         };

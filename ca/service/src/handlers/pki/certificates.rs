@@ -140,10 +140,11 @@ fn verify_presented(state: &State, file: &[u8]) -> Result<SignedCertificate, Ref
             "none of this cluster's certificate issuers signed the certificate",
         ));
     };
+    let common_name = info.common_name.filter(|name| !name.repeats_alternative(&info.names));
     Ok(SignedCertificate {
         serial,
         issuer_key: signer.key.id,
-        names: info.names,
+        names: common_name.into_iter().chain(info.names).collect(),
         not_before: info.not_before,
         not_after: info.not_after,
         der,

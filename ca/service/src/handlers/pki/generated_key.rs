@@ -66,6 +66,6 @@ impl GeneratedKeyType {
                 (pair.private, pair.public)
             }
         };
-        Ok(GeneratedKey { pkcs8, public: RequestedKey::from_generated(&spki).map_err(internal)? })
+        Ok(GeneratedKey { pkcs8, public: RequestedKey::from_spki(&spki).map_err(internal)? })
     }
 }

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use audit::Detail;
-use ca::RequestedKey;
-use ca::pki::{CertificateName, CertificateRequest};
+use ca::pki::{CertificateName, CertificateRequest, Chain, SubordinateCa};
+use ca::{RequestedKey, Serial};
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
 use kernel::keystore::certificate_issuers::{SigningRequest, check_certificate, sign_certificate};
@@ -27,10 +27,11 @@ use proto::ca::v1 as wire;
 use state::rows::CertificateProfile;
 use state::{CertificateCommand, Command, Reply, SignedCertificate, State};
 use types::limits::{AUDIT_TEXT_BYTES_MAX, CERTIFICATE_FILE_BYTES_MAX, CERTIFICATE_NAMES_MAX, RSA_GENERATION_COST};
-use types::{Action, CertificateProfileName, Millis, NamespaceName, Reason, Refusal, Time};
+use types::{Action, CertificateProfileName, Millis, NamespaceName, Principal, Reason, Refusal, ResourceKind, Time};
 
 use super::certificates::{check_size, describe, replied_serial};
 use super::generated_key::{GeneratedKey, GeneratedKeyType};
+use super::issuer_versions::validate_chain;
 use crate::CaFeature;
 use crate::handlers::identity::svid::recheck_before_signing;
 
@@ -59,35 +60,42 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
         target(self)
     }
 
-    fn settings(&self, state: &State) -> policy::Settings {
-        settings(state, self)
+    fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
+        vec![Access::new(Action::CreateCertificate, target).with_settings(settings(state, self, &caller.principal))]
     }
 
     fn cost(&self, _state: &State) -> Cost {
         cost(self)
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+    async fn prepare_for(
+        &self,
+        node: &Arc<Node>,
+        unsealed: &UnsealedNode,
+        caller: &Caller,
+    ) -> Result<Prepared, ProposalError> {
         let prepared = async {
             // A refusal from here is final, so a new leader must not base it on a stale state.
             let state = unsealed.fresh_state().await?;
-            let issuance = Issuance::new(unsealed, state, self.clone(), true).await?;
+            let issuance = Issuance::new(node, unsealed, state, self.clone(), caller, true).await?;
             let (keyring, state, namespace) =
                 (Arc::clone(&unsealed.keyring), unsealed.state(), issuance.namespace.clone());
             let now = unsealed.signing_time()?;
-            let sign = move || Ok((issuance.sign(&keyring, &state, now)?, issuance));
-            unsealed.keyring.run_blocking(Some(&namespace), sign).await
+            let uses_hsm = state.profile_uses_hsm(&namespace, &issuance.profile);
+            let sign = move || {
+                let signed = issuance.sign(&keyring, &state, now)?;
+                Ok((signed.serial, issuance.command(&state, signed, now)?, issuance))
+            };
+            unsealed.keyring.run_signing(uses_hsm, Some(&namespace), sign).await
         };
         Box::pin(prepared).await.map(Prepared::new).map_err(ProposalError::Refused)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (certificate, issuance) = prepared(context).ok_or_else(|| internal("the certificate was not signed"))?;
-        let (namespace, profile) = (issuance.namespace.clone(), issuance.profile.clone());
+        let (_, command, issuance) = prepared(context).ok_or_else(|| internal("the certificate was not signed"))?;
         // A certificate that `apply` refuses would still be in the Raft log.
-        context.state.check_requester_share(&namespace, &context.caller.principal, 0)?;
-        let certificate = Box::new(certificate.clone());
-        Ok(Command::Certificate(CertificateCommand::Create { namespace, profile, certificate }))
+        context.state.check_requester_share(&issuance.namespace, &context.caller.principal, 0)?;
+        Ok(Command::Certificate(command.clone()))
     }
 
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Certificate, Refusal> {
@@ -97,7 +105,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
             certificate.name.clear();
             certificate.serial.clear();
         } else if self.generated_key_type != 0 {
-            let Some((_, issuance)) = prepared(context).filter(|(signed, _)| signed.serial == serial) else {
+            let Some((.., issuance)) = prepared(context).filter(|(signed, ..)| *signed == serial) else {
                 let message = "an earlier attempt issued the certificate, and its key was not kept: send a new request";
                 return Err(Refusal::new(Reason::Conflict, message));
             };
@@ -128,14 +136,16 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
         target(self)
     }
 
-    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
-        vec![Access::new(Action::CreateCertificate, target).with_settings(settings(state, self))]
+    fn accesses(&self, state: &StateView, caller: &Caller, target: &Target) -> Vec<Access> {
+        vec![Access::new(Action::CreateCertificate, target).with_settings(settings(state, self, &caller.principal))]
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::Certificate, Detail), Refusal> {
-        let issuance = Issuance::new(context.unsealed, context.state.clone(), self, false).await?;
+        let issuance =
+            Issuance::new(context.node, context.unsealed, context.state.clone(), self, context.caller, false).await?;
         let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
         let namespace = issuance.namespace.clone();
+        let uses_hsm = context.state.profile_uses_hsm(&namespace, &issuance.profile);
         // Policies saw the default lifetime of this revision.
         let revision = find_profile(&context.state, &issuance.request).map(|row| row.revision);
         let sign = move || {
@@ -148,7 +158,7 @@ impl Query<CaFeature> for wire::CreateCertificateRequest {
             let signed = issuance.sign(&unsealed.keyring, &state, now)?;
             describe_unstored(&state, &caller, &issuance, signed, now)
         };
-        context.unsealed.keyring.run_blocking(Some(&namespace), sign).await
+        context.unsealed.keyring.run_signing(uses_hsm, Some(&namespace), sign).await
     }
 }
 
@@ -157,33 +167,44 @@ struct Issuance {
     request: wire::CreateCertificateRequest,
     namespace: NamespaceName,
     profile: CertificateProfileName,
+    caller: Principal,
+    names: Vec<CertificateName>,
     generated_key: Option<GeneratedKey>,
     is_stored: bool,
 }
 
 impl Issuance {
     async fn new(
+        node: &Node,
         unsealed: &UnsealedNode,
         state: StateView,
         request: wire::CreateCertificateRequest,
+        caller: &Caller,
         is_stored: bool,
     ) -> Result<Self, Refusal> {
         let (namespace, profile) = resource_name::certificate_profile(&request.profile)?;
+        let caller = caller.principal.clone();
+        let names = requested_names(&state, &request, &caller)?;
+        if let Some(row) = find_profile(&state, &request)
+            && let Some(chain) = state.certificate_issuer(&row.issuer).and_then(|issuer| issuer.active_chain())
+        {
+            node.certificates.check_not_supplied(chain, &row.spec, &names)?;
+        }
         let mut generated_key = None;
         if let Some(key_type) = GeneratedKeyType::of(&request)? {
             // Generation is slow, so first refuse the most common mistakes.
-            state.check_certificate_names(&namespace, &profile, &requested_names(&request)?)?;
+            state.check_certificate_names(&namespace, &profile, &caller, &names)?;
             drop(state);
             generated_key = Some(key_type.generate(unsealed, &namespace).await?);
         }
-        Ok(Self { request, namespace, profile, generated_key, is_stored })
+        Ok(Self { request, namespace, profile, caller, names, generated_key, is_stored })
     }
 
     /// Checks the request and signs its certificate. A dry run signs nothing.
     fn sign(&self, keyring: &Keyring, state: &State, now: Time) -> Result<SignedCertificate, Refusal> {
-        let Self { namespace, profile, is_stored, .. } = self;
-        let (ttl, (key, names)) = (requested_ttl(&self.request)?, self.key_and_names()?);
-        let signing = SigningRequest { namespace, profile, key: &key, names: &names, ttl, now, is_stored: *is_stored };
+        let Self { namespace, profile, caller, names, is_stored, .. } = self;
+        let (ttl, key) = (requested_ttl(&self.request)?, self.key(state)?);
+        let signing = SigningRequest { namespace, profile, caller, key: &key, names, ttl, now, is_stored: *is_stored };
         if self.request.validate_only {
             check_certificate(state, &signing)
         } else {
@@ -191,14 +212,41 @@ impl Issuance {
         }
     }
 
-    fn key_and_names(&self) -> Result<(RequestedKey, Vec<CertificateName>), Refusal> {
-        let names = requested_names(&self.request)?;
-        let csr = match &self.generated_key {
-            Some(key) => return Ok((key.public.clone(), names)),
-            None if names.is_empty() => CertificateRequest::from_csr(&decode_csr(&self.request.csr)?)?,
-            None => CertificateRequest::with_names(&decode_csr(&self.request.csr)?, names)?,
+    fn key(&self, state: &State) -> Result<RequestedKey, Refusal> {
+        let Some((_, rules)) = self.subordinate(state) else {
+            return match &self.generated_key {
+                Some(key) => Ok(key.public.clone()),
+                None => CertificateRequest::leaf_key(&decode_csr(&self.request.csr)?),
+            };
         };
-        Ok((csr.key, csr.names))
+        let key = CertificateRequest::ca_key(&decode_csr(&self.request.csr)?)?;
+        let newest = |name| Some(state.certificate_issuer(name)?.versions.last_key_value()?.1.key.spki.as_slice());
+        match rules.for_issuer.as_ref().filter(|name| newest(*name) != Some(key.spki_der())) {
+            Some(name) => Err(Refusal::invalid(format!(
+                "the profile certifies only the newest key of issuer `{name}`: send that issuer's request"
+            ))),
+            None => Ok(key),
+        }
+    }
+
+    /// Returns the command that stores the certificate, which was signed under `state`.
+    fn command(&self, state: &State, signed: SignedCertificate, now: Time) -> Result<CertificateCommand, Refusal> {
+        let (namespace, profile, certificate) = (self.namespace.clone(), self.profile.clone(), Box::new(signed));
+        let Some((row, rules)) = self.subordinate(state) else {
+            return Ok(CertificateCommand::Create { namespace, profile, certificate });
+        };
+        let chain = rules.for_issuer.as_ref().filter(|_| !self.request.validate_only).map(|issuer| {
+            let above = state.certificate_issuer(&row.issuer).and_then(|parent| parent.active_chain());
+            let files = [std::slice::from_ref(&certificate.der), above.map(Chain::certificates).unwrap_or_default()];
+            validate_chain(state, &format!("certificateIssuers/{issuer}"), &files.concat(), now)
+        });
+        let (revision, chain) = (row.revision, chain.transpose()?);
+        Ok(CertificateCommand::CreateSubordinate { namespace, profile, revision, certificate, chain })
+    }
+
+    fn subordinate<'a>(&self, state: &'a State) -> Option<(&'a CertificateProfile, &'a SubordinateCa)> {
+        let row = state.certificate_profile(&self.namespace, &self.profile)?;
+        Some((row, row.spec.subordinate.as_ref()?))
     }
 
     fn private_key(&self) -> Vec<u8> {
@@ -206,7 +254,7 @@ impl Issuance {
     }
 }
 
-fn prepared<'a>(context: &'a MutationContext<'_>) -> Option<&'a (SignedCertificate, Issuance)> {
+fn prepared<'a>(context: &'a MutationContext<'_>) -> Option<&'a (Serial, CertificateCommand, Issuance)> {
     context.prepared.get()
 }
 
@@ -264,6 +312,8 @@ fn trim_request(request: &mut wire::CreateCertificateRequest) {
     trim(&mut request.csr, CERTIFICATE_FILE_BYTES_MAX);
     trim(&mut request.dns_names, CERTIFICATE_NAMES_MAX);
     trim(&mut request.ip_addresses, CERTIFICATE_NAMES_MAX);
+    trim(&mut request.uris, CERTIFICATE_NAMES_MAX);
+    trim(&mut request.email_addresses, CERTIFICATE_NAMES_MAX);
 }
 
 fn target(request: &wire::CreateCertificateRequest) -> Result<Target, Refusal> {
@@ -272,21 +322,15 @@ fn target(request: &wire::CreateCertificateRequest) -> Result<Target, Refusal> {
 
 /// Policies see the names and the lifetime that the certificate would get, even if the request leaves them to the CSR
 /// and the profile. This runs before the rate limits, so it verifies no signature.
-fn settings(state: &State, request: &wire::CreateCertificateRequest) -> policy::Settings {
+fn settings(state: &State, request: &wire::CreateCertificateRequest, caller: &Principal) -> policy::Settings {
     let Ok((_, profile)) = resource_name::certificate_profile(&request.profile) else {
         return policy::Settings::default();
-    };
-    let names = match requested_names(request) {
-        Ok(names) if names.is_empty() => {
-            decode_csr(&request.csr).and_then(|der| CertificateRequest::unverified_names(&der))
-        }
-        other => other,
     };
     let default_ttl = || find_profile(state, request).map(|row| row.spec.default_ttl);
     policy::Settings {
         ttl: requested_ttl(request).ok().flatten().or_else(default_ttl),
         profile: Some(profile.to_string()),
-        names: names.unwrap_or_default().iter().map(ToString::to_string).collect(),
+        names: requested_names(state, request, caller).unwrap_or_default().iter().map(ToString::to_string).collect(),
         ..policy::Settings::default()
     }
 }
@@ -297,24 +341,48 @@ fn cost(request: &wire::CreateCertificateRequest) -> Cost {
     Cost { rsa_operations: if generates_rsa { RSA_GENERATION_COST } else { 1 }, ..Cost::default() }
 }
 
-/// Returns the names in the request itself, in order and without duplicates.
-fn requested_names(request: &wire::CreateCertificateRequest) -> Result<Vec<CertificateName>, Refusal> {
-    if request.dns_names.len() + request.ip_addresses.len() > CERTIFICATE_NAMES_MAX {
+/// Returns the distinct names of the request, or else those of its CSR, or else those that the profile fills in.
+fn requested_names(
+    state: &State,
+    request: &wire::CreateCertificateRequest,
+    caller: &Principal,
+) -> Result<Vec<CertificateName>, Refusal> {
+    let wire::CreateCertificateRequest { dns_names, ip_addresses, uris, email_addresses, common_name, csr, .. } =
+        request;
+    if dns_names.len() + ip_addresses.len() + uris.len() + email_addresses.len() > CERTIFICATE_NAMES_MAX {
         return Err(Refusal::invalid(format!("a certificate can have at most {CERTIFICATE_NAMES_MAX} names")));
     }
     let parse_address = |text: &String| match text.parse::<IpAddr>() {
         Ok(address) => Ok(CertificateName::Ip(address.to_canonical())),
         Err(_) => Err(Refusal::invalid("`ip_addresses` must contain only IPv4 and IPv6 addresses")),
     };
-    let dns_names = request.dns_names.iter().map(|text| CertificateName::parse_dns(text));
+    let listed = dns_names.iter().map(|text| CertificateName::parse_dns(text));
+    let listed = listed.chain(ip_addresses.iter().map(parse_address));
+    let listed = listed.chain(uris.iter().map(|text| CertificateName::parse_uri(text)));
     let mut names = Vec::new();
-    for name in dns_names.chain(request.ip_addresses.iter().map(parse_address)) {
+    for name in listed.chain(email_addresses.iter().map(|text| CertificateName::parse_email(text))) {
         let name = name?;
         if !names.contains(&name) {
             names.push(name);
         }
     }
-    Ok(names)
+    let (namespace, name) = resource_name::certificate_profile(&request.profile)?;
+    let row =
+        find_profile(state, request).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateProfile, &name))?;
+    let profile = row.spec.for_caller(caller)?;
+    if profile.subordinate.is_some() {
+        if !names.is_empty() || !common_name.is_empty() || request.generated_key_type != 0 {
+            return Err(Refusal::invalid("a CA profile sets all names and returns no private key: send only a CSR"));
+        }
+        return Ok(vec![SubordinateCa::name(&namespace, &name)]);
+    }
+    if !names.is_empty() || !common_name.is_empty() || csr.is_empty() {
+        return profile.choose_names(Some(common_name.as_str()).filter(|text| !text.is_empty()), names);
+    }
+    // Many tools put a description in the common name of a CSR that has alternative names.
+    let (names, common_name) = CertificateRequest::unverified_names(&decode_csr(csr)?)?;
+    let common_name = common_name.filter(|text| names.is_empty() || profile.allows_common_name(text));
+    profile.choose_names(common_name.as_deref(), names)
 }
 
 fn requested_ttl(request: &wire::CreateCertificateRequest) -> Result<Option<Millis>, Refusal> {

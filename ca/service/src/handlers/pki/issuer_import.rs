@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ca::pki::{Chain, IssuerKey, IssuerKeyType, Subject, read_crl};
+use ca::pki::{Chain, IssuerKey, IssuerKeyType, RevocationList, Subject, read_crl};
 use kernel::common::clock::ClockReading;
 use kernel::common::errors::internal;
 use kernel::common::resource_name;
@@ -10,18 +10,16 @@ use kernel::keystore::certificate_issuers;
 use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::UnsealedNode;
 use kms::wrapping::MaterialWrapContext;
-use kms::{Algorithm, KeyFormat, KeyMaterial};
+use kms::{KeyFormat, KeyMaterial};
 use proto::ca::v1 as wire;
 use proto::kms::v1::{KeyFormat as WireFormat, WrappedKey};
-use state::rows::CertificateRevocation;
 use state::{CertificateIssuerCommand, Command, State};
 use types::limits::CHAIN_CANDIDATES_MAX;
 use types::{Refusal, ResourceKind};
 
 use super::CommandBuilder;
-use super::issuer_versions::rsa_algorithm;
 use super::issuers::{parse_settings, required};
-use crate::wire::pki::parse_issuer_key_type;
+use crate::wire::pki::{parse_issuer_key_type, parse_path_length};
 
 /// Returns the function that unwraps the key, verifies the chain and the CRL, and builds the command.
 pub(super) async fn builder(
@@ -31,12 +29,12 @@ pub(super) async fn builder(
 ) -> Result<CommandBuilder, Refusal> {
     let issuer = required(request.issuer.as_ref())?;
     let (name, settings) = (resource_name::certificate_issuer(&issuer.name)?, parse_settings(issuer)?);
-    if request.self_signed || request.ttl.is_some() || !issuer.subject.is_empty() {
+    if request.self_signed || request.ttl.is_some() || !issuer.subject.is_empty() || !issuer.hsm_key.is_empty() {
         return Err(Refusal::invalid(
-            "an imported CA already has a certificate: omit `subject`, `self_signed` and `ttl`",
+            "an imported CA already has a key and a certificate: omit `subject`, `hsm_key`, `self_signed` and `ttl`",
         ));
     }
-    let wire::ImportedCa { private_key, files, crl } = imported.clone();
+    let wire::ImportedCa { private_key, files, crl, packed_crl } = imported.clone();
     let (Some(wrapped), Some(key_type)) = (private_key, parse_issuer_key_type(issuer.key_type)?) else {
         return Err(Refusal::invalid("an imported CA needs `private_key`, and its type in `issuer.key_type`"));
     };
@@ -46,7 +44,7 @@ pub(super) async fn builder(
     // The wrapping key may just have been created through another node. Using it needs the lease.
     unsealed.fresh_state().await?;
     unsealed.lease.check(ClockReading::now())?;
-    let now = unsealed.now();
+    let (now, path_length) = (unsealed.now(), parse_path_length(issuer.path_length)?);
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
         let key = unwrap_key(keyring, state, &wrapped, key_type)?;
         if !Chain::certifies(&files, key.spki_der())? {
@@ -55,13 +53,15 @@ pub(super) async fn builder(
             ));
         }
         let chain = Chain::validate(&files, key.spki_der(), now)?;
-        let entries = read_crl(&crl, &chain, now)?.into_iter();
-        let entries =
-            entries.map(|entry| (entry.serial, CertificateRevocation { at: entry.revoked_at, reason: entry.reason }));
+        let entries = match packed_crl {
+            Some(packed) if crl.is_empty() => RevocationList::from_bytes(packed)?,
+            Some(_) => return Err(Refusal::invalid("set either `crl` or `packed_crl`")),
+            None => RevocationList::new(&read_crl(&crl, &chain, now)?)?,
+        };
         let subject = Subject::from_certificate(chain.certificate());
         let subject = subject.map_or_else(|| Subject::parse(&format!("CN={name}")), Ok)?;
-        let key = Box::new(certificate_issuers::wrap(keyring, state, &key, &subject)?);
-        let (chain, imported_crl) = (Some(Box::new(chain)), Some(entries.collect()));
+        let key = Box::new(certificate_issuers::wrap(keyring, state, &key, &subject, path_length)?);
+        let (chain, imported_crl) = (Some(Box::new(chain)), Some(entries));
         Ok(Command::CertificateIssuer(CertificateIssuerCommand::Create {
             name,
             subject,
@@ -85,9 +85,7 @@ fn unwrap_key(
         Ok(WireFormat::Jwk) => KeyFormat::Jwk,
         _ => return Err(Refusal::invalid("the format of `private_key` must be PKCS8 or JWK")),
     };
-    let curve =
-        if key_type == IssuerKeyType::EcdsaP384 { Algorithm::EcdsaP384Sha384 } else { Algorithm::EcdsaP256Sha256 };
-    let (wrapping, algorithm) = (wrapping_material(keyring, state, wrapped)?, rsa_algorithm(key_type).unwrap_or(curve));
+    let (wrapping, algorithm) = (wrapping_material(keyring, state, wrapped)?, certificate_issuers::algorithm(key_type));
     let material = kms::unwrap_import(&wrapping, &wrapped.wrapped_key, algorithm, format)?;
     IssuerKey::from_pkcs8(key_type, material.secret.expose()).map_err(internal)
 }

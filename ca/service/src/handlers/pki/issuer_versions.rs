@@ -12,24 +12,26 @@ use kernel::node::Node;
 use kernel::node::authority::issue_error_to_refusal;
 use kernel::node::key_generation::generate_material;
 use kernel::node::rate_limits::Cost;
-use kernel::node::unsealed::{ProposalError, UnsealedNode};
+use kernel::node::unsealed::{ProposalError, UnsealedNode, effective_time};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{Mutation, MutationContext, Prepared};
 use kernel::pipeline::query::trim;
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use kernel::wire::time::parse_duration;
-use kms::Algorithm;
 use proto::ca::v1 as wire;
-use state::rows::{CertificateIssuer, CertificateIssuerKey, CertificateIssuerState, CertificateIssuerVersion};
-use state::{CertificateIssuerCommand, Command, Reply, State};
+use state::rows::{
+    CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,
+    CertificateIssuerVersion,
+};
+use state::{CertificateIssuerCommand, Command, PlanCheck, Proposal, Reply, State};
 use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATION_COST};
-use types::{Millis, Reason, Refusal, Time};
+use types::{Action, CertificateIssuerName, Millis, Reason, Refusal, SpkiHash, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
-use super::{CommandBuilder, issuer_import, prepare_command, prepared_command};
+use super::{issuer_import, prepare_command, prepared_command};
 use crate::CaFeature;
-use crate::wire::pki::parse_issuer_key_type;
+use crate::wire::pki::{parse_issuer_key_type, parse_path_length};
 
 impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
     request_fields!(dry);
@@ -38,8 +40,11 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
         self.imported.iter_mut().for_each(|imported| trim(&mut imported.files, CHAIN_CANDIDATES_MAX));
     }
 
-    /// A wrapped key could be replayed in another import.
+    /// A wrapped key could be replayed in another import, and a packed CRL may be too large for an approval.
     fn redacted(mut self) -> Self {
+        if let Some(packed) = self.imported.as_mut().and_then(|imported| imported.packed_crl.as_mut()) {
+            *packed = crypto::hash::sha256(packed).to_vec();
+        }
         if let Some(key) = self.imported.as_mut().and_then(|imported| imported.private_key.as_mut()) {
             key.wrapped_key = crypto::hash::sha256(&key.wrapped_key).to_vec();
         }
@@ -54,21 +59,30 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
         generation_cost(self.issuer.as_ref().and_then(|issuer| parse_issuer_key_type(issuer.key_type).ok()?))
     }
 
-    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        prepare_command(unsealed, None, create(self, unsealed).await?).await
+    fn placeholder_prepared(&self) -> Option<Prepared> {
+        let issuer = self.issuer.as_ref().filter(|_| self.imported.is_none())?;
+        (!issuer.hsm_key.is_empty()).then(|| Prepared::new(DryRun))
     }
 
-    /// Generates a key of the default type, which is fast. An import is left unprepared, and so is refused.
-    async fn prepare_step(&self, unsealed: &UnsealedNode, state: &State) -> Result<Prepared, Refusal> {
-        let mut request = self.clone();
-        let (Some(issuer), None) = (&mut request.issuer, &self.imported) else { return Ok(Prepared::default()) };
-        parse_issuer_key_type(std::mem::take(&mut issuer.key_type))?;
-        let build = create(&request, unsealed).await?;
-        build(&unsealed.keyring, state).map(Prepared::new)
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
+        match &self.imported {
+            Some(imported) => {
+                prepare_command(unsealed, None, issuer_import::builder(self, imported, unsealed).await?).await
+            }
+            None => Ok(NewVersion::first(self)?.prepare(unsealed, self.validate_only).await?),
+        }
+    }
+
+    /// An import cannot be a step of a plan. It is left unprepared, so `command` refuses it.
+    async fn prepare_step(&self, _unsealed: &UnsealedNode, _state: &State) -> Result<Prepared, Refusal> {
+        Ok(if self.imported.is_none() { Prepared::new(DryRun) } else { Prepared::default() })
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        prepared_command(context)
+        match context.prepared.get::<DryRun>() {
+            Some(DryRun) => NewVersion::first(self)?.dry_run(context, Action::CreateCertificateIssuer),
+            None => prepared_command(context),
+        }
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -88,12 +102,21 @@ impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
         generation_cost(parse_issuer_key_type(self.key_type).ok().flatten().or_else(newest))
     }
 
+    fn placeholder_prepared(&self) -> Option<Prepared> {
+        (!self.hsm_key.is_empty()).then(|| Prepared::new(DryRun))
+    }
+
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
-        prepare_command(unsealed, None, renew(self, unsealed).await?).await
+        let state = unsealed.fresh_state().await?;
+        Ok(NewVersion::next(self, &state)?.prepare(unsealed, self.validate_only).await?)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(&self.etag, prepared_command(context)?)
+        let command = match context.prepared.get::<DryRun>() {
+            Some(DryRun) => NewVersion::next(self, context.state)?.dry_run(context, Action::RenewCertificateIssuer),
+            None => prepared_command(context),
+        };
+        context.require_etag(&self.etag, command?)
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
@@ -114,7 +137,12 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ProposalError> {
         let (name, files, now) = (self.name.clone(), self.files.clone(), unsealed.now());
-        prepare_command(unsealed, None, Box::new(move |_, state| import(state, &name, &files, now))).await
+        let import = move |_: &Keyring, state: &State| {
+            let ((key, chain), name) =
+                (validate_chain(state, &name, &files, now)?, resource_name::certificate_issuer(&name)?);
+            Ok(Command::CertificateIssuer(CertificateIssuerCommand::Import { name, key, chain }))
+        };
+        prepare_command(unsealed, None, Box::new(import)).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -126,125 +154,135 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
     }
 }
 
-/// A generated key that is not wrapped yet.
+/// Marks a dry run, which uses a temporary key. Every change with an HSM key has a dry run first, so that a refused
+/// request generates no key in the HSM.
+struct DryRun;
+
+/// A request for a new version of an issuer.
 struct NewVersion {
-    key: IssuerKey,
-    /// The lifetime and the signing time of the root, if the version is self-signed.
-    root: Option<(Millis, Time)>,
+    name: CertificateIssuerName,
+    subject: Subject,
+    /// The settings, if the issuer is new.
+    settings: Option<CertificateIssuerSettings>,
+    key_type: IssuerKeyType,
+    hsm_key: Option<String>,
+    path_length: u8,
+    /// The lifetime of the root, if the version is self-signed.
+    root_ttl: Option<Millis>,
 }
 
 impl NewVersion {
-    async fn generate(
-        unsealed: &UnsealedNode,
-        key_type: IssuerKeyType,
-        self_signed: bool,
-        ttl: Option<&prost_types::Duration>,
-    ) -> Result<Self, Refusal> {
-        let root = match (self_signed, ttl.map(|ttl| parse_duration("ttl", ttl)).transpose()?) {
-            (true, ttl) => Some((ttl.unwrap_or(ISSUER_ROOT_TTL_DEFAULT), unsealed.signing_time()?)),
-            (false, None) => None,
-            (false, Some(_)) => {
-                return Err(Refusal::invalid("`ttl` requires `self_signed`: otherwise the upstream CA sets it"));
-            }
-        };
-        // RSA keys share the bounded queue of the key service, which keeps the key of a call that timed out.
-        let key = match rsa_algorithm(key_type) {
-            Some(algorithm) => {
-                let material = generate_material(unsealed, None, algorithm).await?;
-                IssuerKey::from_pkcs8(key_type, material.secret.expose())
-            }
-            None => IssuerKey::generate(key_type),
-        };
-        Ok(Self { key: key.map_err(internal)?, root })
+    fn first(request: &wire::CreateCertificateIssuerRequest) -> Result<Self, Refusal> {
+        let issuer = required(request.issuer.as_ref())?;
+        Ok(Self {
+            name: resource_name::certificate_issuer(&issuer.name)?,
+            subject: Subject::parse(&issuer.subject)?,
+            settings: Some(parse_settings(issuer)?),
+            key_type: parse_issuer_key_type(issuer.key_type)?.unwrap_or_default(),
+            path_length: parse_path_length(issuer.path_length)?,
+            hsm_key: Some(issuer.hsm_key.clone()).filter(|label| !label.is_empty()),
+            root_ttl: root_ttl(request.self_signed, request.ttl.as_ref())?,
+        })
     }
 
-    /// Wraps the key, and signs its certificate request and any root.
-    fn finish(
-        &self,
-        keyring: &Keyring,
-        state: &State,
-        subject: &Subject,
-    ) -> Result<(Box<CertificateIssuerKey>, Option<Box<Chain>>), Refusal> {
-        let serial = Serial::from_random(crypto::entropy::array());
-        let chain = self.root.map(|(ttl, now)| self.key.self_signed(subject, serial, ttl, now));
-        let chain = chain.transpose().map_err(issue_error_to_refusal)?;
-        Ok((Box::new(certificate_issuers::wrap(keyring, state, &self.key, subject)?), chain.map(Box::new)))
-    }
-}
-
-async fn create(
-    request: &wire::CreateCertificateIssuerRequest,
-    unsealed: &UnsealedNode,
-) -> Result<CommandBuilder, Refusal> {
-    if let Some(imported) = &request.imported {
-        return issuer_import::builder(request, imported, unsealed).await;
-    }
-    let issuer = required(request.issuer.as_ref())?;
-    let name = resource_name::certificate_issuer(&issuer.name)?;
-    let (subject, settings) = (Subject::parse(&issuer.subject)?, parse_settings(issuer)?);
-    let key_type = parse_issuer_key_type(issuer.key_type)?.unwrap_or_default();
-    let version = NewVersion::generate(unsealed, key_type, request.self_signed, request.ttl.as_ref()).await?;
-    let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
-        let (key, chain) = version.finish(keyring, state, &subject)?;
-        Ok(Command::CertificateIssuer(CertificateIssuerCommand::Create {
-            name,
-            subject,
-            settings,
-            key,
-            chain,
-            imported_crl: None,
-        }))
-    };
-    Ok(Box::new(build))
-}
-
-async fn renew(
-    request: &wire::RenewCertificateIssuerRequest,
-    unsealed: &UnsealedNode,
-) -> Result<CommandBuilder, Refusal> {
-    let (name, subject, newest_type) = {
-        let state = unsealed.fresh_state().await?;
-        let (name, row) = find(&state, &request.name)?;
-        let chain = row.active().and_then(|(_, version)| version.chain.as_ref());
+    fn next(request: &wire::RenewCertificateIssuerRequest, state: &State) -> Result<Self, Refusal> {
+        let (name, row) = find(state, &request.name)?;
         // The active version would be retired for good, and no client would trust the next certificates.
-        if request.self_signed && chain.is_some_and(|chain| chain.certificates().len() > 1) {
+        if request.self_signed && row.active_chain().is_some_and(|chain| chain.certificates().len() > 1) {
             let message = format!(
                 "certificate issuer `{name}` is under an upstream CA, so it cannot become self-signed: renew it \
                  without that option, or create another issuer"
             );
             return Err(Refusal::new(Reason::PreconditionFailed, message));
         }
-        (name, row.subject.clone(), newest_key_type(row))
-    };
-    let key_type = parse_issuer_key_type(request.key_type)?.or(newest_type).unwrap_or_default();
-    let version = NewVersion::generate(unsealed, key_type, request.self_signed, request.ttl.as_ref()).await?;
-    let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
-        let (key, chain) = version.finish(keyring, state, &subject)?;
-        Ok(Command::CertificateIssuer(CertificateIssuerCommand::Renew { name, key, chain }))
-    };
-    Ok(Box::new(build))
+        Ok(Self {
+            name,
+            subject: row.subject.clone(),
+            settings: None,
+            key_type: parse_issuer_key_type(request.key_type)?.or(newest_key_type(row)).unwrap_or_default(),
+            path_length: request.path_length.map_or_else(|| Ok(row.path_length()), parse_path_length)?,
+            hsm_key: Some(request.hsm_key.clone()).filter(|label| !label.is_empty()),
+            root_ttl: root_ttl(request.self_signed, request.ttl.as_ref())?,
+        })
+    }
+
+    /// Generates the key, or finds it in the HSM, and builds the command.
+    async fn prepare(self, unsealed: &UnsealedNode, is_dry_run: bool) -> Result<Prepared, Refusal> {
+        // RSA keys share the bounded queue of the key service, which keeps the key of a call that timed out.
+        let rsa = match self.key_type.rsa_bits().filter(|_| self.hsm_key.is_none()) {
+            Some(_) => Some(generate_material(unsealed, None, certificate_issuers::algorithm(self.key_type)).await?),
+            None => None,
+        };
+        // A refusal from here is final, so a new leader must not base it on a stale state.
+        let (state, keyring) = (unsealed.fresh_state().await?, Arc::clone(&unsealed.keyring));
+        let now = if self.root_ttl.is_some() { unsealed.signing_time()? } else { unsealed.now() };
+        let uses_hsm = self.hsm_key.is_some();
+        let build = move || {
+            let key = match (&self.hsm_key, rsa) {
+                (Some(label), _) => match keyring.hsm.find_key(label, self.key_type, !is_dry_run)? {
+                    Some(key) if !is_dry_run => key,
+                    _ => return Ok(Prepared::new(DryRun)),
+                },
+                (None, Some(rsa)) => IssuerKey::from_pkcs8(self.key_type, rsa.secret.expose()).map_err(internal)?,
+                (None, None) => IssuerKey::generate(self.key_type).map_err(internal)?,
+            };
+            self.into_command(&key, &keyring, &state, now).map(Prepared::new)
+        };
+        unsealed.keyring.run_signing(uses_hsm, None, build).await
+    }
+
+    /// Builds the command with a temporary key that is fast to generate, and checks that `apply` would accept it.
+    fn dry_run(self, context: &MutationContext<'_>, action: Action) -> Result<Command, Refusal> {
+        let (key, now) = (IssuerKey::generate(IssuerKeyType::EcdsaP256), effective_time(context.state));
+        let command = self.into_command(&key.map_err(internal)?, context.keyring, context.state, now)?;
+        let proposal = Proposal::new(context.caller.principal.clone(), now, command);
+        PlanCheck::new(context.state, 1, now).run(action, Vec::new(), &proposal)?;
+        Ok(proposal.command)
+    }
+
+    /// Wraps the key, and signs its certificate request and any root.
+    fn into_command(self, key: &IssuerKey, keyring: &Keyring, state: &State, now: Time) -> Result<Command, Refusal> {
+        let Self { name, subject, settings, key_type, hsm_key, path_length, root_ttl } = self;
+        let serial = Serial::from_random(crypto::entropy::array());
+        let chain = root_ttl.map(|ttl| key.self_signed(&subject, path_length, serial, ttl, now));
+        let chain = chain.transpose().map_err(issue_error_to_refusal)?.map(Box::new);
+        let wrapped = certificate_issuers::wrap(keyring, state, key, &subject, path_length)?;
+        let key = Box::new(CertificateIssuerKey { key_type, hsm_key, ..wrapped });
+        Ok(Command::CertificateIssuer(match settings {
+            Some(settings) => {
+                CertificateIssuerCommand::Create { name, subject, settings, key, chain, imported_crl: None }
+            }
+            None => CertificateIssuerCommand::Renew { name, key, chain },
+        }))
+    }
+}
+
+fn root_ttl(self_signed: bool, ttl: Option<&prost_types::Duration>) -> Result<Option<Millis>, Refusal> {
+    match (self_signed, ttl.map(|ttl| parse_duration("ttl", ttl)).transpose()?) {
+        (false, Some(_)) => Err(Refusal::invalid("`ttl` requires `self_signed`: otherwise the upstream CA sets it")),
+        (_, ttl) => Ok(self_signed.then(|| ttl.unwrap_or(ISSUER_ROOT_TTL_DEFAULT))),
+    }
 }
 
 fn newest_key_type(issuer: &CertificateIssuer) -> Option<IssuerKeyType> {
     issuer.versions.last_key_value().map(|(_, version)| version.key.key_type)
 }
 
-/// Returns the key service's algorithm for an RSA key of the same size.
-pub(super) const fn rsa_algorithm(key_type: IssuerKeyType) -> Option<Algorithm> {
-    match key_type {
-        IssuerKeyType::EcdsaP256 | IssuerKeyType::EcdsaP384 => None,
-        IssuerKeyType::Rsa2048 => Some(Algorithm::RsaPkcs12048Sha256),
-        IssuerKeyType::Rsa3072 => Some(Algorithm::RsaPkcs13072Sha256),
-        IssuerKeyType::Rsa4096 => Some(Algorithm::RsaPkcs14096Sha256),
+fn generation_cost(key_type: Option<IssuerKeyType>) -> Cost {
+    Cost {
+        rsa_operations: key_type.and_then(IssuerKeyType::rsa_bits).map_or(0, |_| RSA_GENERATION_COST),
+        ..Cost::default()
     }
 }
 
-fn generation_cost(key_type: Option<IssuerKeyType>) -> Cost {
-    Cost { rsa_operations: key_type.and_then(rsa_algorithm).map_or(0, |_| RSA_GENERATION_COST), ..Cost::default() }
-}
-
 /// Validates a chain for the newest version whose key it certifies, and checks that it suits the issuer's profiles.
-fn import(state: &State, name: &str, files: &[Vec<u8>], now: Time) -> Result<Command, Refusal> {
+/// Returns it with the ID of that key.
+pub(super) fn validate_chain(
+    state: &State,
+    name: &str,
+    files: &[Vec<u8>],
+    now: Time,
+) -> Result<(SpkiHash, Box<Chain>), Refusal> {
     if !(1..=CHAIN_CANDIDATES_MAX).contains(&files.len()) {
         return Err(Refusal::invalid(format!("`files` must have from 1 to {CHAIN_CANDIDATES_MAX} items")));
     }
@@ -261,7 +299,7 @@ fn import(state: &State, name: &str, files: &[Vec<u8>], now: Time) -> Result<Com
     let (number, version) = version.ok_or_else(|| internal("the certificate issuer has no version"))?;
     if version.state == CertificateIssuerState::Retired {
         let message = format!(
-            "the chain is for version {number}, which is retired: have the request from `chancery pki issuer csr \
+            "the chain is for version {number}, which is retired: have the request from `chancery ca issuer csr \
              {name}` signed"
         );
         return Err(Refusal::new(Reason::PreconditionFailed, message));
@@ -276,8 +314,7 @@ fn import(state: &State, name: &str, files: &[Vec<u8>], now: Time) -> Result<Com
             Refusal::new(refusal.reason, format!("the chain does not allow `{profile}`: {}", refusal.message))
         })?;
     }
-    let (key, chain) = (version.key.id, Box::new(chain));
-    Ok(Command::CertificateIssuer(CertificateIssuerCommand::Import { name, key, chain }))
+    Ok((version.key.id, Box::new(chain)))
 }
 
 /// Describes an issuer that has a new version. A dry run discards that version's key, so its certificate request must

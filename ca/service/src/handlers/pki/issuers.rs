@@ -12,10 +12,11 @@ use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use kernel::wire::time::parse_duration;
 use proto::ca::v1 as wire;
+use proto::rpc::ServerStreaming;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
-use types::{CertificateIssuerName, Refusal, ResourceKind};
+use types::{CertificateIssuerName, Reason, Refusal, ResourceKind};
 
 use crate::wire::pki::{issuer_summary, issuer_with_chains};
 use crate::{CaFeature, crls};
@@ -107,17 +108,20 @@ impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
     }
 }
 
-impl Query<CaFeature> for wire::GetCrlRequest {
+impl Query<CaFeature, ServerStreaming> for wire::GetCrlRequest {
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let name = resource_name::certificate_issuer(&self.name)?;
-        let signed = crls::current(context.unsealed, &name, (self.version != 0).then_some(self.version)).await?;
-        let crls: Vec<_> = signed.iter().map(|crl| wire::Crl { version: crl.version, der: crl.der.to_vec() }).collect();
-        let detail = Detail::new().count("items", crls.len() as u64);
-        Ok((wire::GetCrlResponse { crls }, detail))
+        let (size, chunks) =
+            crls::download(context.node, &name, (self.version != 0).then_some(self.version), true).await?;
+        let parts = chunks.map(|chunk| match chunk {
+            Ok(pem) => Ok(wire::GetCrlResponse { pem: pem.to_vec() }),
+            Err(error) => Err(Refusal::new(Reason::Conflict, format!("{error}: try again"))),
+        });
+        Ok((Box::pin(futures::stream::iter(parts)), Detail::new().count("bytes", size as u64)))
     }
 }
 

@@ -12,6 +12,7 @@ use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::page;
 use proto::ca::v1 as wire;
+use state::rows::CertificateIssuerState;
 use state::{CertificateProfileCommand, Command, Reply, State};
 use types::limits::PROFILE_RULES_MAX;
 use types::{CertificateProfileName, Refusal, ResourceKind};
@@ -29,6 +30,11 @@ impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
             trim(&mut profile.ip_ranges, PROFILE_RULES_MAX);
             trim(&mut profile.usages, PROFILE_RULES_MAX);
             trim(&mut profile.key_types, PROFILE_RULES_MAX);
+            let wire::PkiProfile { common_names, uris, email_addresses, short_names, key_usages, usage_oids, .. } =
+                profile;
+            for list in [common_names, uris, email_addresses, short_names, key_usages, usage_oids] {
+                trim(list, PROFILE_RULES_MAX);
+            }
         }
     }
 
@@ -78,7 +84,20 @@ impl Query<CaFeature> for wire::GetCertificateProfileRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (_, name) = resource_name::certificate_profile(&self.name)?;
-        Ok((describe(&context.state, &self.name)?, Detail::new().text("certificate_profile", name.as_str())))
+        let mut profile = describe(&context.state, &self.name)?;
+        let issuer = context.state.certificate_issuer(&resource_name::certificate_issuer(&profile.issuer)?);
+        if let Some(issuer) = issuer.filter(|_| self.include_chains) {
+            profile.chain = issuer.active_chain().map(|chain| chain.certificates().to_vec()).unwrap_or_default();
+            // A root that only retired keys lead to is dropped if a compromised node could use those keys.
+            let trusted = issuer.versions.values().filter(|version| {
+                version.state == CertificateIssuerState::Active || !context.state.is_exposed(&version.key.key_wrapped)
+            });
+            let chains = trusted.filter_map(|version| version.chain.as_ref());
+            let unexpired = chains.filter(|chain| context.unsealed.now() < chain.not_after());
+            profile.roots = unexpired.filter_map(|chain| chain.certificates().last().cloned()).collect();
+            profile.roots.dedup();
+        }
+        Ok((profile, Detail::new().text("certificate_profile", name.as_str())))
     }
 }
 

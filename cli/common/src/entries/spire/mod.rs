@@ -12,7 +12,7 @@ use ca::DnsName;
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry, UpdateEntryRequest};
 use prost_types::FieldMask;
 use serde::Serialize;
-use types::limits::{JWT_SVID_TTL, PATH_PREFIXES_MAX, SVID_TTL_DEFAULT, SVID_TTL_MAX, SVID_TTL_MIN};
+use types::limits::{JWT_SVID_TTL, JWT_SVID_TTL_MAX, PATH_PREFIXES_MAX, SVID_TTL_DEFAULT, SVID_TTL_MAX, SVID_TTL_MIN};
 use types::path_prefixes::{check_prefix, is_reserved, overlap};
 use types::{EntryName, Millis, NamespaceName, PathPrefixes, SpiffeId, Time, TrustDomain};
 
@@ -162,7 +162,7 @@ impl MappedEntry {
 }
 
 /// Returns the values of the fields that an import sets, as the cluster stores them.
-fn imported_fields(entry: &Entry) -> [(&'static str, Vec<String>); 9] {
+fn imported_fields(entry: &Entry) -> [(&'static str, Vec<String>); 10] {
     let sorted = |list: &[String]| list.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
     let text = |text: &str| Vec::from_iter((!text.is_empty()).then(|| text.to_owned()));
     [
@@ -170,6 +170,7 @@ fn imported_fields(entry: &Entry) -> [(&'static str, Vec<String>); 9] {
         ("parent_agent", text(&entry.parent_agent)),
         ("selectors", sorted(&entry.selectors)),
         ("svid_ttl", vec![entry.svid_ttl.as_ref().map_or(SVID_TTL_DEFAULT, from_wire_duration).to_string()]),
+        ("jwt_svid_ttl", vec![entry.jwt_svid_ttl.as_ref().map_or(JWT_SVID_TTL, from_wire_duration).to_string()]),
         ("dns_names", entry.dns_names.iter().map(|name| types::host_name::normalize(name)).collect()),
         ("hint", text(&entry.hint)),
         ("federates_with", sorted(&entry.federates_with)),
@@ -288,7 +289,7 @@ fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> 
     for name in entry.dns_names.iter().map(|name| name.to_ascii_lowercase()) {
         problems.extend(DnsName::parse(&name).err().map(|refusal| Problem::new(refusal.message, "remove that name")));
     }
-    let svid_ttl = check_ttls(entry, &mut problems, &mut warnings);
+    let [svid_ttl, jwt_svid_ttl] = check_ttls(entry, &mut problems, &mut warnings).map(|ttl| ttl.map(to_wire_duration));
     let expires = (entry.expires_at != 0).then(|| Time(entry.expires_at.saturating_mul(1_000)));
     if let Some(past) = expires.filter(|expires| *expires <= destination.now) {
         problems.push(Problem::new(format!("it expired at {}", past.to_rfc3339()), "delete it in SPIRE"));
@@ -302,7 +303,8 @@ fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> 
         path: entry.spiffe_id.path.clone(),
         parent_agent: parent_agent.unwrap_or_default(),
         selectors: selectors.into_iter().collect(),
-        svid_ttl: (svid_ttl != Millis::ZERO).then(|| to_wire_duration(svid_ttl)),
+        svid_ttl,
+        jwt_svid_ttl,
         dns_names: entry.dns_names.iter().map(|name| name.to_ascii_lowercase()).collect(),
         hint: entry.hint.clone(),
         expire_time: expires.map(to_wire_time),
@@ -355,20 +357,20 @@ fn free_prefix<'a>(id: &'a SpiffeId, assigned: &PathPrefixes) -> Option<&'a str>
     ends.filter_map(|end| path.get(..end)).find(|prefix| is_free(prefix))
 }
 
-/// Returns the lifetime of the entry's X.509-SVIDs, or zero for the default. Lifetimes are shortened, never extended.
-fn check_ttls(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) -> Millis {
-    let [x509, jwt] = [entry.x509_svid_ttl, entry.jwt_svid_ttl].map(|seconds| Millis::from_secs(seconds.into()));
-    for (field, ttl, min, max) in
-        [("x509_svid_ttl", x509, SVID_TTL_MIN, SVID_TTL_MAX), ("jwt_svid_ttl", jwt, JWT_SVID_TTL, JWT_SVID_TTL)]
-    {
+/// Returns the lifetimes that the entry sets for X.509-SVIDs and JWT-SVIDs. They are shortened, never extended.
+fn check_ttls(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) -> [Option<Millis>; 2] {
+    let fields =
+        [("x509_svid_ttl", entry.x509_svid_ttl, SVID_TTL_MAX), ("jwt_svid_ttl", entry.jwt_svid_ttl, JWT_SVID_TTL_MAX)];
+    fields.map(|(field, seconds, max)| {
+        let ttl = Millis::from_secs(seconds.into());
         if ttl > max {
             warnings.push(format!("`{field}` is shortened from {ttl} to {max}"));
-        } else if ttl != Millis::ZERO && ttl < min {
-            let reason = format!("`{field}` is {ttl}, but Chancery's minimum is {min}");
-            problems.push(Problem::new(reason, format!("to accept that, set it to {}", min.0 / 1_000)));
+        } else if seconds != 0 && ttl < SVID_TTL_MIN {
+            let reason = format!("`{field}` is {ttl}, but Chancery's minimum is {SVID_TTL_MIN}");
+            problems.push(Problem::new(reason, format!("to accept that, set it to {}", SVID_TTL_MIN.0 / 1_000)));
         }
-    }
-    x509.min(SVID_TTL_MAX)
+        (seconds != 0).then_some(ttl.min(max))
+    })
 }
 
 fn check_other_fields(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) {

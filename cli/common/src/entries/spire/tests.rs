@@ -78,14 +78,14 @@ fn differences_are_reported() {
         (json!({"id": ""}), false, "`id` is missing"),
         (json!({"expires_at": "1000"}), false, "expired"),
         (json!({"x509_svid_ttl": 59}), false, "set it to 60"),
-        (json!({"jwt_svid_ttl": 299}), false, "set it to 300"),
+        (json!({"jwt_svid_ttl": 59}), false, "set it to 60"),
         (json!({"downstream": true}), false, "`downstream`"),
         (json!({"store_svid": true}), false, "`store_svid`"),
         (json!({"audiences": ["a"]}), false, "`audiences` is unknown"),
         (json!({"additional_attributes": {"single_use": true}}), false, "`single_use` is unknown"),
         (json!({"admin": true}), true, "`admin` is not imported"),
         (json!({"x509_svid_ttl": 200_000}), true, "`x509_svid_ttl` is shortened"),
-        (json!({"jwt_svid_ttl": 301}), true, "`jwt_svid_ttl` is shortened"),
+        (json!({"jwt_svid_ttl": 90_000}), true, "`jwt_svid_ttl` is shortened"),
         (json!({"additional_attributes": {"jwt_svid_include_jti": true}}), true, "same token"),
     ] {
         let result = import(fields.clone());
@@ -100,7 +100,7 @@ fn differences_are_reported() {
 #[test]
 fn second_import_changes_only_what_changed_in_spire() {
     let fields = json!({
-        "x509_svid_ttl": 600, "jwt_svid_ttl": 300, "expires_at": "2000", "hint": "internal", "audiences": [],
+        "x509_svid_ttl": 600, "jwt_svid_ttl": 900, "expires_at": "2000", "hint": "internal", "audiences": [],
         "dns_names": ["API.example.org", "a.example.org"], "federates_with": ["partner.example"],
     });
     let (mut entry, warnings) = import(fields.clone()).expect("is imported");
@@ -110,6 +110,7 @@ fn second_import_changes_only_what_changed_in_spire() {
     assert_eq!(entry.dns_names, ["api.example.org", "a.example.org"]);
     assert_eq!(entry.federates_with, ["partner.example"]);
     assert_eq!(entry.svid_ttl.map(|ttl| ttl.seconds), Some(600));
+    assert_eq!(entry.jwt_svid_ttl.map(|ttl| ttl.seconds), Some(900));
     assert_eq!(entry.expire_time.map(|time| time.seconds), Some(2_000));
 
     entry.labels.insert("env".to_owned(), "prod".to_owned());
@@ -120,7 +121,7 @@ fn second_import_changes_only_what_changed_in_spire() {
     assert!(plan(fields).is_none());
     let Some(EntryWrite::Update(_, changes)) = plan(json!({})) else { panic!("expected an update") };
     let changed: Vec<&str> = changes.iter().map(|change| change.field).collect();
-    assert_eq!(changed, ["svid_ttl", "dns_names", "hint", "federates_with", "expire_time"]);
+    assert_eq!(changed, ["svid_ttl", "jwt_svid_ttl", "dns_names", "hint", "federates_with", "expire_time"]);
 }
 
 #[test]

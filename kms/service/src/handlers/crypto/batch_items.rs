@@ -178,7 +178,7 @@ macro_rules! batch {
                 Target::resolve_key(state, &self.name)
             }
 
-            $(fn accesses(&self, $needs_state: &StateView, $target: &Target) -> Vec<Access> {
+            $(fn accesses(&self, $needs_state: &StateView, _caller: &Caller, $target: &Target) -> Vec<Access> {
                 let $needs_batch = self;
                 $accesses
             })?

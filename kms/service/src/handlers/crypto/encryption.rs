@@ -535,7 +535,7 @@ impl Query<KmsFeature> for wire::EncryptRequest {
         Target::resolve_key(state, &self.name)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         vec![Access::new(Self::ACTION, target).with_context(&self.context)]
     }
 
@@ -567,7 +567,7 @@ impl Query<KmsFeature> for wire::DecryptRequest {
         decryption_target(state, &self.parent, &self.name, &self.ciphertext)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         vec![Access::new(Self::ACTION, target).with_context(&self.context).with_recipient(&self.recipient_public_key)]
     }
 
@@ -610,7 +610,7 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
         Target::resolve_key(state, &self.name)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         vec![Access::new(Self::ACTION, target).with_context(&self.context).with_recipient(&self.recipient_public_key)]
     }
 
@@ -731,7 +731,7 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
         decryption_target(state, &self.parent, &self.source_name, &self.ciphertext)
     }
 
-    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         re_encrypt_accesses(state, target, (&self.destination_name, self.destination_version), &[conversion!(self)])
     }
 

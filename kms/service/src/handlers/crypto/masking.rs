@@ -117,7 +117,7 @@ impl Query<KmsFeature> for wire::RemaskRequest {
         Target::resolve_key(state, &self.name)
     }
 
-    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         let unmask = remask_discloses(self, state, target).then(|| Access::new(Action::Unmask, target));
         [Access::new(Self::ACTION, target)].into_iter().chain(unmask).collect()
     }

@@ -525,7 +525,7 @@ impl Query<KmsFeature> for wire::AsymmetricDecryptRequest {
         Target::resolve_key(state, &self.name)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         vec![Access::new(Self::ACTION, target).with_recipient(&self.recipient_public_key)]
     }
 

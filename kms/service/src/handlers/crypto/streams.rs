@@ -335,7 +335,7 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::EncryptStreamReque
         Target::resolve_key(state, &start.name)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         let start = self.first.iter().filter_map(|first| first.start.as_ref());
         Access::for_contexts(Self::ACTION, target, start.map(|start| &start.context))
     }
@@ -382,7 +382,7 @@ impl Query<KmsFeature, BidiStreaming> for StreamRequest<wire::DecryptStreamReque
         ciphertext_target(state, &start.parent, &first.ciphertext, CiphertextKind::Stream)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         let start = self.first.iter().filter_map(|first| first.start.as_ref());
         Access::for_contexts(Self::ACTION, target, start.map(|start| &start.context))
     }

@@ -56,7 +56,7 @@ impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
         namespace_target(&self.parent)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         Access::for_contexts(Self::ACTION, target, self.items.iter().map(|item| &item.context))
     }
 
@@ -120,7 +120,7 @@ impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
         namespace_target(&self.parent)
     }
 
-    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+    fn accesses(&self, _state: &StateView, _caller: &Caller, target: &Target) -> Vec<Access> {
         let accesses = Access::for_contexts(Self::ACTION, target, self.items.iter().map(|item| &item.context));
         Access::all_with_recipient(accesses, &self.recipient_public_key)
     }

@@ -2,7 +2,6 @@
 //!
 //! It reads neither labels nor use counts nor the list of canary keys, so a canary looks like any other key.
 
-use ::ca::pki::IssuerKeyType;
 use ::ca::{Authority, AuthorityState};
 use ::compliance::report::{Algorithm as Description, Asset, CertificateAsset, KeyAsset, KeyState};
 use ::crypto::hash::sha256;
@@ -49,13 +48,7 @@ fn issuer_keys(state: &State) -> Vec<KeyAsset> {
     let mut assets = Vec::new();
     for (name, issuer) in state.certificate_issuers() {
         for (number, version) in &issuer.versions {
-            let algorithm = match version.key.key_type {
-                IssuerKeyType::EcdsaP256 => Algorithm::EcdsaP256Sha256,
-                IssuerKeyType::EcdsaP384 => Algorithm::EcdsaP384Sha384,
-                IssuerKeyType::Rsa2048 => Algorithm::RsaPkcs12048Sha256,
-                IssuerKeyType::Rsa3072 => Algorithm::RsaPkcs13072Sha256,
-                IssuerKeyType::Rsa4096 => Algorithm::RsaPkcs14096Sha256,
-            };
+            let algorithm = kernel::keystore::certificate_issuers::algorithm(version.key.key_type);
             let key_state = match version.state {
                 CertificateIssuerState::Pending => KeyState::PreActivation,
                 CertificateIssuerState::Active => KeyState::Active,
@@ -64,6 +57,7 @@ fn issuer_keys(state: &State) -> Vec<KeyAsset> {
             let chain = version.chain.iter();
             let properties: Vec<_> = chain
                 .flat_map(|chain| [("subject", chain.subject()), ("expire-time", chain.not_after().to_rfc3339())])
+                .chain(version.key.hsm_key.clone().map(|label| ("hsm-key", label)))
                 .collect();
             let key = new_key(format!("certificateIssuers/{name}/versions/{number}"), algorithm);
             assets.extend(key.map(|key| KeyAsset {

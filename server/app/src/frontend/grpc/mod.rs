@@ -74,8 +74,8 @@ struct Method {
 enum MethodKind {
     /// The request is a single message.
     Unary,
-    /// The request is a plan. It may be larger than other requests if the node recognizes the client.
-    Plan,
+    /// The request may be larger than others if the node recognizes the client.
+    Large,
     /// A request stream whose caller is authenticated after the first message.
     Stream,
     /// A request stream that needs no authentication. It reserves memory for as long as it is open.
@@ -101,7 +101,7 @@ impl Router {
             let method = Method {
                 kind: match rpc.is_client_streaming() {
                     true => MethodKind::Stream,
-                    false if operation.takes_plan() => MethodKind::Plan,
+                    false if operation.takes_large_request() => MethodKind::Large,
                     false => MethodKind::Unary,
                 },
                 inline: operation.is_inline.then(|| Box::new(grpc.clone()) as _),
@@ -194,8 +194,8 @@ impl Router {
         ApiConnection::protect_if(&head.extensions, || recognize().is_some());
         let read = |body, until| BufferedBody::read(body, until, &self.budget, source, recognize);
         let (body, open_bytes) = match method.kind {
-            MethodKind::Plan if recognize().is_some() => (read(body, BufferUntil::EndOfPlan).await?, 0),
-            MethodKind::Unary | MethodKind::Plan => (read(body, BufferUntil::End).await?, 0),
+            MethodKind::Large if recognize().is_some() => (read(body, BufferUntil::EndOfLargeRequest).await?, 0),
+            MethodKind::Unary | MethodKind::Large => (read(body, BufferUntil::End).await?, 0),
             MethodKind::Stream => (read(body, BufferUntil::FirstMessage).await?, 0),
             MethodKind::UnauthenticatedStream => (BufferedBody::unbuffered(body), OPEN_STREAM_BYTES),
         };

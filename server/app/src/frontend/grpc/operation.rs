@@ -42,8 +42,8 @@ impl GrpcOperation {
         if self.operation.is_streaming() && inline::is_uncompressed(request.headers()) {
             self.streaming(request).await.unwrap_or_else(|refusal| status(&refusal).into_http())
         } else {
-            // A plan has been buffered only if the client may send one of that size.
-            let buffered = if self.operation.takes_plan() { request.body().buffered().len() } else { 0 };
+            // A large request has been buffered only if the client may send one of that size.
+            let buffered = if self.operation.takes_large_request() { request.body().buffered().len() } else { 0 };
             let bytes_max = buffered.clamp(REQUEST_BYTES_MAX, MESSAGE_BYTES_MAX);
             let mut grpc =
                 Grpc::new(BytesCodec).apply_max_message_size_config(Some(bytes_max), Some(MESSAGE_BYTES_MAX));

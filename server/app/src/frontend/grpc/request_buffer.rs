@@ -23,8 +23,8 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BufferUntil {
     End,
-    /// Like `End`, for a plan, which may be as large as any message.
-    EndOfPlan,
+    /// Like `End`, for a request that may be as large as any message.
+    EndOfLargeRequest,
     FirstMessage,
 }
 
@@ -95,7 +95,7 @@ impl Body for BufferedBody {
 pub(crate) fn is_ready_to_dispatch(buffered: &[u8], until: BufferUntil) -> bool {
     let Some(([_, length @ ..], message)) = buffered.split_first_chunk::<PREFIX_BYTES>() else { return false };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    let bytes_max = if until == BufferUntil::EndOfPlan { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let bytes_max = if until == BufferUntil::EndOfLargeRequest { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
     length.max(message.len()) > bytes_max || (until == BufferUntil::FirstMessage && message.len() >= length)
 }
 

@@ -1,9 +1,7 @@
 //! Generates the OpenAPI 3.0 document from the routes and the protobuf descriptors.
 
-use std::collections::HashMap;
-use std::sync::LazyLock;
-
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use proto::descriptors::comment;
 use serde_json::{Map, Value, json};
 
 use super::route::Route;
@@ -169,14 +167,7 @@ fn error_schema() -> Value {
     json!({ "type": "object", "required": ["error"], "properties": { "error": error } })
 }
 
-/// Returns the .proto comment of the RPC, message or field `full_name`, or an empty string.
-fn comment(full_name: &str) -> String {
-    static COMMENTS: LazyLock<HashMap<&str, &str>> =
-        LazyLock::new(|| proto::COMMENTS.lines().filter_map(|line| line.split_once(' ')).collect());
-    COMMENTS.get(full_name).copied().unwrap_or_default().to_owned()
-}
-
-fn described(mut schema: Value, description: String) -> Value {
+fn described(mut schema: Value, description: &str) -> Value {
     // OpenAPI 3.0 does not allow other keys beside a reference.
     if let Value::Object(keys) = &mut schema
         && !description.is_empty()

@@ -274,6 +274,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             warnings.extend(state.external_sync_warning(kernel::node::unsealed::effective_time(&state)));
             warnings.extend(state.clock_offset().map(kernel::node::node_clock::majority_problem));
             warnings.extend(state.quarantine_warning());
+            warnings.extend(state.svid_root_warnings());
             if let Some(newest) = state.max_supported_version().filter(|newest| *newest > state.version()) {
                 warnings.push(format!(
                     "all nodes support cluster version {newest}, whose features and protections are off: run `chancery \
@@ -283,6 +284,11 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             warnings
         })
         .await;
+        let mut warnings = warnings.map_err(kernel::common::errors::log_internal)?;
+        warnings.extend(probes.iter().filter_map(|probe| {
+            let hello = probe.hello.as_ref().filter(|hello| !hello.hsm_problem.is_empty())?;
+            Some(format!("{} {}", probe.id, hello.hsm_problem))
+        }));
         let response = wire::ClusterStatus {
             cluster_id: context.unsealed.cluster.to_hex(),
             trust_domain: row.map(|row| row.trust_domain.to_string()).unwrap_or_default(),
@@ -313,7 +319,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
                 .and_then(|offset| time::timestamp(offset.wall_at(context.state.time()))),
             recovered_operators: recovered_admins(&context.state),
             expiry_warnings: expiry_warnings(context, &probes).await?,
-            warnings: warnings.map_err(kernel::common::errors::log_internal)?,
+            warnings,
             recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };

@@ -138,9 +138,11 @@ fn progress_with_exposure(state: &State) -> wire::CompromiseRecovery {
             continue;
         } else if issuer.pending().is_some_and(|(_, version)| !state.is_exposed(&version.key.key_wrapped)) {
             format!(
-                "have the upstream CA sign `chancery pki issuer csr {name}`, import the chain, and have the old CA \
+                "have the upstream CA sign `chancery ca issuer csr {name}`, import the chain, and have the old CA \
                  certificate revoked"
             )
+        } else if issuer.uses_hsm() {
+            format!("change the HSM's PIN, and run `chancery ca issuer renew {name} --hsm-key NEW_LABEL`")
         } else {
             "it has no room for another version: create another issuer, and delete this one".to_owned()
         };

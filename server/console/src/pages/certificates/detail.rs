@@ -31,7 +31,7 @@ pub(crate) async fn show(context: Context) -> Response {
         ("Revoked", Cell::time(certificate.revoke_time)),
         ("Reason", Cell::text(reason)),
     ]);
-    let export = format!("chancery pki certificate export {serial} --namespace {namespace}");
+    let export = format!("chancery ca certificate export {serial} --namespace {namespace}");
     let may_revoke =
         certificate.state() == CertificateState::Valid && context.access.allows(Action::RevokeCertificate, namespace);
     Page::detail(CERTIFICATES, title(&certificate), &format!("In namespace {namespace}."))
@@ -53,7 +53,7 @@ pub(crate) async fn revoke(context: Context) -> Response {
     }
     let names: Vec<String> = reasons().map(reason_name).collect();
     let reason = Field::names("reason", "Reason", context.param("reason"), &names).hint("The CRL publishes it.");
-    let command = format!("chancery pki certificate revoke {serial} --namespace {}", context.param("ns"));
+    let command = format!("chancery ca certificate revoke {serial} --namespace {}", context.param("ns"));
     let form = context.change_form("Revoke certificate", &command, failure.as_ref());
     let form = form.field(reason.flag("--reason")).dangerous().cancel(&page);
     let text = "Clients that check the CRL reject the certificate once they fetch a new CRL. Other clients accept it \

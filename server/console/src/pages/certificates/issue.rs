@@ -10,6 +10,7 @@ use proto::ca::v1::{Certificate, CertificateKeyType, CreateCertificateRequest, L
 use types::Action;
 
 use super::href;
+use super::profiles::allowed_names;
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
@@ -44,7 +45,7 @@ pub(crate) async fn show(context: Context) -> Response {
         Ok(list) => list.profiles,
         Err(error) => return Page::failed(CERTIFICATES, TITLE, &failure.unwrap_or(error)).render(&context),
     };
-    let labels = list.iter().map(|row| format!("{} ({})", short_name(&row.name), row.dns_suffixes.join(", ")));
+    let labels = list.iter().map(|row| format!("{} ({})", short_name(&row.name), allowed_names(row).join(", ")));
     let labels: Vec<String> = labels.collect();
     let profiles: Vec<_> = list.iter().zip(&labels).map(|(row, text)| (short_name(&row.name), text.as_str())).collect();
     let profile = Field::select("profile", "Profile", context.param("profile"), &profiles);
@@ -52,12 +53,16 @@ pub(crate) async fn show(context: Context) -> Response {
     let key_type = Field::names("key_type", "Key type", context.param("key_type"), &KEY_TYPES.map(|(name, ..)| name));
     let keys = "The node generates the private key, and the next page shows it once. The command generates it on your \
                 machine instead, and also takes a CSR.";
-    let command = format!("chancery pki certificate issue --namespace {namespace} --out tls");
+    let command = format!("chancery ca issue --namespace {namespace} --out tls");
     let form = context
         .change_form("Issue certificate", &command, failure.as_ref())
         .hidden("ns", &namespace)
-        .field(profile.argument())
-        .field(names.required().flag("--dns").hint("One on each line, under the profile's suffixes."))
+        .field(profile.flag("--profile"))
+        .field(names.flag("--dns").hint("One on each line. Without any name, the profile's own names are used."))
+        .field(context.field("common_name", "Common name").flag("--common-name").hint("Optional, for example billing."))
+        .field(Field::lines("ip", "IP addresses", context.param("ip")).flag("--ip"))
+        .field(Field::lines("uri", "URIs", context.param("uri")).flag("--uri"))
+        .field(Field::lines("email", "Email addresses", context.param("email")).flag("--email"))
         .field(context.field("ttl", "Lifetime").flag("--ttl").hint("Optional, for example 30d."))
         .field(key_type.flag("--key-type").hint(keys))
         .cancel(&CERTIFICATES.href(&context));
@@ -71,6 +76,10 @@ async fn submit(context: &Context, namespace: &str) -> Result<Certificate, Failu
     let request = CreateCertificateRequest {
         profile: format!("{}/certificateProfiles/{}", parent(namespace), context.param("profile")),
         dns_names: context.lines("dns"),
+        ip_addresses: context.lines("ip"),
+        uris: context.lines("uri"),
+        email_addresses: context.lines("email"),
+        common_name: context.param("common_name").to_owned(),
         ttl: context.duration("ttl", Action::CreateCertificate)?,
         generated_key_type: key_type.into(),
         generated_key_bits: bits,
@@ -84,9 +93,9 @@ fn set_up(namespace: &str) -> Section {
     let text = "A profile says which issuer signs and which names are allowed. An admin can create both with these \
                 commands. Replace example.org with your domain.";
     let commands = [
-        "chancery pki issuer create lab --subject CN=Lab-Root --self-signed".to_owned(),
+        "chancery ca issuer create lab --subject CN=Lab-Root --self-signed".to_owned(),
         format!("chancery namespace update {namespace} --dns-suffix example.org"),
-        format!("chancery pki profile create web --issuer lab --dns-suffix example.org --namespace {namespace}"),
+        format!("chancery ca profile create web --issuer lab --dns-suffix example.org --namespace {namespace}"),
     ];
     let parts = [Part::Text(text.to_owned())].into_iter().chain(commands.map(Part::Command));
     Section::new("This namespace has no certificate profile yet", parts.collect())

@@ -16,7 +16,7 @@ pub(crate) async fn list(context: Context) -> Response {
         Page::main(CERTIFICATE_ISSUERS, "The CAs that sign ordinary certificates, usually under a company's root.");
     let page = match fetch(&context).await {
         Ok(issuers) if issuers.is_empty() => {
-            let command = "chancery pki issuer create corp --subject \"CN=Example Issuing CA\" --out corp.csr";
+            let command = "chancery ca issuer create corp --subject \"CN=Example Issuing CA\" --out corp.csr";
             let text = "Create one, and have your company's CA sign its CSR.";
             page.section(Section::plain(vec![Part::empty("No certificate issuers yet", text, command)]))
         }
@@ -63,12 +63,13 @@ fn section(issuer: &CertificateIssuer) -> Section {
             Cell::number(u64::from(version.version)),
             state,
             Cell::name(enum_name(version.key_type().as_str_name(), "ISSUER_KEY_TYPE_")),
+            Cell::text(&version.hsm_key),
             Cell::text(subject),
             Cell::text(&version.root_subject),
             Cell::time(version.expire_time),
         ]
     });
-    let headers = ["Version", "State", "Key", "Subject", "Root", "Expiry"];
+    let headers = ["Version", "State", "Key", "HSM key", "Subject", "Root", "Expiry"];
     parts.push(Part::table(&format!("Versions of {name}"), headers, rows));
     Section::new(&format!("Issuer {name}"), parts)
 }

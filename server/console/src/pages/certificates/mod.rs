@@ -40,7 +40,7 @@ pub(crate) async fn list(context: Context) -> Response {
     let (switcher, listing) = futures::join!(CERTIFICATES.switcher(context, ""), fetch);
     let is_unfiltered = search.is_empty() && show.is_empty();
     let empty = if is_unfiltered {
-        let command = format!("chancery pki certificate issue PROFILE --dns NAME --out tls --namespace {namespace}");
+        let command = format!("chancery ca issue --profile PROFILE --dns NAME --out tls --namespace {namespace}");
         Part::empty(
             "No current certificates",
             "Certificates are issued under a profile. SVIDs are not listed.",

@@ -24,8 +24,7 @@ pub(crate) async fn list(context: Context) -> Response {
         }
     });
     let (switcher, listing) = futures::join!(CERTIFICATES.switcher(context, ""), fetch);
-    let command =
-        format!("chancery pki profile create web --issuer ISSUER --dns-suffix SUFFIX --namespace {namespace}");
+    let command = format!("chancery ca profile create web --issuer ISSUER --dns-suffix SUFFIX --namespace {namespace}");
     let empty = Part::empty("No profiles yet", "Only a cluster admin can create a profile.", &command);
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, profile_table, empty));
     Page::detail(CERTIFICATES, "Certificate profiles", "The names, keys and lifetimes that certificates may have.")
@@ -46,7 +45,7 @@ pub(crate) async fn list_accounts(context: Context) -> Response {
         }
     });
     let (switcher, listing) = futures::join!(CERTIFICATES.switcher(context, ""), fetch);
-    let command = format!("chancery pki acme-key create --profile PROFILE --namespace {namespace}");
+    let command = format!("chancery ca acme-key create --profile PROFILE --namespace {namespace}");
     let empty = Part::empty("No ACME accounts yet", "A client such as certbot registers with an ACME key.", &command);
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, account_table, empty));
     Page::detail(CERTIFICATES, "ACME accounts", "The clients that order certificates with ACME.")
@@ -55,22 +54,35 @@ pub(crate) async fn list_accounts(context: Context) -> Response {
         .render(context)
 }
 
+/// Returns the suffixes, ranges and patterns by which a profile allows names.
+pub(super) fn allowed_names(profile: &PkiProfile) -> Vec<String> {
+    let lists =
+        [&profile.dns_suffixes, &profile.short_names, &profile.ip_ranges, &profile.uris, &profile.email_addresses];
+    profile.common_names.iter().map(|name| format!("CN={name}")).chain(lists.into_iter().flatten().cloned()).collect()
+}
+
 fn profile_table(profiles: &[PkiProfile]) -> Part {
     let rows = profiles.iter().map(|profile| {
-        let names = [profile.dns_suffixes.as_slice(), profile.ip_ranges.as_slice()].concat();
         let patterns = (!profile.dns_patterns.is_empty()).then(|| format!("only {}", profile.dns_patterns.join(", ")));
-        let limits: Vec<_> =
-            patterns.into_iter().chain(profile.allow_wildcards.then(|| "with wildcards".to_owned())).collect();
+        let caller = (!profile.caller.is_empty()).then(|| format!("for {}", profile.caller));
+        let limits: Vec<_> = patterns
+            .into_iter()
+            .chain(profile.allow_wildcards.then(|| "with wildcards".to_owned()))
+            .chain(caller)
+            .collect();
+        let holder = if profile.for_issuer.is_empty() { "CAs" } else { short_name(&profile.for_issuer) };
+        let ca = profile.subordinate_ca.then(|| format!("Signs {holder}, with path length {}", profile.path_length));
         let role = Some(&profile.vault_name).filter(|role| !role.is_empty()).map(|role| format!("Vault role {role}"));
         let bits = (profile.min_key_bits > 0).then(|| format!("at least {} bits", profile.min_key_bits));
         let storage = if profile.skip_inventory { "; not stored up to 7 days" } else { "" };
         let usages = profile.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
         let keys = profile.key_types().map(|key| enum_name(key.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
         [
-            Cell::text(short_name(&profile.name)).note(role.unwrap_or_default()),
+            Cell::text(short_name(&profile.name)).note(ca.or(role).unwrap_or_default()),
             Cell::text(short_name(&profile.issuer)).note(profile.subject.clone()),
-            Cell::tags(&names).note(limits.join("; ")),
-            Cell::tags(&usages.collect::<Vec<_>>()),
+            Cell::tags(&allowed_names(profile)).note(limits.join("; ")),
+            Cell::tags(&usages.chain(profile.usage_oids.clone()).collect::<Vec<_>>())
+                .note(profile.key_usages.join(", ")),
             Cell::tags(&keys.collect::<Vec<_>>()).note(bits.unwrap_or_default()),
             Cell::text(duration(profile.default_ttl)).note(format!("at most {}{storage}", duration(profile.max_ttl))),
             Cell::text(if profile.acme { "On" } else { "Off" }),

@@ -152,7 +152,8 @@ fn entry_table(entries: &[Entry], href: impl Fn(&Entry) -> String) -> Part {
             state,
             Cell::text(if entry.parent_agent == "agents/-" { "Any" } else { short_name(&entry.parent_agent) }),
             Cell::tags(&entry.selectors).note(&entry.hint),
-            Cell::text(duration(entry.svid_ttl)),
+            Cell::text(duration(entry.svid_ttl))
+                .note(entry.jwt_svid_ttl.map(|ttl| format!("JWT {}", duration(Some(ttl)))).unwrap_or_default()),
             Cell::labels(&entry.labels),
         ]
     });

@@ -3,6 +3,7 @@
 mod expiry;
 mod external_authorities;
 mod first_steps;
+mod lasting_root;
 mod metrics;
 
 use std::cmp::Reverse;
@@ -34,6 +35,7 @@ pub(crate) async fn show(context: Context) -> Response {
     );
     let cluster = status.as_ref().and_then(|status| status.as_ref().ok());
     let external = external_authorities::section(&context).await;
+    let lasting_root = lasting_root::section(&context).await;
     let description = match cluster {
         Some(cluster) => format!("Trust domain {}", cluster.trust_domain),
         None => format!("What {} has access to.", context.session.principal),
@@ -46,6 +48,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .sections(status.is_none().then(|| roles(&context)))
         .sections(status.as_ref().map(nodes))
         .sections(security.summary)
+        .sections(lasting_root)
         .sections(external)
         .sections(expiring.map(|expiring| expiring.section(cluster)))
         .render(&context)

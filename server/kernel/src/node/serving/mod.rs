@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
+use ca::pki::{CertificateName, Chain, Profile, inspect};
 use ca::{Authority, AuthorityState, DnsName, SPIFFE_SERVER_NAME};
 use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -17,7 +18,7 @@ use state::State;
 use transport::Address;
 use transport::tls::{ALPN_PINNED, Identity};
 use types::limits::SVID_BACKDATE;
-use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
+use types::{Cause, Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
 use crate::common::errors::internal;
 use crate::common::health_metrics::Expiry;
@@ -94,6 +95,33 @@ impl ServingCertificates {
             return Ok(());
         };
         Err(Refusal::new(Reason::NoAuthority, message))
+    }
+
+    /// Checks that a certificate under `chain` could not pass for the one that the operator supplied to this node. The
+    /// state does not have that certificate's names.
+    ///
+    /// # Errors
+    /// Returns `PermissionDenied` if both have a CA and a host in common.
+    pub fn check_not_supplied(
+        &self,
+        chain: &Chain,
+        profile: &Profile,
+        names: &[CertificateName],
+    ) -> Result<(), Refusal> {
+        let Some(supplied) = self.current().supplied else { return Ok(()) };
+        let own: Vec<_> = supplied.cert.iter().filter_map(|der| inspect(der).ok()).collect();
+        let mut authorities = chain.certificates().iter().filter_map(|der| inspect(der).ok());
+        let hosts = own.iter().take(1).flat_map(|leaf| &leaf.names).map(CertificateName::value);
+        let taken = names.iter().find(|name| hosts.clone().any(|host| !host.starts_with('*') && name.covers(&host)));
+        let taken = taken.or_else(|| own.first()?.names.iter().find(|name| profile.delegates_host(name)));
+        match taken.filter(|_| authorities.any(|ca| own.iter().any(|certificate| certificate.issuer == ca.subject))) {
+            Some(name) => {
+                let message =
+                    format!("`{name}` is reserved for the cluster's nodes by `tls.certificate`: use another name");
+                Err(Refusal::new(Reason::PermissionDenied, message).with_cause(Cause::NameNotAllowed))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Returns when the certificates that the cluster issued to this node expire.

@@ -9,10 +9,10 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use audit::{Detail, DetailValue, Tenant};
 use futures::future::OptionFuture;
 use proto::cluster::v1 as wire;
-use state::{ApprovalStep, PlanCheck, Proposal, RequestOrigin, State};
+use state::{ApprovalStep, PlanCheck, PlannedCommand, Proposal, RequestOrigin, State};
 use types::approvals::at_step;
-use types::limits::{PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
-use types::{Action, Refusal, RequestId, Role};
+use types::limits::{DECISION_TTL, PLAN_ERRORS_MAX, PLAN_STEPS_MAX};
+use types::{Action, Preconditions, Refusal, RequestId, Revision, Role};
 
 use super::erased::AnyMutation;
 use super::stages::authorize_mutation;
@@ -26,15 +26,15 @@ use crate::pipeline::authz::Authorization;
 use crate::pipeline::operation::FindOperation;
 use crate::pipeline::query::{Query, QueryContext, trim};
 use crate::pipeline::target::Target;
-use crate::wire::approval::to_wire;
+use crate::wire::approval::{step_to_wire, to_wire};
 
 /// This many bytes of a plan's requests cost as much as one more step. It is about the size of an entry in a batch.
 const BYTES_PER_ITEM: usize = 128;
 
 static DEPLOYER_ACTIONS: LazyLock<BTreeSet<Action>> = LazyLock::new(|| policy::roles::actions(Role::Deployer));
 
-/// What a plan of several steps can contain besides the actions of the `deployer` role. Other actions may return a
-/// secret, or need a log entry of their own.
+/// What a plan can contain besides the actions of the `deployer` role. Other actions may take or return a secret, or
+/// need a log entry of their own.
 const OTHER_PLAN_ACTIONS: [Action; 3] = [Action::BatchWriteEntries, Action::DeleteHold, Action::SetRisk];
 
 /// The actions whose inputs depend on a plan's earlier steps, so that even their execution uses `prepare_step`.
@@ -119,8 +119,8 @@ impl Validator<'_> {
         let Self { node, unsealed, state, caller } = self;
         ApprovalStep::check_size(steps.iter().map(|step| step.request.len()))?;
         // No tenant may keep an admin or a deployer waiting.
-        let is_privileged = caller.is_admin(state) || holds_role(state, caller, Role::Deployer);
-        let (plans, tenant) = (node.local::<Plans>(), (!is_privileged).then(|| caller.tenant(state, None)));
+        let (plans, tenant) =
+            (node.local::<Plans>(), (!is_privileged(state, caller)).then(|| caller.tenant(state, None)));
         let _call = OptionFuture::from(tenant.clone().map(|tenant| plans.calls.acquire(tenant))).await.transpose()?;
         let (keyring, at) = (unsealed.keyring.for_dry_run(), unsealed.now());
         let request_id = RequestId(generate_request_id(at).into_bytes());
@@ -130,13 +130,12 @@ impl Validator<'_> {
                 OptionFuture::from(tenant.clone().map(|tenant| plans.steps.acquire(tenant))).await.transpose()?;
             tokio::task::yield_now().await;
             let result = match self.decode(step, true) {
-                Ok((mut message, target)) => {
+                Ok((message, target)) => {
                     let authorized = self.authorize(&message, &target).await;
                     let caller = authorized.map_err(|refusal| at_step(index, refusal))?;
                     let dry_run = async {
                         let action = message.action();
                         check_position(action, index, steps.len())?;
-                        message.request_id().clear();
                         let request = message.encode_for_idempotency();
                         let message = if leader.is_some() { message } else { message.with_dry_run() };
                         let prepared = match leader.filter(|_| !PREPARED_ON_COPY.contains(&action)) {
@@ -180,7 +179,26 @@ impl Validator<'_> {
         Ok((check, errors))
     }
 
-    /// Decodes a step's request, and returns it with its target.
+    /// Authorizes the prepared steps of a plan again if roles or policies have changed since. Each keeps the revision
+    /// of its resource, from which its command was built.
+    pub(super) fn reauthorize(self, approval: Revision, planned: &mut [PlannedCommand]) -> Result<(), Refusal> {
+        let state = self.state;
+        let completed = state.approval(approval).map_or(0, |row| row.completed as usize);
+        for (index, (step, stored)) in (0..).zip(planned.iter_mut().zip(state.approval_steps(approval).skip(completed)))
+        {
+            let current = state.preconditions(&step.command, state.time().after(DECISION_TTL));
+            if (current.global, current.namespace) != (step.preconditions.global, step.preconditions.namespace) {
+                let (message, target) = self.decode(&step_to_wire(stored), true)?;
+                let caller = self.authorize_compiled(&message, &target).map_err(|refusal| at_step(index, refusal))?;
+                step.preconditions = Preconditions { resource: step.preconditions.resource, ..current };
+                step.decision = caller.add_route(caller.authorization.detail.clone());
+                step.is_deployer = is_deployer(state, &caller, &caller.authorization);
+            }
+        }
+        Ok(())
+    }
+
+    /// Decodes a step's request, and returns it with its target and without a request ID.
     pub(in crate::pipeline) fn decode(
         self,
         step: &wire::Step,
@@ -192,7 +210,8 @@ impl Validator<'_> {
         };
         let operation = self.node.local::<Plans>().find_operation.get().and_then(|find| find(&step.action));
         let message = operation.and_then(|operation| operation.decode_step(&step.request, is_plan));
-        let message = message.ok_or_else(unsuitable)??;
+        let mut message = message.ok_or_else(unsuitable)??;
+        message.request_id().clear();
         // Only its own credential authorizes a login, and the caller has not presented that. A token needs no role, and
         // only an admin's needs approval, so its step would let anyone fill the capacity for approvals.
         if message.has_own_credential()
@@ -202,6 +221,8 @@ impl Validator<'_> {
                 Action::CreateApproval | Action::Approve | Action::DeleteApproval | Action::ExecutePlan
             )
             || (message.action() == Action::CreateAccessToken && !holds_role(self.state, self.caller, Role::Admin))
+            // A plan executes the stored request, which has a placeholder in place of each secret.
+            || (is_plan && message.encode_for_approval() != message.encode())
         {
             return Err(unsuitable());
         }
@@ -216,6 +237,11 @@ impl Validator<'_> {
         target: &Target,
     ) -> Result<Caller, Refusal> {
         self.unsealed.policies.compile(self.state, target.containing_namespace()).await;
+        self.authorize_compiled(message, target)
+    }
+
+    /// Like [`Self::authorize`], but blocks the thread if the target's policies must be compiled.
+    fn authorize_compiled(self, message: &AnyMutation, target: &Target) -> Result<Caller, Refusal> {
         let mut caller = self.caller.clone();
         let Err(refusal) = authorize_mutation(self.unsealed, self.state, &mut caller, message, target) else {
             return Ok(caller);
@@ -229,11 +255,8 @@ impl Validator<'_> {
 
 /// Checks that `action` can be the step at `index` of a plan that has `count` steps.
 fn check_position(action: Action, index: u32, count: usize) -> Result<(), Refusal> {
-    if count > 1 && !DEPLOYER_ACTIONS.contains(&action) && !OTHER_PLAN_ACTIONS.contains(&action) {
-        return Err(Refusal::invalid(format!(
-            "`{}` cannot be combined with other steps: send it directly",
-            action.as_str()
-        )));
+    if !DEPLOYER_ACTIONS.contains(&action) && !OTHER_PLAN_ACTIONS.contains(&action) {
+        return Err(Refusal::invalid(format!("`{}` cannot be a step of a plan: send it directly", action.as_str())));
     }
     // The steps after it would be counted under other rules than their approvers saw.
     if action == Action::SetApprovalRules && index as usize + 1 < count {
@@ -252,6 +275,11 @@ pub(in crate::pipeline) fn cost(steps: &[wire::Step]) -> Cost {
 pub(in crate::pipeline) fn holds_role(state: &State, caller: &Caller, role: Role) -> bool {
     let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
     state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(|binding| binding.role == role)
+}
+
+/// Returns whether the caller holds the `admin` or the `deployer` role.
+pub(in crate::pipeline) fn is_privileged(state: &State, caller: &Caller) -> bool {
+    caller.is_admin(state) || holds_role(state, caller, Role::Deployer)
 }
 
 /// See [`RequestOrigin::is_deployer`]. That role allows nothing that returns a secret.

@@ -13,10 +13,13 @@
 use std::sync::Arc;
 
 use state::rows::IdempotencyRecord;
-use state::{Durability, Entry as LogEntry, IdempotencyKey, Proposal, ProtectionCommand, Reply, State};
+use state::{
+    ApprovalCommand, Command, Durability, Entry as LogEntry, IdempotencyKey, Proposal, ProtectionCommand, Reply, State,
+};
 use types::{Principal, Reason, Refusal, Revision, limits};
 
 use super::erased::AnyMutation;
+use super::plan::{Validator, is_deployer, is_privileged};
 use super::turns::Turns;
 use super::{MutationContext, Prepared};
 use crate::common::trace;
@@ -113,7 +116,7 @@ async fn run_stages(request: Admitted<'_>) -> Result<Outcome, ProposalError> {
         }
 
         // 7. Hold back the changes that could make the next attempt conflict too.
-        if attempts_left == 1 && caller.is_admin(&unsealed.state()) {
+        if attempts_left == 1 && is_privileged(&unsealed.state(), caller) {
             turns.run_alone(unsealed).await;
         } else if attempts_left > 0 {
             turns.pause_revocations(unsealed).await;
@@ -237,11 +240,14 @@ impl<'a> Authorized<'a> {
     /// Builds the proposal: generates IDs, wraps key material, and adds the preconditions and a timestamp.
     fn build(self, inputs: &Inputs) -> Result<Built<'a>, Refusal> {
         let Self { request, state, authorization } = self;
-        let command = request.message.command(&request.context(&state, inputs.0.clone()))?;
+        let Admitted { node, unsealed, caller, .. } = request;
+        let mut command = request.message.command(&request.context(&state, inputs.0.clone()))?;
+        if let Command::Approval(ApprovalCommand::Execute { approval, steps }) = &mut command {
+            Validator { node, unsealed, state: &state, caller }.reauthorize(*approval, steps)?;
+        }
         // The preconditions must come from the state used for authorization, not from a newer one.
         let preconditions = state.preconditions(&command, state.time().after(limits::DECISION_TTL));
-        let caller = request.caller;
-        let is_deployer = super::plan::is_deployer(&state, caller, &authorization);
+        let is_deployer = is_deployer(&state, caller, &authorization);
         let proposal = Proposal {
             actor: caller.principal.clone(),
             at: request.unsealed.now(),

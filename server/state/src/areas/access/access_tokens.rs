@@ -89,6 +89,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
             let has_logged_in = |origin: &TokenOrigin| matches!((origin, principal), (TokenOrigin::JwtLogin { user, .. }, Principal::User(it)) if user == it);
             let count = revoke_where(ctx, |_, grant| grant.principal == *principal || has_logged_in(&grant.origin));
             aws_sessions::revoke(ctx, principal);
+            ctx.revoke_certificates_of(|requester| requester == principal);
             signals::revoke_sessions(ctx, principal);
             ctx.bump_global_revision();
             (principal.clone(), count)

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use types::approvals::{awaiting_signatures, change_bytes, is_atomic, plan_bytes, signed_bytes};
+use types::approvals::{
+    RESET_NOTE, awaiting_signatures, change_bytes, is_atomic, plan_bytes, reset_bytes, signed_bytes,
+};
 use types::limits::{
     APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_REQUESTER_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_REQUESTER_MAX,
     PLAN_BYTES_MAX, PLAN_STEP_OVERHEAD_BYTES, PLAN_STEPS_MAX, REQUEST_BYTES_MAX,
@@ -29,6 +31,21 @@ const GOVERNING_ACTIONS: [Action; 8] = [
     Action::RevokeOperator,
     Action::SuspendOperator,
     Action::ResumeOperator,
+];
+
+/// The actions that are often approved many at a time, and whose calls do not change what the others mean.
+const BATCH_ACTIONS: [Action; 11] = [
+    Action::CreateJoinToken,
+    Action::ImportKey,
+    Action::ImportKeyVersion,
+    Action::ExportKeyVersion,
+    Action::RotateKey,
+    Action::EnableKey,
+    Action::DestroyKey,
+    Action::ReleaseIdentity,
+    Action::ResumeOperator,
+    Action::Seal,
+    Action::ApproveUnseal,
 ];
 
 pub(crate) fn describe(command: &ApprovalCommand) -> Description<'_> {
@@ -74,6 +91,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApprovalCommand) -> Ha
         ApprovalCommand::Execute { approval, steps } => {
             ctx.audit_count("steps", steps.len() as u64);
             remove_where(ctx.state, |id, _| id == approval);
+            reset_signatures(ctx, Action::ExecutePlan);
             Ok(Reply::Done)
         }
     }
@@ -194,7 +212,7 @@ impl State {
     ) -> Result<&PendingChange, Refusal> {
         let row = self
             .approval(approval_id)
-            .filter(|row| row.is_plan && (row.requester == *actor || is_deployer) && is_pending(self, row, leader_time))
+            .filter(|row| row.is_plan && self.may_execute(row, actor, is_deployer, leader_time))
             .ok_or_else(|| Refusal::not_found(ResourceKind::Approval, &approval_id.0))?;
         if self.missing_signatures(row, leader_time) > 0 {
             return Err(self.approval_required(Some((approval_id, row)), leader_time));
@@ -212,10 +230,14 @@ impl State {
         leader_time: Time,
     ) -> impl Iterator<Item = (Revision, &'a PendingChange)> {
         self.approval_table().iter().map(|(approval_id, row)| (*approval_id, row)).filter(move |(_, row)| {
-            row.next_hash == Some(request_hash)
-                && (row.requester == *actor || (row.is_plan && is_deployer))
-                && is_pending(self, row, leader_time)
+            row.next_hash == Some(request_hash) && self.may_execute(row, actor, is_deployer, leader_time)
         })
+    }
+
+    /// Returns whether an approval is pending, and `actor` may execute it. No deployer acts for a suspended requester.
+    pub(crate) fn may_execute(&self, row: &PendingChange, actor: &Principal, is_deployer: bool, now: Time) -> bool {
+        let is_deputy = row.is_plan && is_deployer && self.suspension_end(&row.requester, now).is_none();
+        (row.requester == *actor || is_deputy) && is_pending(self, row, now)
     }
 
     /// Returns the refusal of a request that lacks approval. It names `pending` if that can still get its signatures.
@@ -230,7 +252,11 @@ impl State {
             return Refusal::new(Reason::ApprovalRequired, message);
         };
         let given = self.valid_signatures(row, leader_time).count();
-        awaiting_signatures(approval_id, given, self.required_signatures(row, leader_time))
+        let mut refusal = awaiting_signatures(approval_id, given, self.required_signatures(row, leader_time));
+        if row.reset.is_some() {
+            refusal.message = format!("{RESET_NOTE}; {}", refusal.message);
+        }
+        refusal
     }
 
     fn check_enough_admins(&self, leader_time: Time) -> Result<(), Refusal> {
@@ -243,6 +269,14 @@ impl State {
              operator recover` on a node's host"
         );
         refuse(Reason::PreconditionFailed, message)
+    }
+}
+
+impl PendingChange {
+    /// Returns the hash that approvers sign. It changes with each reset, so that an earlier review does not count.
+    #[must_use]
+    pub fn signed_hash(&self) -> [u8; 32] {
+        self.reset.map_or(self.change_hash, |reset| crypto::hash::sha256(&reset_bytes(&self.change_hash, reset)))
     }
 }
 
@@ -331,6 +365,7 @@ fn create_request(
         requested_at: ctx.now,
         leader_time: ctx.leader_time.max(ctx.state.latest_time()),
         signatures: BTreeMap::new(),
+        reset: None,
     };
     for (index, step) in (0..).zip(steps) {
         ctx.state.put_step((ctx.revision, index), step.clone());
@@ -342,7 +377,7 @@ fn create_request(
 
 fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signature: &[u8]) -> HandlerResult {
     let mut row = find_pending(ctx, approval_id)?;
-    ctx.audit_text("change_sha256", &hex(&row.change_hash));
+    ctx.audit_text("change_sha256", &hex(&row.signed_hash()));
     if row.requester == *ctx.actor && row.kind == RequesterKind::Approver {
         return refuse(Reason::PermissionDenied, "you cannot approve your own request: ask another admin");
     }
@@ -354,7 +389,7 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
         return refuse(Reason::InvalidArgument, "`spki` does not match your enrolled key");
     }
     let cluster = ctx.state.require_cluster()?;
-    let signed = signed_bytes(cluster.id, approval_id, &row.change_hash);
+    let signed = signed_bytes(cluster.id, approval_id, &row.signed_hash());
     if crypto::sign::verify_p256_spki(spki, &signed, signature).is_err() {
         return refuse(Reason::InvalidSignature, "the signature does not match this change and your key");
     }
@@ -371,13 +406,18 @@ fn delete(ctx: &mut ApplyContext<'_>, approval_id: Revision, action: Action) -> 
     if ctx.state.approval(approval_id).is_none_or(|row| row.requester != *ctx.actor) {
         ctx.state.check_break_glass_admin(ctx.actor, "delete another principal's request")?;
     }
-    let row = find_pending(ctx, approval_id)?;
-    ctx.audit_text("change_sha256", &hex(&row.change_hash));
+    let mut row = find_pending(ctx, approval_id)?;
+    ctx.audit_text("change_sha256", &hex(&row.signed_hash()));
     ctx.audit_text("requested_by", &row.requester.to_string());
     if row.requester != *ctx.actor
         && row.kind == RequesterKind::Approver
         && ctx.state.approval_steps(approval_id).any(|step| GOVERNING_ACTIONS.contains(&step.action))
     {
+        if matches!(ctx.actor, Principal::Operator(name) if row.signatures.remove(name).is_some()) {
+            ctx.audit_count("signature_withdrawn", 1);
+            ctx.state.put_approval(approval_id, row);
+            return Ok(Reply::Done);
+        }
         let message = format!("only `{}` can delete this request: to reject it, do not approve it", row.requester);
         return refuse(Reason::PermissionDenied, message);
     }
@@ -399,6 +439,29 @@ pub(crate) fn advance(ctx: &mut ApplyContext<'_>, approval_id: Revision) {
         return;
     };
     ctx.state.put_approval(approval_id, PendingChange { next_hash: Some(next_hash), completed, ..row });
+}
+
+/// Discards the signatures of the pending approvals after a change with the action `applied`. They were given for an
+/// earlier state, and a requester could otherwise hold them back until they undo that change, or combine with it.
+pub(crate) fn reset_signatures(ctx: &mut ApplyContext<'_>, applied: Action) {
+    let is_unaffected = |pending: Action| {
+        // An admin must not be able to delay its own removal.
+        matches!(pending, Action::RevokeOperator | Action::SuspendOperator)
+            || !is_atomic([pending, applied].into_iter())
+            || (pending == applied && BATCH_ACTIONS.contains(&applied))
+    };
+    let mut count = 0;
+    for (id, row) in ctx.state.approval_table().clone().iter() {
+        // If the steps can be sent one by one, there is only one, or all of them only create things.
+        if row.next_hash.is_none() || !ctx.state.approval_steps(*id).take(1).all(|step| is_unaffected(step.action)) {
+            count += row.signatures.len() as u64;
+            let (signatures, reset) = (BTreeMap::new(), Some(ctx.revision));
+            ctx.state.put_approval(*id, PendingChange { signatures, reset, ..row.clone() });
+        }
+    }
+    if count > 0 {
+        ctx.audit_count("signatures_reset", count);
+    }
 }
 
 /// Deletes the open requests of an operator that loses its key or its admin role, so that a successor with the same

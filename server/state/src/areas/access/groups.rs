@@ -110,12 +110,12 @@ impl State {
     }
 }
 
-/// Returns whether the actor is in the group. The groups that only a user's credential names are not known here.
-pub(super) fn has_actor(ctx: &ApplyContext<'_>, name: &GroupName) -> bool {
-    ctx.state.groups_of(ctx.actor, &BTreeSet::new()).contains(name)
+/// Returns whether the requester is in the group. The groups that only a user's credential names are not known here.
+pub(super) fn has_requester(ctx: &ApplyContext<'_>, name: &GroupName) -> bool {
+    ctx.state.groups_of(ctx.requester, &BTreeSet::new()).contains(name)
 }
 
-/// Records that the actor gains access through a group, which the rule `privilege-escalation` reports.
+/// Records that the requester gains access through a group, which the rule `privilege-escalation` reports.
 pub(super) fn audit_own_access(ctx: &mut ApplyContext<'_>) {
     ctx.audit_count("includes_caller", 1);
 }
@@ -230,9 +230,9 @@ fn write(
             ctx.audit_text("role", Role::Admin.as_str());
         }
     }
-    let could_gain = !has_actor(ctx, name) && !ctx.state.has_admin_role(ctx.actor);
+    let could_gain = !has_requester(ctx, name) && !ctx.state.has_admin_role(ctx.requester);
     ctx.state.put_group(name.clone(), Group { members, description, updated: ctx.now, revision: ctx.revision });
-    if could_gain && has_actor(ctx, name) {
+    if could_gain && has_requester(ctx, name) {
         audit_own_access(ctx);
     }
     ctx.bump_global_revision();

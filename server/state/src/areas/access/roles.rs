@@ -320,8 +320,8 @@ fn grant(
     // Last, so that a request that would fail anyway does not reveal whether the grantee exists.
     check_grantee(ctx.state, &binding.principal)?;
     if let Principal::Group(name) = &binding.principal
-        && groups::has_actor(ctx, name)
-        && !ctx.state.has_admin_role(ctx.actor)
+        && groups::has_requester(ctx, name)
+        && !ctx.state.has_admin_role(ctx.requester)
     {
         groups::audit_own_access(ctx);
     }

@@ -446,6 +446,7 @@ mod tests {
         let mut ctx = ApplyContext {
             state: &mut state,
             actor: &Principal::IdentityProvider(provider.clone()),
+            requester: &Principal::IdentityProvider(provider.clone()),
             now: Time(1),
             leader_time: Time(1),
             revision: Revision(1),

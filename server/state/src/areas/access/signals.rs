@@ -438,6 +438,7 @@ mod tests {
         let mut ctx = ApplyContext {
             state: &mut state,
             actor: &Principal::IdentityProvider(provider.clone()),
+            requester: &Principal::IdentityProvider(provider.clone()),
             now: Time(9_000),
             leader_time: Time(9_000),
             revision: Revision(1),

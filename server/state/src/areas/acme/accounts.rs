@@ -74,7 +74,7 @@ impl State {
         } else {
             return Ok(key);
         };
-        let detail = format!("ACME key `{id}` {problem}: get a new one with `chancery pki acme-key create`");
+        let detail = format!("ACME key `{id}` {problem}: get a new one with `chancery ca acme-key create`");
         Err(ProblemType::Unauthorized.refusal(&detail))
     }
 

@@ -104,7 +104,9 @@ pub(super) fn create(
     seed: [u8; 32],
 ) -> HandlerResult {
     ctx.state.acme_profile(namespace, &owner.profile)?;
-    ctx.state.check_certificate_names(namespace, &owner.profile, names).map_err(|refusal| match refusal.reason {
+    ctx.state.check_certificate_names(namespace, &owner.profile, ctx.actor, names).map_err(|refusal| match refusal
+        .reason
+    {
         Reason::InvalidArgument | Reason::PermissionDenied => {
             refusal.with_cause(Cause::Acme(ProblemType::RejectedIdentifier))
         }

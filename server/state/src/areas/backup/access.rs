@@ -5,6 +5,7 @@ use types::{IdentityProviderName, Principal};
 
 use crate::areas::access::{access_tokens, signals};
 use crate::areas::context::ApplyContext;
+use crate::areas::identity::svid_root;
 use crate::model::{IdentityProvider, QuarantineReason};
 use crate::store::State;
 
@@ -56,7 +57,8 @@ impl State {
 }
 
 /// Ends the access that a missing log entry may have revoked, unless the log is complete: revokes all tokens and
-/// secrets, drops posture reports, discovered keys and the external authorities, and quarantines identity providers.
+/// secrets, drops posture reports, discovered keys and the external authorities, withholds the lasting root, and
+/// quarantines identity providers.
 pub(super) fn reset(ctx: &mut ApplyContext<'_>, is_complete: bool) {
     if is_complete {
         return;
@@ -78,4 +80,5 @@ pub(super) fn reset(ctx: &mut ApplyContext<'_>, is_complete: bool) {
         }
     }
     ctx.state.remove_external_authorities();
+    svid_root::require_confirmation(ctx);
 }

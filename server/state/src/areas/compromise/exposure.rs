@@ -65,12 +65,14 @@ impl State {
         })
     }
 
-    /// Returns the certificate issuers whose newest key is exposed, if they have room for another version.
+    /// Returns the certificate issuers whose newest key is exposed, if they have room for another version. An admin
+    /// renews those that use the HSM.
     pub fn issuer_renewals_due(&self) -> impl Iterator<Item = (&CertificateIssuerName, &CertificateIssuer)> {
         let has_new_keys = self.compromise_recovery().is_some_and(|row| row.has_new_keys());
         self.certificate_issuers().filter(move |(_, row)| {
             let kept = row.versions.values().filter(|version| version.state != CertificateIssuerState::Pending);
             has_new_keys
+                && !row.uses_hsm()
                 && row.versions.values().next_back().is_some_and(|newest| self.is_exposed(&newest.key.key_wrapped))
                 && kept.count() < CERTIFICATE_ISSUER_VERSIONS_MAX
         })

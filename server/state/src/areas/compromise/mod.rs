@@ -10,6 +10,7 @@ use crate::areas::access::access_tokens;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::areas::identity::svid_root;
 use crate::areas::pki::issuers;
 use crate::areas::seal::{peer_unseal, root_keys};
 use crate::model::{
@@ -50,6 +51,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CompromiseCommand) -> 
         CompromiseCommand::RenewIssuer { name, key, chain } => {
             let row = due_issuer(ctx.state, name)?;
             let reply = issuers::add_version(ctx, name, row, key, chain.as_deref())?;
+            if chain.is_some() && ctx.state.svid_issuer() == Some(name) {
+                svid_root::require_confirmation(ctx);
+            }
             ctx.audit_text("step", "issuer renewed");
             Ok(reply)
         }
@@ -128,6 +132,8 @@ pub(crate) fn begin(ctx: &mut ApplyContext<'_>, node: Option<NodeId>) {
     peer_unseal::remove_grants(ctx, |_, _| true);
     end_tokens(ctx);
     delete_acme_keys(ctx);
+    // The node could use the issuer's key, even in an HSM.
+    svid_root::require_confirmation(ctx);
     ctx.bump_global_revision();
     ctx.audit_text("recovery", "started");
 }

@@ -33,6 +33,10 @@ pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, proposal
     }
     let mut author = author(ctx.state, ctx.actor, before, &proposal.command, groups_left(ctx.actor, &changes));
     author.add(&[], &inherit(ctx.state, "", deciding_policy(proposal)).indirect);
+    if ctx.requester != ctx.actor {
+        let requester = author_of_caller(ctx.state, ctx.requester, groups_left(ctx.requester, &changes));
+        author.add(&requester.direct, &requester.indirect);
+    }
     for (item, change) in changes {
         match change {
             Change::Created => ctx.state.put_creators(item, author.clone()),

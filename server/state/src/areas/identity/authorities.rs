@@ -4,6 +4,7 @@
 use ca::{Authority, AuthorityState, Step};
 use types::{Action, NodeId, Reason, Refusal, ResourceKind, SpkiHash, Time};
 
+use super::svid_root;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::model::{AuthorityCommand, AuthorityStep, Reply};
@@ -21,7 +22,9 @@ pub(crate) enum DeactivationReason {
 pub(crate) fn describe(command: &AuthorityCommand) -> Description<'_> {
     let target = |authority: &SpkiHash| Target::named(format!("authorities/{authority}"));
     match command {
-        AuthorityCommand::Publish { node, .. } | AuthorityCommand::Abandon { node, .. } => {
+        AuthorityCommand::Publish { node, .. }
+        | AuthorityCommand::Abandon { node, .. }
+        | AuthorityCommand::Certify { node, .. } => {
             let target = Target::node(*node);
             Description::new(Action::AdvanceAuthority, target, Actor::Node(*node), Impact::NONE)
         }
@@ -39,11 +42,15 @@ pub(crate) fn describe(command: &AuthorityCommand) -> Description<'_> {
         AuthorityCommand::Rotate => {
             Description::new(Action::RotateAuthorities, Target::cluster(), Actor::Caller, Impact::NONE)
         }
+        // The previous root leaves the bundle.
+        AuthorityCommand::SetIssuer(_) => {
+            Description::new(Action::SetSvidRoot, Target::cluster(), Actor::Caller, Impact::REVOKES)
+        }
     }
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AuthorityCommand) -> HandlerResult {
-    match command {
+    let reply = match command {
         AuthorityCommand::Publish { node, certificate, jwt_key, generated, not_after } => {
             publish(ctx, *node, certificate, jwt_key, *generated, *not_after)
         }
@@ -55,7 +62,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AuthorityCommand) -> H
             ctx.audit_text("abandoned", &authority.to_hex());
             Ok(Reply::Done)
         }
-    }
+        AuthorityCommand::SetIssuer(issuer) => svid_root::set(ctx, issuer.as_ref()),
+        AuthorityCommand::Certify { node, certificate } => svid_root::certify(ctx, *node, certificate),
+    }?;
+    svid_root::follow_authorities(ctx, &[]);
+    Ok(reply)
 }
 
 impl State {
@@ -163,10 +174,12 @@ fn advance(ctx: &mut ApplyContext<'_>, key: &SpkiHash, step: AuthorityStep) -> H
 }
 
 /// Taints an authority whose key may be compromised. Its root stays in the bundle until its SVIDs are replaced, unless
-/// `force` is set.
+/// `force` is set. A retired authority can be tainted while it is valid under the lasting root.
 fn taint(ctx: &mut ApplyContext<'_>, key: &SpkiHash, force: bool) -> HandlerResult {
     let state = ctx.state.authority(key).ok_or_else(|| Refusal::not_found(ResourceKind::Authority, key))?.state;
-    if state == AuthorityState::Retired || (state == AuthorityState::Tainted && !force) {
+    if state == AuthorityState::Retired && ctx.state.is_valid_under_lasting_root(key) {
+        ctx.bump_bundle_revision();
+    } else if state == AuthorityState::Retired || (state == AuthorityState::Tainted && !force) {
         let message = format!("authority `{key}` is already {state} and no longer signs");
         return refuse(Reason::PreconditionFailed, message);
     }
@@ -202,6 +215,9 @@ pub(crate) fn deactivate(
     reason: DeactivationReason,
 ) -> Result<(), Refusal> {
     let affected: Vec<_> = ctx.state.authorities().filter(|authority| matches(authority)).cloned().collect();
+    // This includes retired authorities, whose keys can still be on the node's disk.
+    let compromised = affected.iter().filter(|_| reason == DeactivationReason::Compromised);
+    let compromised: Vec<_> = compromised.map(|authority| authority.key).collect();
     for mut authority in affected {
         let step = match (authority.state, reason) {
             (AuthorityState::Generated | AuthorityState::Published, _) => Step::Retire,
@@ -220,5 +236,6 @@ pub(crate) fn deactivate(
         }
         ctx.state.put_authority(authority);
     }
+    svid_root::follow_authorities(ctx, &compromised);
     Ok(())
 }

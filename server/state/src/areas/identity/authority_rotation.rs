@@ -85,6 +85,7 @@ impl State {
             if serves_bundle || self.federations().next().is_some() { BUNDLE_REFRESH_HINT } else { Millis::ZERO };
         let svid_ttl_max = self.svid_ttl_max(now);
         let sync = self.external_authorities().and_then(|row| row.sync.as_ref());
+        let certified = self.certified_authorities();
         f(
             &authorities,
             RotationContext {
@@ -93,6 +94,7 @@ impl State {
                 svid_ttl_max,
                 federation_refresh_interval: federation_delay,
                 external_sequence: sync.map(|sync| sync.acknowledged_sequence),
+                certified: certified.as_deref(),
             },
         )
     }

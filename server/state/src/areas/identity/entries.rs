@@ -190,9 +190,10 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
         return refuse(Reason::LimitExceeded, message);
     }
     let mut copy = ctx.state.clone();
-    let ApplyContext { actor, now, leader_time, revision, .. } = *ctx;
+    let ApplyContext { actor, requester, now, leader_time, revision, .. } = *ctx;
     let (effects, detail) = (Vec::new(), Detail::new());
-    let mut trial_ctx = ApplyContext { state: &mut copy, actor, now, leader_time, revision, effects, detail };
+    let mut trial_ctx =
+        ApplyContext { state: &mut copy, actor, requester, now, leader_time, revision, effects, detail };
     if let Err((name, refusal)) = write_each(&mut trial_ctx, batch) {
         ctx.audit_text("refused", name.as_str());
         return Err(refusal.with_prefix(name));
@@ -283,7 +284,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     }
     check_names_owned(ctx.state, namespace, entry.spec())?;
     check_template_count(ctx.state, namespace, entry.spec())?;
-    ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
+    ctx.state.record_previous_ttl(ctx.now, old.spec().longest_ttl());
     write(ctx, namespace, name, entry);
     Ok(Reply::Done)
 }
@@ -292,7 +293,7 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     let Some(old) = ctx.state.entry(namespace, name).cloned() else {
         return Err(Refusal::not_found(ResourceKind::Entry, name));
     };
-    ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
+    ctx.state.record_previous_ttl(ctx.now, old.spec().longest_ttl());
     ctx.state.remove_entry(namespace, name);
     ctx.audit_text("spiffe_id", old.spec().spiffe_id.as_str());
     ctx.audit_changes(&values(old.spec()), &Values::new());
@@ -373,10 +374,31 @@ fn check_expiry(now: Time, expires: Option<Time>) -> Result<(), Refusal> {
 
 /// Parses an entry body into the form that `ca` validates.
 fn parse(scope: &NamespaceScope<'_>, body: &EntryBody) -> Result<EntrySpec, Refusal> {
-    let EntryBody { path, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with, mesh } = body;
+    let EntryBody {
+        path,
+        parent,
+        selectors,
+        svid_ttl,
+        dns_names,
+        hint,
+        expires,
+        labels,
+        federates_with,
+        mesh,
+        jwt_svid_ttl,
+    } = body;
     let spec = EntrySpec::parse(scope.trust_domain, path, parent.clone(), selectors, dns_names)?;
     let (hint, labels, federates_with) = (hint.clone(), labels.clone(), federates_with.clone());
-    Ok(EntrySpec { svid_ttl: *svid_ttl, hint, expires: *expires, labels, federates_with, mesh: *mesh, ..spec })
+    Ok(EntrySpec {
+        svid_ttl: *svid_ttl,
+        jwt_svid_ttl: *jwt_svid_ttl,
+        hint,
+        expires: *expires,
+        labels,
+        federates_with,
+        mesh: *mesh,
+        ..spec
+    })
 }
 
 fn write(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, entry: ca::Entry) {
@@ -401,13 +423,25 @@ fn batch_revision(state: &State, batch: &EntryBatch) -> Option<Revision> {
 
 /// Returns an entry's settings for its audit records.
 fn values(spec: &EntrySpec) -> Values {
-    let EntrySpec { spiffe_id, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with, mesh } =
-        spec;
+    let EntrySpec {
+        spiffe_id,
+        parent,
+        selectors,
+        svid_ttl,
+        dns_names,
+        hint,
+        expires,
+        labels,
+        federates_with,
+        mesh,
+        jwt_svid_ttl,
+    } = spec;
     Values::new()
         .text("spiffe_id", spiffe_id.as_str())
         .text("parent", &parent.to_string())
         .list("selectors", selectors)
         .count("svid_ttl_ms", svid_ttl.0)
+        .list("jwt_svid_ttl_ms", jwt_svid_ttl.map(|ttl| ttl.0))
         .list("dns_names", dns_names)
         .text("hint", hint)
         .list("expires", expires.map(|expires| expires.to_rfc3339()))

@@ -53,10 +53,12 @@ impl State {
         self.external_authorities().filter(|row| row.allows_api).and_then(|_| self.external_bundle())
     }
 
-    /// Returns the bundle that workloads and other trust domains get: our own authorities, then the external ones.
+    /// Returns the bundle that workloads and other trust domains get: our own authorities, any lasting root, and
+    /// the external authorities.
     #[must_use]
     pub fn published_bundle(&self) -> Option<Bundle> {
-        Some(self.external_bundle().iter().fold(self.bundle()?, Bundle::with_external))
+        let own = self.bundle()?.with_lasting_root(self.published_lasting_root());
+        Some(self.external_bundle().iter().fold(own, Bundle::with_external))
     }
 
     /// Returns a warning for the cluster's status if the sync has stopped.

@@ -13,3 +13,4 @@ pub(crate) mod federation;
 pub(crate) mod reserved_names;
 pub(crate) mod revocations;
 pub(crate) mod shared_agents;
+pub(crate) mod svid_root;

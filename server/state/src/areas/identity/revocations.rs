@@ -38,13 +38,23 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
     ctx.audit_text("svids", &target.to_string());
     ctx.audit_text("reason", reason);
     let mut reply = Reply::Done;
-    if let (RevocationAction::Revoke, RevocationTarget::Workloads(ids)) = (action, target) {
+    let prefixes = ctx.state.path_prefixes().clone();
+    let is_covered = |principal: &Principal| match (principal, target) {
+        (Principal::Workload(id), RevocationTarget::Workloads(ids)) => {
+            prefixes.owns(namespace, id) && ids.matches_id(&id.to_string())
+        }
+        _ => false,
+    };
+    if *action == RevocationAction::Quarantine {
+        // After a release, an agent replaces a workload's certificates. A login role gets its credentials back instead.
+        let has_agent =
+            |principal: &Principal| matches!(principal, Principal::Workload(id) if id.login_role().is_none());
+        ctx.revoke_certificates_of(|principal| has_agent(principal) && is_covered(principal));
+    }
+    if let (RevocationAction::Revoke, RevocationTarget::Workloads(_)) = (action, target) {
         // A stored credential can outlast the row below, so its own row is marked.
-        let prefixes = ctx.state.path_prefixes().clone();
-        let count = access_tokens::revoke_where(ctx, |_, grant| match &grant.principal {
-            Principal::Workload(id) => prefixes.owns(namespace, id) && ids.matches_id(&id.to_string()),
-            _ => false,
-        });
+        ctx.revoke_certificates_of(is_covered);
+        let count = access_tokens::revoke_where(ctx, |_, grant| is_covered(&grant.principal));
         ctx.audit_count("revoked_tokens", count);
         reply = Reply::Count(count);
         if ctx.state.revocations(namespace).any(|(existing, row)| existing == target && row.max_sequence.is_none()) {

@@ -223,7 +223,13 @@ fn check_entries(before: &State, after: &State) -> Result<(), Refusal> {
 
 /// Whether two versions of an entry differ at most in their lifetimes and labels.
 fn delivers_the_same(old: &EntrySpec, new: &EntrySpec) -> bool {
-    *old == EntrySpec { svid_ttl: old.svid_ttl, expires: old.expires, labels: old.labels.clone(), ..new.clone() }
+    *old == EntrySpec {
+        svid_ttl: old.svid_ttl,
+        jwt_svid_ttl: old.jwt_svid_ttl,
+        expires: old.expires,
+        labels: old.labels.clone(),
+        ..new.clone()
+    }
 }
 
 /// Returns the conflicts on `hosts`, each with one host that has it. With `only`, returns those of that namespace.

@@ -1,17 +1,19 @@
 //! Adds certificates to the inventory and revokes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ca::Serial;
-use ca::pki::RevocationReason;
+use ca::pki::{Chain, RevocationReason};
 use types::limits::{
     CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
-    INVENTORY_BYTES_PER_NAMESPACE_MAX, SVID_BACKDATE, UNSTORED_LEAF_TTL_MAX,
+    INVENTORY_BYTES_PER_NAMESPACE_MAX, LEAF_BACKDATE_MAX, UNSTORED_LEAF_TTL_MAX,
 };
-use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind, Revision};
+use types::{
+    Action, CertificateProfileName, NamespaceName, Principal, Reason, Refusal, ResourceKind, Revision, SpkiHash, Time,
+};
 
-use super::cleanup;
 use super::shares::ClusterUse;
+use super::{cleanup, issuers};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
 use crate::areas::values::Values;
@@ -20,7 +22,8 @@ use crate::store::State;
 
 pub(crate) fn describe(command: &CertificateCommand) -> Description<'_> {
     let (action, target, actor, impact) = match command {
-        CertificateCommand::Create { namespace, certificate, .. } => {
+        CertificateCommand::Create { namespace, certificate, .. }
+        | CertificateCommand::CreateSubordinate { namespace, certificate, .. } => {
             (Action::CreateCertificate, target(namespace, certificate.serial), Actor::Caller, Impact::GROWS)
         }
         CertificateCommand::Revoke { namespace, serial, .. } => {
@@ -40,6 +43,9 @@ pub(crate) fn describe(command: &CertificateCommand) -> Description<'_> {
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateCommand) -> HandlerResult {
     match command {
         CertificateCommand::Create { namespace, profile, certificate } => add(ctx, namespace, profile, certificate),
+        CertificateCommand::CreateSubordinate { namespace, profile, revision, certificate, chain } => {
+            add_subordinate(ctx, (namespace, profile, *revision), certificate, chain.as_ref())
+        }
         CertificateCommand::Revoke { namespace, serial, reason, presented } => {
             revoke(ctx, namespace, *serial, *reason, presented.as_deref())
         }
@@ -57,7 +63,7 @@ pub(crate) fn add(
     certificate: &SignedCertificate,
 ) -> HandlerResult {
     let state = &*ctx.state;
-    state.check_certificate_names(namespace, profile, &certificate.names)?;
+    let spec = state.check_certificate_names(namespace, profile, ctx.actor, &certificate.names)?;
     let rules = state.find_certificate_profile(namespace, profile)?;
     let active = state.certificate_issuer(&rules.issuer).and_then(|issuer| issuer.active());
     let active = active.filter(|(_, version)| version.key.id == certificate.issuer_key);
@@ -69,8 +75,9 @@ pub(crate) fn add(
             format!("certificate issuer `{}` changed while the certificate was signed: try again", rules.issuer);
         return refuse(Reason::Conflict, message);
     }
-    if certificate.not_after.since(certificate.not_before) > rules.spec.max_ttl {
-        let message = format!("profile `{profile}` allows a lifetime of at most {}: request less", rules.spec.max_ttl);
+    if certificate.not_after.since(certificate.not_before) > spec.longest_period() {
+        let message =
+            format!("profile `{profile}` allows a lifetime of at most {}: request a shorter one", spec.max_ttl);
         return refuse(Reason::InvalidArgument, message);
     }
     // The serial number is random, so a collision indicates a bug.
@@ -79,11 +86,35 @@ pub(crate) fn add(
     }
     state.check_inventory_capacity(namespace, certificate.der.len())?;
     state.check_requester_share(namespace, ctx.actor, certificate.der.len())?;
+    let identifies_requester =
+        rules.spec.caller.is_some() && spec.subordinate.is_none() && spec.fills_in_any(&certificate.names);
     let row = new_row(ctx, namespace, certificate)?;
-    let row = Certificate { profile: Some(profile.clone()), requester: Some(ctx.actor.clone()), ..row };
+    let row =
+        Certificate { profile: Some(profile.clone()), requester: Some(ctx.actor.clone()), identifies_requester, ..row };
     audit_certificate(ctx, certificate.serial, &row);
     ctx.state.put_certificate(certificate.serial, row);
     Ok(Reply::Certificate(certificate.serial))
+}
+
+/// Adds a subordinate CA to the inventory, and gives `chain` to the issuer that its profile names.
+fn add_subordinate(
+    ctx: &mut ApplyContext<'_>,
+    (namespace, profile, revision): (&NamespaceName, &CertificateProfileName, Revision),
+    certificate: &SignedCertificate,
+    chain: Option<&(SpkiHash, Box<Chain>)>,
+) -> HandlerResult {
+    let row = ctx.state.find_certificate_profile(namespace, profile)?;
+    // The certificate's constraints are those of this revision.
+    let Some(rules) = row.spec.subordinate.clone().filter(|_| row.revision == revision) else {
+        return refuse(Reason::Conflict, "the profile changed while the certificate was signed: try again");
+    };
+    let reply = add(ctx, namespace, profile, certificate)?;
+    ctx.audit_count("path_length", u64::from(rules.path_length));
+    if let Some((issuer, (key, chain))) = rules.for_issuer.zip(chain) {
+        ctx.audit_text("for_issuer", issuer.as_str());
+        issuers::import(ctx, &issuer, key, chain)?;
+    }
+    Ok(reply)
 }
 
 /// Revokes a certificate. For a stored one, it works at the inventory's limits, and in a namespace
@@ -104,11 +135,9 @@ pub(crate) fn revoke(
                 return refuse(Reason::PreconditionFailed, message);
             }
             // No limit applied when such a certificate was issued, so revoking them could fill the state.
-            let may_be_unstored =
-                presented.not_after.before(UNSTORED_LEAF_TTL_MAX) <= presented.not_before.after(SVID_BACKDATE);
-            if ctx.state.version() >= 4
-                && (may_be_unstored || ctx.state.imported_crl_table().contains(&presented.issuer_key))
-            {
+            let may_be_unstored = presented.not_after.before(UNSTORED_LEAF_TTL_MAX)
+                <= ctx.now.min(presented.not_before.after(LEAF_BACKDATE_MAX));
+            if ctx.state.version() >= 4 && (may_be_unstored || ctx.state.is_imported_key(&presented.issuer_key)) {
                 ctx.state.check_inventory_capacity(namespace, presented.der.len())?;
             }
             new_row(ctx, namespace, presented)?
@@ -124,6 +153,27 @@ pub(crate) fn revoke(
         ctx.state.revoke_certificates(vec![(serial, row)], revocation, ctx.revision);
     }
     Ok(Reply::Certificate(serial))
+}
+
+impl ApplyContext<'_> {
+    /// Revokes the valid certificates that identify the matching principals, in every namespace. It uses no batches,
+    /// because a stolen identity could then keep some by requesting many.
+    pub(crate) fn revoke_certificates_of(&mut self, matches: impl Fn(&Principal) -> bool) {
+        let state = &*self.state;
+        let requesters = state.indexes().certificates.by_requester.keys().filter(|(_, requester)| matches(requester));
+        let namespaces: BTreeSet<&NamespaceName> = requesters.map(|(namespace, _)| namespace).collect();
+        let rows: Vec<_> = namespaces
+            .into_iter()
+            .flat_map(|namespace| state.valid_certificates(namespace, state.earliest_time()))
+            .filter(|(_, row)| row.identifies_requester && row.requester.as_ref().is_some_and(&matches))
+            .map(|(serial, row)| (serial, row.clone()))
+            .collect();
+        if !rows.is_empty() {
+            self.audit_count("certificates_revoked", rows.len() as u64);
+            let revocation = CertificateRevocation { at: self.now, reason: RevocationReason::Unspecified };
+            self.state.revoke_certificates(rows, revocation, self.revision);
+        }
+    }
 }
 
 impl State {
@@ -167,18 +217,27 @@ impl State {
         revocation: CertificateRevocation,
         revision: Revision,
     ) {
-        let mut issuers = BTreeMap::new();
+        let mut counts = BTreeMap::<SpkiHash, u64>::new();
         for (serial, row) in rows {
-            if let Some(stored) = self.certificate_issuer(&row.issuer) {
-                let issuer = issuers.entry(row.issuer.clone()).or_insert_with(|| stored.clone());
-                if let Some(version) = issuer.versions.values_mut().find(|version| version.key.id == row.issuer_key) {
-                    version.revocation_count = version.revocation_count.saturating_add(1);
-                    version.last_revoked = version.last_revoked.max(Some(revocation.at));
-                }
-            }
+            *counts.entry(row.issuer_key).or_default() += 1;
             self.put_certificate(serial, Certificate { revocation: Some(revocation), revision, ..row });
         }
-        issuers.into_iter().for_each(|(name, issuer)| self.put_certificate_issuer(name, issuer));
+        for (key, count) in counts {
+            self.count_revocations(&key, count, revocation.at);
+        }
+    }
+
+    /// Makes the cached CRLs of a key's issuer outdated. The key may now belong to an issuer with another name.
+    pub(crate) fn count_revocations(&mut self, key: &SpkiHash, count: u64, at: Time) {
+        let Some((name, number, _)) = self.certificate_issuer_key(key) else { return };
+        let Some((name, mut issuer)) = self.certificate_issuer(name).map(|row| (name.clone(), row.clone())) else {
+            return;
+        };
+        if let Some(version) = issuer.versions.get_mut(&number) {
+            version.revocation_count = version.revocation_count.saturating_add(count);
+            version.last_revoked = version.last_revoked.max(Some(at));
+        }
+        self.put_certificate_issuer(name, issuer);
     }
 }
 
@@ -202,6 +261,7 @@ fn new_row(
         issuer_key: certificate.issuer_key,
         profile: None,
         requester: None,
+        identifies_requester: false,
         names: certificate.names.clone(),
         not_before: certificate.not_before,
         not_after: certificate.not_after,

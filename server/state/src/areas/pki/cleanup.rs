@@ -97,7 +97,7 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     for (name, number) in &versions {
         let Some(mut row) = ctx.state.certificate_issuer(name).cloned() else { continue };
         if let Some(version) = row.versions.remove(number) {
-            ctx.state.remove_imported_crl(&version.key.id);
+            ctx.state.remove_imported_revocations(&version.key.id);
         }
         row.revision = ctx.revision;
         ctx.state.put_certificate_issuer(name.clone(), row);

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use ca::pki::{Chain, Subject};
+use ca::pki::{Chain, RevocationList, Subject};
 use types::limits::{
     CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
-    CRL_LIFETIME_MIN,
+    CRL_LIFETIME_MIN, IMPORTED_REVOCATIONS_MAX,
 };
 use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, ResourceKind, Revision, SpkiHash};
 
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Description, Impact, Target};
+use crate::areas::identity::svid_root;
 use crate::areas::keys::erasure::begin_receipt;
 use crate::areas::values::Values;
 use crate::areas::{checks, protection};
@@ -23,6 +24,8 @@ use crate::store::State;
 
 /// The ID under which the destruction of any issuer's keys is recorded.
 const ERASURE_ID: KeyId = KeyId(*b"certificate keys");
+/// The number of entries of an imported CRL in one row, which may have 1 MiB.
+const IMPORTED_ROW_ENTRIES: usize = 10_000;
 
 pub(crate) fn describe(command: &CertificateIssuerCommand) -> Description<'_> {
     use CertificateIssuerCommand as C;
@@ -44,11 +47,16 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateIssuerComma
     match command {
         CertificateIssuerCommand::Create { name, subject, settings, key, chain, imported_crl } => {
             let row = new_issuer(ctx, name, subject, settings)?;
+            let lists = ctx.state.imported_crl_table().iter().map(|(_, part)| part).chain(imported_crl);
+            let total: usize = lists.map(RevocationList::count).sum();
+            checks::capacity("imported revocations", total.saturating_sub(1), IMPORTED_REVOCATIONS_MAX)?;
             let reply = add_version(ctx, name, row, key, chain.as_deref())?;
             if let Some(entries) = imported_crl {
                 ctx.audit_text("key_origin", "imported");
-                ctx.audit_count("imported_revocations", entries.len() as u64);
-                ctx.state.put_imported_crl(key.id, entries.clone());
+                ctx.audit_count("imported_revocations", entries.count() as u64);
+                for (number, part) in (0..).zip(entries.split(IMPORTED_ROW_ENTRIES)) {
+                    ctx.state.put_imported_crl((key.id, number), part);
+                }
             }
             Ok(reply)
         }
@@ -60,6 +68,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateIssuerComma
         }
         CertificateIssuerCommand::Renew { name, key, chain } => {
             let row = ctx.state.find_certificate_issuer(name)?.clone();
+            chain.as_deref().map_or(Ok(()), |chain| svid_root::check_issuer_change(ctx.state, name, Some(chain)))?;
             add_version(ctx, name, row, key, chain.as_deref())
         }
         CertificateIssuerCommand::Import { name, key, chain } => import(ctx, name, key, chain),
@@ -72,6 +81,12 @@ impl State {
         self.certificate_issuer(name).ok_or_else(|| Refusal::not_found(ResourceKind::CertificateIssuer, name))
     }
 
+    pub(super) fn remove_imported_revocations(&mut self, key: &SpkiHash) {
+        for number in 0..self.imported_revocations(key).count() as u32 {
+            self.remove_imported_crl(&(*key, number));
+        }
+    }
+
     /// Removes an issuer and the profiles that use it, so that they do not pass to a new issuer of the same name.
     fn remove_issuer_with_profiles(&mut self, name: &CertificateIssuerName) {
         let profiles =
@@ -81,7 +96,7 @@ impl State {
         }
         let Some(row) = self.certificate_issuer(name).cloned() else { return };
         for version in row.versions.values() {
-            self.remove_imported_crl(&version.key.id);
+            self.remove_imported_revocations(&version.key.id);
         }
         self.remove_certificate_issuer(name);
     }
@@ -113,6 +128,7 @@ pub(crate) fn add_version(
     chain: Option<&Chain>,
 ) -> HandlerResult {
     checks::wrapped_material(&key.key_wrapped)?;
+    check_hsm_key(ctx.state, &row, key)?;
     if ctx.state.certificate_issuer_key(&key.id).is_some() {
         return refuse(Reason::AlreadyExists, "the key is already in use: generate another");
     }
@@ -147,13 +163,37 @@ pub(crate) fn add_version(
     Ok(Reply::Version(number))
 }
 
-fn import(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, key: &SpkiHash, chain: &Chain) -> HandlerResult {
+/// Checks the label of a new key. Its prefix keeps admins from using the keys of the token's other applications.
+fn check_hsm_key(state: &State, row: &CertificateIssuer, key: &CertificateIssuerKey) -> Result<(), Refusal> {
+    let mut versions = state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values());
+    let is_valid = |name: &str| name.len() <= 55 && name.bytes().all(|byte| byte.is_ascii_graphic());
+    let message = match &key.hsm_key {
+        None if row.uses_hsm() => "the issuer keeps its keys in the HSM: give the new key's label with `--hsm-key`",
+        None => return Ok(()),
+        Some(label) if !label.strip_prefix("chancery-").is_some_and(is_valid) => {
+            "an HSM key's label must start with `chancery-`, and have at most 64 ASCII characters and no spaces"
+        }
+        Some(_) if key.key_type.is_ml_dsa() => "an ML-DSA key cannot be in the HSM: use ECDSA or RSA",
+        Some(_) if versions.any(|version| version.key.hsm_key == key.hsm_key) => {
+            "an issuer already uses the HSM key with this label: choose a new label"
+        }
+        Some(_) => return Ok(()),
+    };
+    refuse(Reason::InvalidArgument, message)
+}
+
+pub(super) fn import(
+    ctx: &mut ApplyContext<'_>,
+    name: &CertificateIssuerName,
+    key: &SpkiHash,
+    chain: &Chain,
+) -> HandlerResult {
     let mut row = ctx.state.find_certificate_issuer(name)?.clone();
     let version = row.version_with_key(key).filter(|(_, version)| version.state != CertificateIssuerState::Retired);
     let Some((number, _)) = version else {
         let message = format!(
             "the chain is not for the pending or active key of `{name}`: get a certificate for the request from \
-             `chancery pki issuer csr {name}`"
+             `chancery ca issuer csr {name}`"
         );
         return refuse(Reason::PreconditionFailed, message);
     };
@@ -161,6 +201,7 @@ fn import(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, key: &SpkiHa
         let message = format!("the chain expired at {}: get a new certificate", chain.not_after());
         return refuse(Reason::InvalidArgument, message);
     }
+    svid_root::check_issuer_change(ctx.state, name, Some(chain))?;
     activate(&mut row, number, chain);
     put(ctx, name, row);
     Ok(Reply::Version(number))
@@ -180,6 +221,7 @@ fn activate(row: &mut CertificateIssuer, number: u32, chain: &Chain) {
 fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool) -> HandlerResult {
     let (state, now) = (&*ctx.state, ctx.state.earliest_time());
     let row = state.find_certificate_issuer(name)?;
+    svid_root::check_issuer_change(state, name, None)?;
     let profiles = state.profiles_of_issuer(name).count();
     // Revoked certificates count too, because they would lose their CRL.
     let certificates: usize =
@@ -236,6 +278,10 @@ fn is_base_url(url: &str) -> bool {
 fn put(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, row: CertificateIssuer) {
     let old_values = ctx.state.certificate_issuer(name).map(values).unwrap_or_default();
     ctx.audit_changes(&old_values, &values(&row));
+    // The lasting root may have been reissued.
+    if ctx.state.svid_issuer() == Some(name) {
+        ctx.bump_bundle_revision();
+    }
     ctx.state.put_certificate_issuer(name.clone(), CertificateIssuer { revision: ctx.revision, ..row });
 }
 
@@ -243,7 +289,8 @@ fn put(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, row: Certificat
 fn values(row: &CertificateIssuer) -> Values {
     let CertificateIssuerSettings { url, crl_lifetime } = &row.settings;
     let label = |(number, version): (u32, &CertificateIssuerVersion)| {
-        format!("{number} {} {}", version.key.key_type.as_str(), version.key.id)
+        let hsm = version.key.hsm_key.as_ref().map(|label| format!(" hsm:{label}")).unwrap_or_default();
+        format!("{number} {} {}{hsm}", version.key.key_type.as_str(), version.key.id)
     };
     let chain = row.active_chain();
     Values::new()

@@ -9,4 +9,5 @@ mod names;
 pub(crate) mod profiles;
 mod queries;
 pub(crate) mod shares;
+pub(crate) mod subordinates;
 mod warnings;

@@ -1,20 +1,22 @@
 //! Decides which names a namespace may have in its certificates. Every route that puts a name in a certificate calls
-//! [`State::check_names_owned`].
+//! [`State::check_certificate_names`] or [`State::check_names_owned`].
 //!
-//! The DNS suffixes and IP ranges of namespaces may overlap, and [`NameScope`] decides between them.
+//! The DNS suffixes, IP ranges and patterns of namespaces may overlap, and [`NameScope`] decides between them.
 
 use std::collections::BTreeSet;
 
-use ca::DnsName;
-use ca::pki::{CertificateName, IpRange, NameScope};
-use types::{CertificateProfileName, NamespaceName, Reason, Refusal};
+use ca::pki::{CertificateName, IpRange, NameClaim, NameScope, Profile};
+use ca::{DnsName, NamespaceGrant};
+use types::limits::SVID_TTL_MAX;
+use types::wildcard::matches_pattern;
+use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Principal, Reason, Refusal, SpiffeId};
 
 use crate::model::SignedCertificate;
 use crate::store::State;
 
 impl State {
-    /// Checks that a namespace may get a certificate with exactly these names under one of its profiles. The name
-    /// constraints of the issuer's chain are checked when the certificate is signed.
+    /// Checks that a caller may get a certificate with exactly these names under a profile, and returns the profile as
+    /// it applies to that certificate. The name constraints of the issuer's chain are checked when it is signed.
     ///
     /// # Errors
     /// Returns `NotFound` for a missing profile, `PermissionDenied` for a name that is reserved or outside the profile,
@@ -23,15 +25,43 @@ impl State {
         &self,
         namespace: &NamespaceName,
         profile: &CertificateProfileName,
+        caller: &Principal,
         names: &[CertificateName],
-    ) -> Result<(), Refusal> {
+    ) -> Result<Profile, Refusal> {
         self.check_usable(namespace)?;
-        self.find_certificate_profile(namespace, profile)?.spec.check_names(names)?;
-        self.check_names_owned(namespace, names)
+        let row = self.find_certificate_profile(namespace, profile)?;
+        let mut rules = row.spec.for_caller(caller)?;
+        if rules.subordinate.is_some() {
+            return self.check_subordinate((namespace, profile), row, names).map(|()| rules);
+        }
+        rules.check_names(names)?;
+        // A federated bundle may have the issuer's root. Nodes and agents then accept the certificate as its SVID.
+        let ids = names.iter().filter_map(CertificateName::spiffe_id);
+        for id in ids.filter(|id| self.federation(id.trust_domain()).is_some()) {
+            let (prefix, text) = (format!("{}/", id.trust_domain().id()), id.to_string());
+            let mut patterns = row.spec.uris.iter().zip(&rules.uris);
+            if !patterns.any(|(stored, filled)| stored.starts_with(&prefix) && matches_pattern(filled, &text)) {
+                let message = format!("cannot issue `{id}`: it needs a URI pattern that starts with `{prefix}`");
+                return Err(Refusal::new(Reason::PermissionDenied, message));
+            }
+        }
+        let mut others = names.to_vec();
+        for name in others.extract_if(.., |name| self.own_spiffe_id(name).is_some()) {
+            name.spiffe_id().iter().try_for_each(|id| self.check_id_issuable(namespace, id))?;
+            // A quarantine or a new owner of a path prefix waits only this long for an ID's certificates to expire.
+            (rules.default_ttl, rules.max_ttl) = (rules.default_ttl.min(SVID_TTL_MAX), rules.max_ttl.min(SVID_TTL_MAX));
+        }
+        // Clients verify a node on loopback by its key, the API root or its SPIFFE ID, none of which a profile gives.
+        let is_remote =
+            |host: &&str| !CertificateName::parse(host.trim_matches(['[', ']'])).is_ok_and(|name| name.is_loopback());
+        let listed = self.api_tls().into_iter().flat_map(|tls| &tls.names).cloned();
+        let reserved = self.reserved_names().filter(is_remote).map(str::to_owned).chain(listed).collect();
+        NameScope { reserved, ..self.name_scope_under(namespace, &row.issuer, &others) }.check(&others)?;
+        Ok(rules)
     }
 
-    /// Checks that a namespace owns the names. An IP address that no namespace owns passes, so the caller must have
-    /// authorized it.
+    /// Checks that a namespace owns the DNS names and IP addresses. An IP address that no namespace owns passes, so
+    /// the caller must have authorized it.
     ///
     /// # Errors
     /// Returns `OutsideNamespace` for a name that the namespace does not own, and `PermissionDenied` for a node's.
@@ -65,7 +95,7 @@ impl State {
         let issuer = self.certificate_issuer_key(issuer_key).map(|(name, ..)| name);
         let users: BTreeSet<&NamespaceName> =
             issuer.into_iter().flat_map(|name| self.profiles_of_issuer(name)).map(|(owner, ..)| owner).collect();
-        if self.imported_crl_table().contains(issuer_key) && users.iter().eq([&namespace]) {
+        if self.is_imported_key(issuer_key) && users.iter().eq([&namespace]) {
             return Ok(());
         }
         if !users.is_empty() && !users.contains(namespace) {
@@ -82,29 +112,101 @@ impl State {
                 .flat_map(|(_, row)| &row.spec.ip_ranges)
                 .filter(counts)
                 .any(|range| range.contains(*address)),
-            CertificateName::Dns(_) | CertificateName::Wildcard(_) => true,
+            _ => self.own_spiffe_id(name).is_none_or(|id| self.path_prefixes().owns(namespace, &id)),
         };
-        if !names.is_empty() && names.iter().all(is_granted) && self.name_scope(namespace, names).check(names).is_ok() {
+        let scope = issuer.map_or_else(
+            || self.name_scope(namespace, names),
+            |issuer| self.name_scope_under(namespace, issuer, names),
+        );
+        // A name that no pattern matches has no known owner. Another CA product may have signed the certificate.
+        let is_known = |name: &&CertificateName| {
+            name.dns_name().is_some() || !name.is_granted_by_pattern() || scope.owns_by_pattern(name).is_some()
+        };
+        let known: Vec<CertificateName> = names.iter().filter(is_known).cloned().collect();
+        if !known.is_empty() && names.iter().all(is_granted) && scope.check(&known).is_ok() {
             return Ok(());
         }
         let message = format!("the certificate's names do not belong to `{namespace}`: revoke it in their namespace");
         Err(Refusal::new(Reason::OutsideNamespace, message))
     }
 
+    /// Returns the issuers of profiles that are `issuer`, or have a root in common with it in any version. `apply`
+    /// calls this for a tenant's certificate, so it parses each root once, and only if its issuer has a profile.
+    pub(super) fn issuers_sharing_root(&self, issuer: &CertificateIssuerName) -> BTreeSet<&CertificateIssuerName> {
+        let roots = |name: &CertificateIssuerName| {
+            let versions = self.certificate_issuer(name).into_iter().flat_map(|issuer| issuer.versions.values());
+            versions.filter_map(|version| version.chain.as_ref()?.root_identity()).collect::<BTreeSet<_>>()
+        };
+        let mut issuers: BTreeSet<_> = self.certificate_profile_table().iter().map(|(_, row)| &row.issuer).collect();
+        let own = roots(issuer);
+        issuers.retain(|name| *name == issuer || !own.is_disjoint(&roots(name)));
+        issuers
+    }
+
+    /// Returns the patterns of the profiles under an issuer's root, with their namespaces. Names under different roots
+    /// do not conflict, because clients trust each root separately.
+    pub(super) fn name_claims(&self, issuer: &CertificateIssuerName) -> Vec<(&NamespaceName, NameClaim)> {
+        let related = self.issuers_sharing_root(issuer);
+        let mut claims = Vec::new();
+        for ((owner, _), row) in
+            self.certificate_profile_table().iter().filter(|(_, row)| related.contains(&row.issuer))
+        {
+            claims.extend(row.spec.owning_patterns().map(|pattern| (owner, NameClaim::new(pattern))));
+        }
+        claims
+    }
+
     /// Returns the suffixes and ranges that decide who owns `names`, without the reserved names.
     pub(super) fn name_scope(&self, namespace: &NamespaceName, names: &[CertificateName]) -> NameScope {
         let own = self.namespace(namespace).map(|row| row.settings.dns_suffixes.as_slice()).unwrap_or_default();
+        let hosts: Vec<CertificateName> = names.iter().filter_map(CertificateName::host).collect();
         let mut scope = NameScope {
             granted: own.iter().filter_map(|suffix| DnsName::parse(suffix).ok()).collect(),
-            foreign: names.iter().flat_map(|name| self.indexes().dns_suffixes.foreign(namespace, name)).collect(),
+            foreign: hosts.iter().flat_map(|name| self.indexes().dns_suffixes.foreign(namespace, name)).collect(),
             ..NameScope::default()
         };
-        if names.iter().any(|name| name.dns_name().is_none()) {
+        if hosts.iter().any(|name| name.dns_name().is_none()) {
             for ((owner, _), row) in self.certificate_profile_table().iter() {
                 let ranges = if owner == namespace { &mut scope.granted_ranges } else { &mut scope.foreign_ranges };
                 ranges.extend(&row.spec.ip_ranges);
             }
         }
         scope
+    }
+
+    /// Like [`Self::name_scope`], with the patterns that compete for `names` under an issuer's root.
+    fn name_scope_under(
+        &self,
+        namespace: &NamespaceName,
+        issuer: &CertificateIssuerName,
+        names: &[CertificateName],
+    ) -> NameScope {
+        let mut scope = self.name_scope(namespace, names);
+        if names.iter().any(CertificateName::is_granted_by_pattern) {
+            for (owner, claim) in self.name_claims(issuer) {
+                let claims = if owner == namespace { &mut scope.granted_patterns } else { &mut scope.foreign_patterns };
+                claims.push(claim);
+            }
+        }
+        scope
+    }
+
+    /// Returns the name as an ID in the cluster's trust domain, if it is one.
+    fn own_spiffe_id(&self, name: &CertificateName) -> Option<SpiffeId> {
+        name.spiffe_id().filter(|id| self.trust_domain() == Some(id.trust_domain()))
+    }
+
+    /// Checks that an entry of the namespace could get an SVID for the ID. Peers that trust a root that also signs
+    /// SVIDs cannot tell the certificate from one.
+    fn check_id_issuable(&self, namespace: &NamespaceName, id: &SpiffeId) -> Result<(), Refusal> {
+        let path_prefixes =
+            self.namespace(namespace).map(|row| row.settings.path_prefixes.as_slice()).unwrap_or_default();
+        NamespaceGrant { trust_domain: id.trust_domain(), namespace, path_prefixes, dns_suffixes: &[] }.check_id(id)?;
+        self.check_profile(namespace, types::Profile::X509Svid)?;
+        if id.login_role().is_some() || self.is_quarantined(id) {
+            let message = format!("`{id}` is quarantined or reserved for a login role: use another ID");
+            return Err(Refusal::new(Reason::PermissionDenied, message));
+        }
+        Ok(())
     }
 }

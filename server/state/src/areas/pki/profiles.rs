@@ -1,7 +1,7 @@
 //! Sets and deletes certificate profiles.
 
-use ca::pki::{CertificateName, Profile};
-use types::limits::CERTIFICATE_PROFILES_MAX;
+use ca::pki::{CertificateName, NameClaim, Profile};
+use types::limits::{CA_PROFILES_MAX, CERTIFICATE_PROFILES_MAX};
 use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal, ResourceKind};
 
 use crate::areas::checks;
@@ -33,6 +33,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateProfileComm
         CertificateProfileCommand::Set { namespace, name, issuer, spec } => set(ctx, namespace, name, issuer, spec),
         CertificateProfileCommand::Delete { namespace, name } => {
             let old_values = values(ctx.state.find_certificate_profile(namespace, name)?);
+            ctx.state.check_delegation_kept((namespace, name), None)?;
             ctx.state.remove_certificate_profile(&(namespace.clone(), name.clone()));
             ctx.audit_changes(&old_values, &Values::new());
             Ok(Reply::Done)
@@ -79,10 +80,31 @@ fn set(
         );
         return refuse(Reason::OutsideNamespace, message);
     }
+    let mut templates = spec.owning_patterns().filter(|pattern| pattern.contains('{')).peekable();
+    let claims = if templates.peek().is_some() { state.name_claims(issuer) } else { Vec::new() };
+    for (pattern, own) in templates.map(|pattern| (pattern, NameClaim::new(pattern))) {
+        if let Some((owner, _)) = claims.iter().find(|(owner, other)| *owner != namespace && own.conflicts_with(other))
+        {
+            let message = format!(
+                "namespace `{owner}` has the pattern `{pattern}` under the same root, so their callers would get each \
+                 other's names: add a prefix such as `{namespace}-`, or use an issuer with another root"
+            );
+            return refuse(Reason::OutsideNamespace, message);
+        }
+    }
     let old = state.certificate_profile(namespace, name);
     if old.is_none() {
         checks::capacity("certificate profiles", state.certificate_profile_table().len(), CERTIFICATE_PROFILES_MAX)?;
     }
+    if spec.subordinate.is_some() && old.is_none_or(|old| old.spec.subordinate.is_none()) {
+        let rows = state.certificate_profile_table().iter();
+        checks::capacity(
+            "CA profiles",
+            rows.filter(|(_, row)| row.spec.subordinate.is_some()).count(),
+            CA_PROFILES_MAX,
+        )?;
+    }
+    state.check_delegation_kept((namespace, name), Some((issuer, spec)))?;
     let created = old.map_or(ctx.now, |old| old.created);
     let row = CertificateProfile { issuer: issuer.clone(), spec: spec.clone(), created, revision: ctx.revision };
     let old_values = old.map(values).unwrap_or_default();
@@ -108,6 +130,15 @@ fn values(row: &CertificateProfile) -> Values {
         skip_inventory,
         vault_name,
         vault_settings: _,
+        common_names,
+        uris,
+        email_addresses,
+        short_names,
+        caller,
+        key_usages,
+        usage_oids,
+        backdate,
+        subordinate,
     } = &row.spec;
     Values::new()
         .text("certificate_issuer", row.issuer.as_str())
@@ -121,6 +152,16 @@ fn values(row: &CertificateProfile) -> Values {
         .flag("acme", *acme)
         .list("subject", Some(subject).filter(|subject| !subject.is_empty()))
         .list("dns_patterns", dns_patterns)
+        .list("common_names", common_names)
+        .list("uris", uris)
+        .list("email_addresses", email_addresses)
+        .list("short_names", short_names)
+        .list("caller", caller)
+        .list("key_usages", key_usages)
+        .list("usage_oids", usage_oids)
+        .list("backdate_ms", backdate.map(|backdate| backdate.0))
+        .list("subordinate_path_length", subordinate.as_ref().map(|ca| ca.path_length))
+        .list("for_issuer", subordinate.as_ref().and_then(|ca| ca.for_issuer.as_ref()))
         .list("min_key_bits", min_key_bits)
         .list("skip_inventory", skip_inventory.then_some(true))
         .list("vault_name", Some(vault_name).filter(|name| !name.is_empty()))

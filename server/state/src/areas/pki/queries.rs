@@ -7,9 +7,7 @@ use ca::pki::Chain;
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
-use crate::model::{
-    Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile, CertificateRevocation,
-};
+use crate::model::{Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile, ImportedCrl};
 use crate::queries::page::{Page, lower_bound, page, range_after};
 use crate::store::State;
 use crate::store::indexes::certificates::{ExpirySet, names_hash};
@@ -54,6 +52,13 @@ impl State {
         let lifetimes = self.profiles_of_issuer(name).map(|(_, _, row)| row.spec.default_ttl);
         let lead = lifetimes.fold(CREDENTIAL_EXPIRY_WARNING, Millis::max);
         Some(chain.not_after().before(lead))
+    }
+
+    /// Returns whether a profile's issuer uses the HSM.
+    #[must_use]
+    pub fn profile_uses_hsm(&self, namespace: &NamespaceName, name: &CertificateProfileName) -> bool {
+        let issuer = self.certificate_profile(namespace, name).and_then(|row| self.certificate_issuer(&row.issuer));
+        issuer.is_some_and(CertificateIssuer::uses_hsm)
     }
 
     /// Returns a certificate profile by name.
@@ -191,10 +196,21 @@ impl State {
         self.certificates_in(self.indexes().certificates.revoked_by_issuer_key.get(key), Some((since, Serial::MIN)))
     }
 
-    /// Returns the certificates that an issuer key had revoked when it was imported.
+    /// Returns the parts of the CRL that was imported with an issuer key.
+    pub fn imported_revocations<'a>(&'a self, key: &SpkiHash) -> impl Iterator<Item = &'a ImportedCrl> + use<'a> {
+        self.imported_crl_table().range((*key, 0)..=(*key, u32::MAX)).map(|(_, part)| part)
+    }
+
+    /// Whether an issuer key was imported, and so has signed certificates that the cluster does not know.
     #[must_use]
-    pub fn imported_revocations(&self, key: &SpkiHash) -> &[(Serial, CertificateRevocation)] {
-        self.imported_crl_table().get(key).map(Vec::as_slice).unwrap_or_default()
+    pub fn is_imported_key(&self, key: &SpkiHash) -> bool {
+        self.imported_crl_table().contains(&(*key, 0))
+    }
+
+    /// Returns the certificate in the inventory that an issuer key signed with this serial number.
+    #[must_use]
+    pub fn certificate_of_issuer_key(&self, key: &SpkiHash, serial: &Serial) -> Option<&Certificate> {
+        self.certificate_table().get(serial).filter(|row| row.issuer_key == *key)
     }
 
     fn certificates_in<'a>(

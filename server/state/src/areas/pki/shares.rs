@@ -148,6 +148,7 @@ mod tests {
                 issuer_key: SpkiHash([1; 32]),
                 profile: None,
                 requester: Some(requester.clone()),
+                identifies_requester: false,
                 names: Vec::new(),
                 not_before: Time(0),
                 not_after: Time(1),

@@ -21,6 +21,7 @@ impl State {
         let certificates = enclosing.iter().filter_map(|namespace| self.certificate_warning(namespace));
         let mut warnings: Vec<String> = entries.take(WARNINGS_MAX).collect();
         warnings.extend(certificates.take(WARNINGS_MAX));
+        warnings.extend(self.subordinate_conflicts().into_iter().take(WARNINGS_MAX));
         warnings.extend(self.requester_warnings().take(WARNINGS_MAX));
         warnings.extend(self.future_issuer_warnings().take(WARNINGS_MAX));
         warnings
@@ -32,7 +33,7 @@ impl State {
             let start = ca::keys::validity(row.active_chain()?.certificate()).ok()?.start;
             (start > self.time().after(CLOCK_SLACK)).then(|| {
                 format!(
-                    "the certificate of issuer `{name}` is not valid until {start}: run `chancery pki issuer renew \
+                    "the certificate of issuer `{name}` is not valid until {start}: run `chancery ca issuer renew \
                      {name}`"
                 )
             })
@@ -57,7 +58,7 @@ impl State {
             Some((serial.to_hex(), row.names.iter().find(|name| self.is_foreign_dns_name(namespace, name))?))
         })?;
         Some(format!(
-            "a certificate of `{namespace}` is valid for another namespace's DNS name `{name}`: run `chancery pki \
+            "a certificate of `{namespace}` is valid for another namespace's DNS name `{name}`: run `chancery ca \
              certificate revoke {serial} --namespace {namespace}`"
         ))
     }

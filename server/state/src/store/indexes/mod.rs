@@ -438,7 +438,7 @@ impl Indexes {
         self.count_entry_id(namespace, entry, true);
         increment(&mut self.entry_counts, namespace);
         self.entry_memory.replace(namespace, 0, memory::entry_bytes(entry));
-        increment(&mut self.svid_ttls, &entry.spec().svid_ttl);
+        increment(&mut self.svid_ttls, &entry.spec().longest_ttl());
     }
 
     pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
@@ -454,7 +454,7 @@ impl Indexes {
         self.count_entry_id(namespace, entry, false);
         decrement(&mut self.entry_counts, namespace);
         self.entry_memory.replace(namespace, memory::entry_bytes(entry), 0);
-        decrement(&mut self.svid_ttls, &entry.spec().svid_ttl);
+        decrement(&mut self.svid_ttls, &entry.spec().longest_ttl());
     }
 
     fn count_entry_id(&mut self, namespace: &NamespaceName, entry: &ca::Entry, is_present: bool) {

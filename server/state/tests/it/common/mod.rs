@@ -233,6 +233,7 @@ pub(crate) fn entry_body(path: &str, parent: ca::Parent) -> EntryBody {
         labels: types::Labels::default(),
         federates_with: BTreeSet::new(),
         mesh: None,
+        jwt_svid_ttl: None,
     }
 }
 

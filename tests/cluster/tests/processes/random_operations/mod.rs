@@ -96,6 +96,11 @@ impl Scenario {
             cluster.scratch_dir().join("api-root.pem"),
             &cli(&cluster, &["ca", "root"]).expect("prints"),
         );
+        let profile =
+            format!("ca profile create web --issuer lab --ip-range {} --ttl 1h --skip-inventory", tls_client::SUBJECT);
+        for command in ["ca issuer create lab --subject CN=Lab --self-signed", &profile] {
+            cli(&cluster, &command.split(' ').collect::<Vec<_>>()).expect("creates");
+        }
         let ciphertext = encrypt_with_new_key(&cluster.client().await, "orders").await;
         let (voters, running) = ((0..3).collect(), (0..3).collect());
         Self {

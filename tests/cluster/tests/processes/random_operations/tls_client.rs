@@ -25,7 +25,7 @@ use types::TrustDomain;
 use crate::support::{WAIT_TIMEOUT, now};
 
 /// The address that test certificates are issued for (RFC 5737).
-const SUBJECT: &str = "192.0.2.1";
+pub(super) const SUBJECT: &str = "192.0.2.1";
 /// The TLS server name for which a node presents its SVID.
 const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
 const TRUST_DOMAIN: &str = "test.chancery";
@@ -66,23 +66,21 @@ impl TlsClient {
         Ok(self.channel.unary(request).await?.into_inner().plaintext)
     }
 
-    /// Requests a server certificate, and verifies it against the bundle that the same node returns.
+    /// Requests a server certificate, and verifies it against the root that the same node returns.
     pub(super) async fn issue(&self) -> Result<(), String> {
-        let request = ca_wire::IssueCertificateRequest {
-            parent: "namespaces/default".into(),
-            profile: ca_wire::CertificateProfile::Server.into(),
+        let request = ca_wire::CreateCertificateRequest {
+            profile: "namespaces/default/certificateProfiles/web".into(),
+            csr: ca::certificate_request(&crypto::sign::P256Signer::generate()).expect("should create a CSR"),
             ip_addresses: vec![SUBJECT.into()],
             ..Default::default()
         };
-        let issued = self.channel.unary(request).await;
-        let chain = issued.map_err(|status| status.to_string())?.into_inner().chain;
-        let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
-        let roots = root_store(self.bundle().await?.x509_authorities.into_iter().map(CertificateDer::from));
+        let issued = self.channel.unary(request).await.map_err(|status| status.to_string())?.into_inner();
+        let roots = root_store(issued.chain.into_iter().map(CertificateDer::from));
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto::tls::provider()).build();
         let name = ServerName::try_from(SUBJECT).expect("address should be a valid server name");
         let verified = verifier.expect("should build a verifier").verify_server_cert(
-            &chain[0],
-            &chain[1..],
+            &CertificateDer::from(issued.certificate),
+            &[],
             &name,
             &[],
             UnixTime::now(),

@@ -8,6 +8,7 @@ use types::limits::{AUTHORITY_LIFETIME, SVID_BACKDATE};
 
 use crate::areas::access::aws_sessions;
 use crate::areas::context::ApplyContext;
+use crate::areas::identity::svid_root;
 use crate::store::rewind::Correction;
 
 /// Repairs everything that was dated by the wrong time. `ctx.now` must already be the right time.
@@ -27,22 +28,24 @@ pub(crate) fn rewind(ctx: &mut ApplyContext<'_>, correction: &Correction) {
 fn withdraw_authorities(ctx: &mut ApplyContext<'_>, correction: &Correction) {
     let authorities: Vec<Authority> = ctx.state.authorities().cloned().collect();
     let sequence = ctx.state.sequence_at(ctx.revision);
-    let (mut removed, mut tainted) = (0, 0);
+    let (mut removed, mut tainted) = (Vec::new(), Vec::new());
     for mut authority in authorities {
         let may_have_signed = authority.activated.is_some()
             && authority.deactivated.is_none_or(|at| correction.is_wrong(at))
             && correction.since < authority.signing_deadline();
         if authority.not_after > ctx.now.after(AUTHORITY_LIFETIME).after(SVID_BACKDATE) {
             ctx.state.remove_authority(&authority.key);
-            removed += 1;
+            removed.push(authority.key);
         } else if may_have_signed && authority.advance(Step::Taint, ctx.now, sequence).is_ok() {
+            tainted.push(authority.key);
             ctx.state.put_authority(authority);
-            tainted += 1;
         }
     }
-    if removed + tainted > 0 {
+    ctx.audit_count("authorities_removed", removed.len() as u64);
+    ctx.audit_count("authorities_tainted", tainted.len() as u64);
+    let withdrawn = [removed, tainted].concat();
+    if !withdrawn.is_empty() {
         ctx.bump_bundle_revision();
     }
-    ctx.audit_count("authorities_removed", removed);
-    ctx.audit_count("authorities_tainted", tainted);
+    svid_root::follow_authorities(ctx, &withdrawn);
 }

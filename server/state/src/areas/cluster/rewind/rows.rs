@@ -52,6 +52,8 @@ unchanged!(ApprovalRules, CheckStatus, Creators, GenerationHistory, Principal, P
 unchanged!(UnprotectedMaterial, crate::model::ApprovalStep, u32);
 // The clock and the idempotency table have their own rules, and an API root has only the times of its certificate.
 unchanged!(Report, IdempotencyRecord, Horizon, ApiTls);
+// Another CA chose these times.
+unchanged!(crate::model::ImportedCrl);
 
 events! {
     AcmeAccount: created, last_used;
@@ -63,13 +65,14 @@ events! {
     AuditLog: closed;
     AuditSink: updated;
     Authentication: authenticated_at;
+    crate::model::AuthorityCertificate: revoked;
+    crate::model::SvidRoot: certificates;
     Authored<()>: updated;
     Authored<SecuritySettings>: updated;
     Authored<String>: updated;
     Authored<Vec<String>>: updated;
     BudgetPeriod: start;
     ca::Authority: generated, published, activated, deactivated, rotation_requested;
-    (ca::Serial, CertificateRevocation): 1;
     Certificate: created, revocation;
     CertificateIssuer: created, versions;
     CertificateIssuerVersion: created, last_revoked;

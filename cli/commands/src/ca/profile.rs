@@ -1,4 +1,4 @@
-//! `chancery pki profile`: manages the profiles that say what certificates a namespace may get.
+//! `chancery ca profile`: manages the profiles that say what certificates a namespace may get.
 
 use chancery_client::api::Pki;
 use chancery_client::proto::ca::v1::{
@@ -15,8 +15,8 @@ use types::{CertificateProfileName, Millis, Reason};
 
 use super::views::{PROFILE_COLUMNS, profile_text};
 
-/// The options of `pki profile update`, of which it needs at least one.
-const UPDATE_FLAGS: [&str; 18] = [
+/// The options of `ca profile update`, of which it needs at least one.
+const UPDATE_FLAGS: [&str; 29] = [
     "issuer",
     "dns-suffix",
     "allow-wildcards",
@@ -28,8 +28,19 @@ const UPDATE_FLAGS: [&str; 18] = [
     "acme",
     "subject",
     "dns-pattern",
+    "common-name",
+    "uri",
+    "email",
+    "short-name",
+    "caller",
+    "key-usage",
+    "usage-oid",
+    "backdate",
     "min-key-bits",
     "skip-inventory",
+    "subordinate-ca",
+    "path-length",
+    "for-issuer",
     "keep-inventory",
     "remove-dns-suffix",
     "remove-ip-range",
@@ -37,11 +48,14 @@ const UPDATE_FLAGS: [&str; 18] = [
     "no-acme",
 ];
 
-/// Subcommands of `pki profile`.
+/// The options of `ca profile create` that allow names, of which it needs at least one.
+const NAME_ARG_IDS: [&str; 6] = ["dns_suffix", "ip_range", "common_name", "uri", "email", "short_name"];
+
+/// Subcommands of `ca profile`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ProfileCommand {
     /// Create a profile (cluster admins only)
-    #[command(group(ArgGroup::new("names").args(["dns_suffix", "ip_range"]).required(true).multiple(true)))]
+    #[command(group(ArgGroup::new("names").args(NAME_ARG_IDS).required(true).multiple(true)))]
     Create {
         /// Profile name
         name: String,
@@ -67,7 +81,7 @@ pub(crate) enum ProfileCommand {
     },
 }
 
-/// Options of both `pki profile create` and `pki profile update`.
+/// Options of both `ca profile create` and `ca profile update`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct SettingsArgs {
     /// Allow this DNS name and its subdomains, within the namespace's suffixes; may be repeated
@@ -88,7 +102,7 @@ pub(crate) struct SettingsArgs {
     /// Lifetime of a certificate whose request has none [default: 90d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
-    /// Longest lifetime, up to 398d [default: 398d]
+    /// Longest lifetime, up to 30 years [default: 398d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     max_ttl: Option<Millis>,
     /// Let ACME clients order certificates
@@ -101,15 +115,49 @@ pub(crate) struct SettingsArgs {
     /// list; "" for none
     #[arg(long, value_name = "PATTERN")]
     dns_pattern: Vec<String>,
+    /// Allow common names that match a pattern such as "system:node:*"; may be repeated, like --dns-pattern
+    #[arg(long, value_name = "PATTERN")]
+    common_name: Vec<String>,
+    /// Allow URIs that match a pattern such as "spiffe://cluster.local/*"; may be repeated, like --dns-pattern
+    #[arg(long, value_name = "PATTERN")]
+    uri: Vec<String>,
+    /// Allow email addresses that match a pattern such as "*@example.org"; may be repeated, like --dns-pattern
+    #[arg(long, value_name = "PATTERN")]
+    email: Vec<String>,
+    /// Allow host names without a dot, such as "etcd-*" or localhost; may be repeated, like --dns-pattern
+    #[arg(long, value_name = "PATTERN")]
+    short_name: Vec<String>,
+    /// Allow only callers that match a template such as "spiffe://example.org/ns/pay/{service}", and fill its variables
+    /// into the patterns; "" for any caller
+    #[arg(long, value_name = "TEMPLATE")]
+    caller: Option<String>,
+    /// Key usage, where the key supports it; may be repeated, and replaces the list; "" for the default
+    #[arg(long, value_name = "USAGE", value_parser = KEY_USAGES)]
+    key_usage: Vec<String>,
+    /// Another extended key usage, such as 1.3.6.1.5.5.7.3.17; may be repeated, and replaces the list; "" for none
+    #[arg(long, value_name = "OID")]
+    usage_oid: Vec<String>,
+    /// How long before its issuance a certificate becomes valid, up to 30d [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    backdate: Option<Millis>,
     /// Smallest accepted key, if --key-type is only rsa or only ecdsa; 0 for any
     #[arg(long, value_name = "BITS")]
     min_key_bits: Option<u32>,
     /// Do not store certificates that last at most 7d, so that any node signs them without a write
     #[arg(long)]
     skip_inventory: bool,
+    /// Issue CA certificates to --caller, with the allowed names as their name constraints
+    #[arg(long)]
+    subordinate_ca: bool,
+    /// Number of CAs allowed below a subordinate CA [default: 0]
+    #[arg(long, value_name = "COUNT")]
+    path_length: Option<u32>,
+    /// Certify only this issuer's key as the subordinate CA, and activate its new chain
+    #[arg(long, value_name = "ISSUER", value_parser = parse_issuer)]
+    for_issuer: Option<String>,
 }
 
-/// Arguments of `pki profile update`.
+/// Arguments of `ca profile update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     /// Profile name
@@ -139,12 +187,18 @@ pub(crate) struct UpdateArgs {
 const USAGES: Choices<CertificateUsage> = &[
     (&["server", "CERTIFICATE_USAGE_SERVER"], CertificateUsage::Server),
     (&["client", "CERTIFICATE_USAGE_CLIENT"], CertificateUsage::Client),
+    (&["code-signing", "CERTIFICATE_USAGE_CODE_SIGNING"], CertificateUsage::CodeSigning),
+    (&["email", "CERTIFICATE_USAGE_EMAIL"], CertificateUsage::Email),
 ];
+
+const KEY_USAGES: [&str; 6] =
+    ["digital-signature", "content-commitment", "key-encipherment", "data-encipherment", "key-agreement", ""];
 
 const KEY_TYPES: Choices<CertificateKeyType> = &[
     (&["rsa", "CERTIFICATE_KEY_TYPE_RSA"], CertificateKeyType::Rsa),
     (&["ecdsa", "CERTIFICATE_KEY_TYPE_ECDSA"], CertificateKeyType::Ecdsa),
     (&["ed25519", "CERTIFICATE_KEY_TYPE_ED25519"], CertificateKeyType::Ed25519),
+    (&["ml-dsa", "CERTIFICATE_KEY_TYPE_ML_DSA"], CertificateKeyType::MlDsa),
 ];
 
 /// Parses a profile's short or full name into the full name.
@@ -152,25 +206,25 @@ pub(super) fn profile_name(text: &str, context: &Context) -> Result<String, Fail
     context.namespaced_name(text, "certificateProfiles", CertificateProfileName::parse)
 }
 
-/// Runs a `pki profile` subcommand.
+/// Runs a `ca profile` subcommand.
 pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<(), Failure> {
     let pki = context.client().await?.pki();
     match command {
         ProfileCommand::Create { name, issuer, settings } => {
             let name = profile_name(&name, context)?;
-            match pki.get_profile(GetCertificateProfileRequest { name: name.clone() }).await {
+            match pki.get_profile(GetCertificateProfileRequest { name: name.clone(), include_chains: false }).await {
                 Err(error) if error.reason() == Some(Reason::NotFound) => {}
                 Err(error) => return Err(error.into()),
                 Ok(_) => {
                     let failure = Failure::new(Exit::Conflict, format!("profile `{name}` already exists"));
-                    return Err(failure.hint(format!("chancery pki profile update {name}")));
+                    return Err(failure.hint(format!("chancery ca profile update {name}")));
                 }
             }
             set("created", settings.apply(PkiProfile { name, issuer, ..PkiProfile::default() }), &pki, context).await
         }
         ProfileCommand::Update(args) => {
             if !UPDATE_FLAGS.iter().any(|flag| context.is_explicit(flag)) {
-                return Err(Failure::nothing_to_update("pki profile update"));
+                return Err(Failure::nothing_to_update("ca profile update"));
             }
             let current = get(&args.name, &pki, context).await?;
             set("updated", args.apply(current)?, &pki, context).await
@@ -212,10 +266,24 @@ impl SettingsArgs {
         profile.allow_wildcards |= self.allow_wildcards;
         profile.acme |= self.acme;
         profile.skip_inventory |= self.skip_inventory;
+        profile.subordinate_ca |= self.subordinate_ca;
+        profile.path_length = self.path_length.unwrap_or(profile.path_length);
+        profile.for_issuer = self.for_issuer.unwrap_or(profile.for_issuer);
         profile.min_key_bits = self.min_key_bits.unwrap_or(profile.min_key_bits);
-        if !self.dns_pattern.is_empty() {
-            profile.dns_patterns = self.dns_pattern.into_iter().filter(|pattern| !pattern.is_empty()).collect();
+        let replacements = [
+            (&mut profile.dns_patterns, self.dns_pattern),
+            (&mut profile.common_names, self.common_name),
+            (&mut profile.uris, self.uri),
+            (&mut profile.email_addresses, self.email),
+            (&mut profile.short_names, self.short_name),
+            (&mut profile.key_usages, self.key_usage),
+            (&mut profile.usage_oids, self.usage_oid),
+        ];
+        for (list, given) in replacements.into_iter().filter(|(_, given)| !given.is_empty()) {
+            *list = given.into_iter().filter(|item| !item.is_empty()).collect();
         }
+        profile.caller = self.caller.unwrap_or(profile.caller);
+        profile.backdate = self.backdate.map(to_wire_duration).or(profile.backdate);
         profile.subject = self.subject.unwrap_or(profile.subject);
         profile
     }
@@ -229,7 +297,7 @@ impl UpdateArgs {
         for (list, removed) in removals {
             if let Some(missing) = removed.iter().find(|item| !list.contains(item)) {
                 let failure = Failure::new(Exit::Invalid, format!("the profile does not list `{missing}`"));
-                return Err(failure.hint(format!("chancery pki profile describe {}", self.name)));
+                return Err(failure.hint(format!("chancery ca profile describe {}", self.name)));
             }
             list.retain(|item| !removed.contains(item));
         }
@@ -244,8 +312,10 @@ impl UpdateArgs {
 }
 
 async fn get(name: &str, pki: &Pki, context: &Context) -> Result<PkiProfile, Failure> {
-    let result = pki.get_profile(GetCertificateProfileRequest { name: profile_name(name, context)? }).await;
-    result.hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")
+    let result = pki
+        .get_profile(GetCertificateProfileRequest { name: profile_name(name, context)?, include_chains: false })
+        .await;
+    result.hint_for(Reason::NotFound, "chancery ca profile list --namespace NAMESPACE")
 }
 
 async fn set(verb: &str, profile: PkiProfile, pki: &Pki, context: &Context) -> Result<(), Failure> {

@@ -1,14 +1,19 @@
-//! The options with which `chancery pki issuer create` imports an existing CA. Its key is wrapped on this machine.
+//! The options with which `chancery ca issuer create` imports an existing CA. Its key is wrapped on this machine.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
 
+use ca::pki::{Chain, IssuerKey, IssuerKeyType, RevocationList, read_crl};
 use chancery_client::proto::ca::v1::ImportedCa;
 use chancery_client::proto::kms::v1::{GetPublicKeyRequest, KeyFormat, WrappedKey};
 use chancery_client::{CertificateKeyType, key_wrap};
 use clap::Args;
+use cli_common::input::values::now;
 use cli_common::{Context, Exit, Failure, ResultExt as _};
 use transport::pki_file::PkiFile;
 use types::Reason;
+use types::limits::CRL_FILE_BYTES_MAX;
 
 use super::issuer::read_chain_file;
 use super::key_types::detect_key_type;
@@ -23,7 +28,7 @@ pub(crate) struct ImportArgs {
         long,
         value_name = "FILE",
         requires_all = ["chain", "crl", "wrapping_key"],
-        conflicts_with_all = ["subject", "key_type", "self_signed", "ttl", "out"]
+        conflicts_with_all = ["subject", "key_type", "hsm_key", "self_signed", "ttl", "out"]
     )]
     private_key: Option<PathBuf>,
     /// With --private-key: files with the CA's certificate, the root and any between them
@@ -50,15 +55,13 @@ impl ImportArgs {
         };
         let key = PkiFile::open(key_path)?.parse(crypto::pki_file::private_key)?;
         let Some(key_type) = detect_key_type(key.expose()) else {
-            let message = "an issuer's key must be ECDSA on P-256 or P-384, or RSA with 2048, 3072 or 4096 bits";
+            let message =
+                "an issuer's key must be ECDSA on P-256 or P-384, RSA with 2048, 3072 or 4096 bits, or ML-DSA";
             let hint = "create an issuer with `--subject` instead, and have the same root sign its CSR";
             return Err(Failure::new(Exit::Invalid, message).hint(hint));
         };
-        let files = self.chain.iter().map(|path| read_chain_file(path)).collect::<Result<_, _>>()?;
-        let crl = PkiFile::open(crl_path)?;
-        if crl.parse(crypto::pki_file::private_key).is_ok() {
-            return Err(crl.invalid("it contains a private key, so it was not sent as the CRL").into());
-        }
+        let files: Vec<_> = self.chain.iter().map(|path| read_chain_file(path)).collect::<Result<_, _>>()?;
+        let packed_crl = Some(pack_crl(crl_path, &files, key.expose())?);
         let wrapping_key = context.key_name(wrapping_name)?;
         let request = GetPublicKeyRequest { name: wrapping_key.clone(), ..Default::default() };
         let hint = format!("chancery key create {wrapping_name} --algorithm rsa-aes-key-wrap-3072-sha-256");
@@ -72,6 +75,21 @@ impl ImportArgs {
         };
         let (wrapping_version, format) = (public.version, KeyFormat::Pkcs8.into());
         let private_key = Some(WrappedKey { wrapping_key, wrapping_version, format, wrapped_key });
-        Ok(Some((key_type, (ImportedCa { private_key, files, crl: crl.bytes().to_vec() }, pending))))
+        Ok(Some((key_type, (ImportedCa { private_key, files, crl: Vec::new(), packed_crl }, pending))))
     }
+}
+
+/// Verifies a CRL here and returns only its entries, because a large CRL does not fit in a request.
+fn pack_crl(path: &Path, files: &[Vec<u8>], pkcs8: &[u8]) -> Result<Vec<u8>, Failure> {
+    let invalid = |message: String| Failure::new(Exit::Invalid, message);
+    let mut crl = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(CRL_FILE_BYTES_MAX).read_to_end(&mut crl));
+    read.map_err(|error| invalid(format!("cannot read `{}`: {error}", path.display())))?;
+    let key = IssuerKeyType::ALL.into_iter().find_map(|key_type| IssuerKey::from_pkcs8(key_type, pkcs8).ok());
+    let key = key.filter(|key| Chain::certifies(files, key.spki_der()).unwrap_or(true));
+    let key =
+        key.ok_or_else(|| invalid("none of the certificates is for the private key: pass its own chain".into()))?;
+    let entries = Chain::validate(files, key.spki_der(), now()).and_then(|chain| read_crl(&crl, &chain, now()));
+    let list = entries.and_then(|entries| RevocationList::new(&entries));
+    list.map(RevocationList::into_bytes).map_err(|refusal| invalid(refusal.message))
 }

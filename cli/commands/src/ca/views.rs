@@ -21,15 +21,17 @@ pub(super) fn issuer_text(issuer: &CertificateIssuer) -> String {
         ("subject", active.map_or(&issuer.subject, |active| &active.subject).clone()),
         ("root", or_dash(active.map_or("", |active| active.root_subject.as_str()))),
         ("expires", table_time(issuer.expire_time.as_ref())),
+        ("path length", issuer.path_length.to_string()),
         ("url", or_dash(&issuer.url)),
         ("CRL lifetime", table_duration(issuer.crl_lifetime.as_ref())),
     ]);
-    let mut table = Table::new(["VERSION", "STATE", "KEY", "CREATED", "EXPIRES", "CRL"]);
+    let mut table = Table::new(["VERSION", "STATE", "KEY", "HSM KEY", "CREATED", "EXPIRES", "CRL"]);
     for version in &issuer.versions {
         table.row([
             version.version.to_string(),
             enum_name(version.state().as_str_name(), "CERTIFICATE_ISSUER_VERSION_STATE_"),
             enum_name(version.key_type().as_str_name(), "ISSUER_KEY_TYPE_"),
+            or_dash(&version.hsm_key),
             table_time(version.create_time.as_ref()),
             table_time(version.expire_time.as_ref()),
             or_dash(&version.crl_url),
@@ -45,7 +47,16 @@ pub(super) const PROFILE_COLUMNS: Columns<PkiProfile> = &[
     ("ACME", |profile| yes_no(profile.acme)),
     ("ALLOWED NAMES", |profile| {
         let dns_names = if profile.dns_patterns.is_empty() { &profile.dns_suffixes } else { &profile.dns_patterns };
-        [dns_names.as_slice(), profile.ip_ranges.as_slice()].concat().join(", ")
+        let common_names: &Vec<String> = &profile.common_names.iter().map(|name| format!("CN={name}")).collect();
+        let lists = [
+            common_names,
+            dns_names,
+            &profile.short_names,
+            &profile.ip_ranges,
+            &profile.uris,
+            &profile.email_addresses,
+        ];
+        lists.map(Vec::as_slice).concat().join(", ")
     }),
 ];
 
@@ -59,12 +70,24 @@ pub(super) fn profile_text(profile: &PkiProfile) -> String {
         ("DNS patterns", or_dash(&profile.dns_patterns.join(", "))),
         ("wildcards", yes_no(profile.allow_wildcards)),
         ("IP ranges", or_dash(&profile.ip_ranges.join(", "))),
+        ("short names", or_dash(&profile.short_names.join(", "))),
+        ("common names", or_dash(&profile.common_names.join(", "))),
+        ("URIs", or_dash(&profile.uris.join(", "))),
+        ("email addresses", or_dash(&profile.email_addresses.join(", "))),
+        (
+            "subordinate CA",
+            if profile.subordinate_ca { format!("path length {}", profile.path_length) } else { yes_no(false) },
+        ),
+        ("for issuer", or_dash(short_name(&profile.for_issuer))),
+        ("caller", or_dash(&profile.caller)),
         ("subject", or_dash(&profile.subject)),
-        ("usages", usages.collect::<Vec<_>>().join(", ")),
+        ("usages", usages.chain(profile.usage_oids.iter().cloned()).collect::<Vec<_>>().join(", ")),
+        ("key usages", or_dash(&profile.key_usages.join(", "))),
         ("key types", key_types.collect::<Vec<_>>().join(", ")),
         ("minimum key bits", if profile.min_key_bits == 0 { "-".to_owned() } else { profile.min_key_bits.to_string() }),
         ("default TTL", table_duration(profile.default_ttl.as_ref())),
         ("maximum TTL", table_duration(profile.max_ttl.as_ref())),
+        ("backdating", table_duration(profile.backdate.as_ref())),
         ("ACME", yes_no(profile.acme)),
         ("skips inventory", yes_no(profile.skip_inventory)),
         ("Vault role", or_dash(&profile.vault_name)),

@@ -1,4 +1,4 @@
-//! `chancery pki certificate`: lists, exports and revokes the certificates in the inventory.
+//! `chancery ca certificate`: lists, exports and revokes the certificates in the inventory.
 
 use std::path::{Path, PathBuf};
 
@@ -19,13 +19,11 @@ use super::files::print_or_write;
 use super::issue;
 use super::views::{CERTIFICATE_COLUMNS, certificate_text};
 
-const LIST_HINT: &str = "chancery pki certificate list --namespace NAMESPACE";
+const LIST_HINT: &str = "chancery ca certificate list --namespace NAMESPACE";
 
-/// Subcommands of `pki certificate`.
+/// Subcommands of `ca certificate`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertificateCommand {
-    /// Issue a certificate, for a key that is generated locally or for a certificate request
-    Issue(issue::IssueArgs),
     /// List the certificates of a namespace, those that expire first at the top
     List {
         /// Only list valid certificates that expire within this time
@@ -53,7 +51,7 @@ pub(crate) enum CertificateCommand {
     Revoke(RevokeArgs),
 }
 
-/// Arguments of `pki certificate revoke`.
+/// Arguments of `ca certificate revoke`.
 #[derive(Args, Debug)]
 pub(crate) struct RevokeArgs {
     /// Serial number in hexadecimal, with or without colons
@@ -76,11 +74,10 @@ const REASONS: Choices<RevocationReason> = &[
     (&["privilege-withdrawn"], RevocationReason::PrivilegeWithdrawn),
 ];
 
-/// Runs a `pki certificate` subcommand.
+/// Runs a `ca certificate` subcommand.
 pub(super) async fn run(command: CertificateCommand, context: &Context) -> Result<(), Failure> {
     let pki = context.client().await?.pki();
     match command {
-        CertificateCommand::Issue(args) => issue::run(args, &pki, context).await,
         CertificateCommand::List { expires_within, filter } => {
             let request = ListCertificatesRequest {
                 parent: context.parent(),

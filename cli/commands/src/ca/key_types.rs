@@ -1,4 +1,4 @@
-//! The types of the keys that `chancery pki` generates or imports.
+//! The types of the keys that `chancery ca` generates or imports.
 
 use chancery_client::proto::ca::v1::IssuerKeyType;
 use chancery_client::{CertificateKey, CertificateKeyType};
@@ -11,6 +11,9 @@ pub(super) const KEY_TYPES: Choices<CertificateKeyType> = &[
     (&["rsa-2048"], CertificateKeyType::Rsa2048),
     (&["rsa-3072"], CertificateKeyType::Rsa3072),
     (&["rsa-4096"], CertificateKeyType::Rsa4096),
+    (&["ml-dsa-44"], CertificateKeyType::MlDsa44),
+    (&["ml-dsa-65"], CertificateKeyType::MlDsa65),
+    (&["ml-dsa-87"], CertificateKeyType::MlDsa87),
 ];
 
 /// Returns the type of a PKCS#8 private key, if it is one that can be generated.
@@ -28,5 +31,8 @@ pub(super) const fn to_wire_key_type(key_type: Option<CertificateKeyType>) -> Is
         Some(CertificateKeyType::Rsa2048) => IssuerKeyType::Rsa2048,
         Some(CertificateKeyType::Rsa3072) => IssuerKeyType::Rsa3072,
         Some(CertificateKeyType::Rsa4096) => IssuerKeyType::Rsa4096,
+        Some(CertificateKeyType::MlDsa44) => IssuerKeyType::MlDsa44,
+        Some(CertificateKeyType::MlDsa65) => IssuerKeyType::MlDsa65,
+        Some(CertificateKeyType::MlDsa87) => IssuerKeyType::MlDsa87,
     }
 }

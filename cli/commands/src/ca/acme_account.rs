@@ -1,4 +1,4 @@
-//! `chancery pki acme-account`: lists and deactivates the accounts of ACME clients.
+//! `chancery ca acme-account`: lists and deactivates the accounts of ACME clients.
 
 use chancery_client::proto::ca::v1::{AcmeAccount, DeactivateAcmeAccountRequest, ListAcmeAccountsRequest};
 use clap::Subcommand;
@@ -11,7 +11,7 @@ use types::Reason;
 
 use super::acme_key::full_name;
 
-/// Subcommands of `pki acme-account`.
+/// Subcommands of `ca acme-account`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AcmeAccountCommand {
     /// List the ACME accounts in the namespace
@@ -23,7 +23,7 @@ pub(crate) enum AcmeAccountCommand {
     },
 }
 
-/// Runs a `pki acme-account` subcommand.
+/// Runs a `ca acme-account` subcommand.
 pub(crate) async fn run(command: AcmeAccountCommand, context: &Context) -> Result<(), Failure> {
     match command {
         AcmeAccountCommand::List(args) => list(args, context).await,
@@ -41,7 +41,7 @@ async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
     let name = full_name(id, "acmeAccounts", context)?;
     let request = DeactivateAcmeAccountRequest { name, validate_only: context.dry_run(), ..Default::default() };
     let account = context.client().await?.acme().deactivate_account(request).await;
-    let hint = "chancery pki acme-account list --namespace NAMESPACE";
+    let hint = "chancery ca acme-account list --namespace NAMESPACE";
     let account = account.hint_for(Reason::NotFound, hint)?;
     let text =
         format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&account.name));

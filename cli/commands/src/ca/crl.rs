@@ -1,17 +1,16 @@
-//! `chancery pki crl`: prints an issuer's certificate revocation lists.
+//! `chancery ca crl`: prints an issuer's certificate revocation lists.
 
 use std::path::PathBuf;
 
-use chancery_client::proto::ca::v1::GetCrlRequest;
 use clap::Args;
+use cli_common::input::pagination::fetch_crls;
 use cli_common::input::values::{parse_issuer, parse_version};
 use cli_common::output::counted;
-use cli_common::output::fields::to_pem;
 use cli_common::{Context, Failure};
 
 use super::files::print_or_write;
 
-/// Arguments of `pki crl`.
+/// Arguments of `ca crl`.
 #[derive(Args, Debug)]
 pub(crate) struct CrlArgs {
     /// Certificate issuer
@@ -27,8 +26,8 @@ pub(crate) struct CrlArgs {
 
 /// Fetches the CRLs and prints or writes them.
 pub(super) async fn run(args: CrlArgs, context: &Context) -> Result<(), Failure> {
-    let request = GetCrlRequest { name: args.issuer, version: args.version.unwrap_or(0) };
-    let crls = context.client().await?.pki().get_crl(request).await?.crls;
-    let pem = to_pem("X509 CRL", crls.iter().map(|crl| &crl.der));
-    print_or_write(&counted(crls.len() as u64, "CRL"), &pem, args.out.as_deref(), context)
+    let pem = fetch_crls(&context.client().await?.pki(), args.issuer, args.version.unwrap_or(0)).await?;
+    let pem = String::from_utf8_lossy(&pem);
+    let count = pem.matches("-----BEGIN").count() as u64;
+    print_or_write(&counted(count, "CRL"), &pem, args.out.as_deref(), context)
 }

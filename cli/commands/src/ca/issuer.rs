@@ -1,4 +1,4 @@
-//! `chancery pki issuer`: creates, renews and deletes certificate issuers, and imports their chains.
+//! `chancery ca issuer`: creates, renews and deletes certificate issuers, and imports their chains.
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +10,7 @@ use chancery_client::proto::ca::v1::{
     ImportCertificateChainRequest, ListCertificateIssuersRequest, RenewCertificateIssuerRequest,
     UpdateCertificateIssuerRequest,
 };
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use cli_common::input::pagination::{FilterArgs, fetch_all};
 use cli_common::input::values::{choice_parser, parse_duration, parse_issuer, short_name, to_wire_duration};
@@ -24,7 +25,7 @@ use super::issuer_import::ImportArgs;
 use super::key_types::{KEY_TYPES, to_wire_key_type};
 use super::views::{ISSUER_COLUMNS, issuer_text};
 
-/// Subcommands of `pki issuer`.
+/// Subcommands of `ca issuer`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum IssuerCommand {
     /// Create an issuer, and print the certificate request (CSR) for your company's CA to sign; or, with
@@ -55,7 +56,7 @@ pub(crate) enum IssuerCommand {
     Describe(NameArg),
     /// Print the active version's chain as PEM, from its own certificate to the root
     Chain(ExportArgs),
-    /// Delete an issuer and its keys permanently; its CRLs are no longer served
+    /// Delete an issuer and its keys permanently, except those in the HSM; its CRLs are no longer served
     Delete {
         #[command(flatten)]
         issuer: NameArg,
@@ -73,7 +74,7 @@ pub(crate) struct NameArg {
     name: String,
 }
 
-/// Arguments of `pki issuer create`.
+/// Arguments of `ca issuer create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
@@ -81,10 +82,10 @@ pub(crate) struct CreateArgs {
     /// Subject of the CA certificate, such as 'CN=Example Issuing CA,O=Example'
     #[arg(long, value_name = "NAME", required_unless_present = "private_key")]
     subject: Option<String>,
-    /// Base URL at which clients reach the nodes' /pki/ paths; certificates name their CRL under it
+    /// Base URL at which clients reach the nodes' /pki/ paths; certificates name their CRL and OCSP under it
     #[arg(long, value_name = "URL")]
     url: Option<String>,
-    /// How long a CRL is valid, from 1h to 30d [default: 3d]
+    /// How long a CRL or OCSP response is valid, from 1h to 30d [default: 3d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     crl_lifetime: Option<Millis>,
     #[command(flatten)]
@@ -99,6 +100,12 @@ pub(crate) struct KeyArgs {
     /// Type of the key [default: that of the newest version, or ecdsa-p256]
     #[arg(long, value_name = "TYPE", value_parser = choice_parser(KEY_TYPES))]
     key_type: Option<CertificateKeyType>,
+    /// Keep the key in the nodes' HSM under this label, which must start with chancery-; an existing key is reused
+    #[arg(long, value_name = "LABEL", value_parser = NonEmptyStringValueParser::new())]
+    hsm_key: Option<String>,
+    /// Number of CAs allowed below it; 1 for SVIDs or subordinate CAs [default: that of the newest version, or 0]
+    #[arg(long, value_name = "COUNT")]
+    path_length: Option<u32>,
     /// Make a self-signed root that signs at once, if you have no company CA
     #[arg(long, conflicts_with = "out")]
     self_signed: bool,
@@ -110,7 +117,7 @@ pub(crate) struct KeyArgs {
     out: Option<PathBuf>,
 }
 
-/// Arguments of `pki issuer update`.
+/// Arguments of `ca issuer update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
@@ -121,12 +128,12 @@ pub(crate) struct UpdateArgs {
     /// Put no URLs in new certificates
     #[arg(long, conflicts_with = "url")]
     no_url: bool,
-    /// How long a CRL is valid, from 1h to 30d
+    /// How long a CRL or OCSP response is valid, from 1h to 30d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     crl_lifetime: Option<Millis>,
 }
 
-/// Arguments of `pki issuer csr` and `pki issuer chain`.
+/// Arguments of `ca issuer csr` and `ca issuer chain`.
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
@@ -136,7 +143,7 @@ pub(crate) struct ExportArgs {
     out: Option<PathBuf>,
 }
 
-/// Runs a `pki issuer` subcommand.
+/// Runs a `ca issuer` subcommand.
 pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let generates_key = matches!(command, IssuerCommand::Create(_) | IssuerCommand::Renew { .. });
@@ -152,7 +159,7 @@ pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
         IssuerCommand::Describe(NameArg { name }) => describe(name, &pki, context).await,
         IssuerCommand::Delete { issuer, force } => delete(issuer.name, force, &pki, context).await,
     };
-    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery pki issuer list"))
+    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery ca issuer list"))
 }
 
 async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
@@ -164,6 +171,8 @@ async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
         name: args.issuer.name,
         subject: args.subject.unwrap_or_default(),
         key_type: to_wire_key_type(imported_type.or(args.key.key_type)).into(),
+        hsm_key: args.key.hsm_key.unwrap_or_default(),
+        path_length: args.key.path_length.unwrap_or(0),
         url: args.url.unwrap_or_default(),
         crl_lifetime: args.crl_lifetime.map(to_wire_duration),
         ..CertificateIssuer::default()
@@ -194,6 +203,8 @@ async fn renew(name: String, key: &KeyArgs, pki: &Pki, context: &Context) -> Res
     let request = RenewCertificateIssuerRequest {
         name,
         key_type: to_wire_key_type(key.key_type).into(),
+        hsm_key: key.hsm_key.clone().unwrap_or_default(),
+        path_length: key.path_length,
         self_signed: key.self_signed,
         ttl: key.ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
@@ -221,14 +232,14 @@ fn print_new_version(
     }
     let csr = to_pem("CERTIFICATE REQUEST", [&version.csr]);
     if let Some(path) = out {
-        let hint = format!("the key was generated; get its CSR with `chancery pki issuer csr {name}`");
+        let hint = format!("the key was generated; get its CSR with `chancery ca issuer csr {name}`");
         write_public(path, &csr).map_err(|failure| failure.hint(hint))?;
         context.print_message_as(&issuer, &format!("{summary}, CSR → {}", path.display()))?;
     } else {
         note(&summary);
         context.print_message_as(&issuer, &csr)?;
     }
-    note(&format!("next: have your CA sign the CSR, then run `chancery pki issuer import {name} --file CERT ROOT`"));
+    note(&format!("next: have your CA sign the CSR, then run `chancery ca issuer import {name} --file CERT ROOT`"));
     Ok(())
 }
 
@@ -253,7 +264,7 @@ fn still_pending_warning(issuer: &CertificateIssuer) -> Option<String> {
     let (name, pending) = (short_name(&issuer.name), find_version(issuer, VersionState::Pending)?.version);
     Some(format!(
         "warning: version {pending} is still pending, because this chain is for the current key: have the output of \
-         `chancery pki issuer csr {name}` signed"
+         `chancery ca issuer csr {name}` signed"
     ))
 }
 
@@ -266,7 +277,7 @@ async fn update(args: UpdateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
     let fields = [("url", args.url.is_some() || args.no_url), ("crl_lifetime", args.crl_lifetime.is_some())];
     let summary = format!("updated certificate issuer {}", short_name(&args.issuer.name));
     let request = UpdateCertificateIssuerRequest {
-        update_mask: Some(Failure::require_update_mask(&fields, "pki issuer update")?),
+        update_mask: Some(Failure::require_update_mask(&fields, "ca issuer update")?),
         issuer: Some(CertificateIssuer {
             name: args.issuer.name,
             url: args.url.unwrap_or_default(),
@@ -284,7 +295,7 @@ async fn print_csr(args: ExportArgs, pki: &Pki, context: &Context) -> Result<(),
     let version = find_version(&issuer, VersionState::Pending).or_else(|| find_version(&issuer, VersionState::Active));
     let version = version.filter(|version| !version.csr.is_empty()).ok_or_else(|| {
         let name = short_name(&issuer.name);
-        Failure::new(Exit::Conflict, format!("`{name}` has no CSR")).hint(format!("chancery pki issuer renew {name}"))
+        Failure::new(Exit::Conflict, format!("`{name}` has no CSR")).hint(format!("chancery ca issuer renew {name}"))
     })?;
     let what = format!("the CSR of version {}", version.version);
     print_or_write(&what, &to_pem("CERTIFICATE REQUEST", [&version.csr]), args.out.as_deref(), context)
@@ -295,7 +306,7 @@ async fn print_chain(args: ExportArgs, pki: &Pki, context: &Context) -> Result<(
     let version = find_version(&issuer, VersionState::Active).ok_or_else(|| {
         let name = short_name(&issuer.name);
         Failure::new(Exit::Conflict, format!("`{name}` has no chain yet"))
-            .hint(format!("chancery pki issuer import {name} --file CERT ROOT"))
+            .hint(format!("chancery ca issuer import {name} --file CERT ROOT"))
     })?;
     let what = format!("the chain of version {}", version.version);
     print_or_write(&what, &to_pem("CERTIFICATE", &version.chain), args.out.as_deref(), context)

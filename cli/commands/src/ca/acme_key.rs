@@ -1,4 +1,4 @@
-//! `chancery pki acme-key`: manages the keys with which ACME clients register (external account binding).
+//! `chancery ca acme-key`: manages the keys with which ACME clients register (external account binding).
 
 use chancery_client::Address;
 use chancery_client::proto::ca::v1::{AcmeKey, CreateAcmeKeyRequest, DeleteAcmeKeyRequest, ListAcmeKeysRequest};
@@ -11,7 +11,7 @@ use cli_common::{Context, Failure, ResultExt as _};
 use serde::Serialize;
 use types::{CertificateProfileName, Millis, Reason};
 
-/// Subcommands of `pki acme-key`.
+/// Subcommands of `ca acme-key`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AcmeKeyCommand {
     /// Create a key with which an ACME client can register, and print its secret once
@@ -25,7 +25,7 @@ pub(crate) enum AcmeKeyCommand {
     },
 }
 
-/// Arguments of `pki acme-key create`.
+/// Arguments of `ca acme-key create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Profile of the certificates; it must have been created or updated with --acme
@@ -42,7 +42,7 @@ pub(crate) struct CreateArgs {
     max_accounts: u32,
 }
 
-/// Output of `pki acme-key create`.
+/// Output of `ca acme-key create`.
 #[derive(Serialize)]
 struct CreatedView {
     #[serde(flatten, serialize_with = "api_json::serialize")]
@@ -52,7 +52,7 @@ struct CreatedView {
     hmac_key: String,
 }
 
-/// Runs a `pki acme-key` subcommand.
+/// Runs a `ca acme-key` subcommand.
 pub(crate) async fn run(command: AcmeKeyCommand, context: &Context) -> Result<(), Failure> {
     match command {
         AcmeKeyCommand::Create(args) => create(args, context).await,
@@ -77,7 +77,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     };
     let client = context.client().await?;
     let created = client.acme().create_key(request).await;
-    let created = created.hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")?;
+    let created = created.hint_for(Reason::NotFound, "chancery ca profile list --namespace NAMESPACE")?;
     let address = context.addresses().first().or_else(|| client.addresses().next()).map_or("HOST", Address::as_str);
     let view = CreatedView {
         key: created.key.clone().unwrap_or_default(),
@@ -99,7 +99,7 @@ async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
     let name = full_name(id, "acmeKeys", context)?;
     let request = DeleteAcmeKeyRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     let deleted = context.client().await?.acme().delete_key(request).await;
-    deleted.hint_for(Reason::NotFound, "chancery pki acme-key list --namespace NAMESPACE")?;
+    deleted.hint_for(Reason::NotFound, "chancery ca acme-key list --namespace NAMESPACE")?;
     context.print_removed(&name, &format!("deleted ACME key {}", short_name(&name)))
 }
 

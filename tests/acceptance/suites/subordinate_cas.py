@@ -87,9 +87,9 @@ class SubordinateCas(UpstreamCase):
             if service == "web":
                 consul.start()
         self.assertEqual(len(chains), 2)
-        # pkilint takes the constraint `.consul` for a URI, and wants two labels.
+        # Consul's trust domain is random, so the constraint is `.consul`. Both linters want two labels.
         intermediate = cluster.write("consul-ca.pem", self.admin.read("connect-int/ca/pem").decode())
-        lint(intermediate, allow=["pkix.invalid_uri_syntax"])
+        lint(intermediate, allow=["pkix.invalid_uri_syntax", "e_name_constraint_not_fqdn"])
 
         step("Consul's token gets no CA for another key, and changes no role")
         foreign = {"csr": make_csr(cluster).read_text()}

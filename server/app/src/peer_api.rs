@@ -216,7 +216,11 @@ impl PeerService {
         let command: Command = state::codec::decode_command(&command).map_err(undecodable)?;
         let subject_node = match &command {
             Command::Node(NodeCommand::Report(report)) => Some(report.node),
-            Command::Authority(AuthorityCommand::Publish { node, .. } | AuthorityCommand::Abandon { node, .. })
+            Command::Authority(
+                AuthorityCommand::Publish { node, .. }
+                | AuthorityCommand::Certify { node, .. }
+                | AuthorityCommand::Abandon { node, .. },
+            )
             | Command::Node(NodeCommand::ReportErasure { node, .. })
             | Command::Node(NodeCommand::Update { node, .. })
             | Command::RootKey(RootKeyCommand::Confirm { node, .. })

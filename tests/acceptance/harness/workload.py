@@ -36,7 +36,7 @@ class Workload:
         self._process.assert_running()
         status, _, result = reply.strip().partition(" ")
         if status != "ok":
-            raise CommandFailed(f"{self.name}: `{' '.join(command)}` failed: {result or 'no reply'}")
+            raise CommandFailed(f"{self.name}: `{' '.join(map(str, command))}` failed: {result or 'no reply'}")
         return result
 
     def certificate(self):

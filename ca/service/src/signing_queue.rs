@@ -37,6 +37,7 @@ impl<K: Ord> SigningQueue<K> {
             tokio::task::spawn_blocking(move || {
                 let started = Instant::now();
                 drop(sender.send(job()));
+                // Keep the turn while pausing, so that unauthenticated requests cannot keep the signer busy.
                 std::thread::sleep((started.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
                 drop(turn);
             });

@@ -413,7 +413,7 @@ pub const LEAF_TTL_MAX: Millis = ISSUER_ROOT_TTL_MAX;
 pub const LEAF_BACKDATE_MAX: Millis = Millis::from_days(30);
 /// Maximum length of a URI or email address in a certificate, and of a pattern in a certificate profile.
 pub const CERTIFICATE_NAME_BYTES_MAX: usize = 255;
-/// Maximum number of names in an ordinary certificate.
+/// Maximum number of names in a certificate that is issued under a profile.
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
 /// Maximum number of items in each list of a certificate profile.
 pub const PROFILE_RULES_MAX: usize = 32;

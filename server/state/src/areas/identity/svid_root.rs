@@ -55,7 +55,7 @@ impl State {
         })
     }
 
-    /// Returns until when new SVIDs carry a chain, if the issuer certifies no further authority.
+    /// Returns the time after which new SVIDs no longer chain to the lasting root, if its issuer never signs again.
     #[must_use]
     pub fn svid_chain_end(&self) -> Option<Time> {
         ca::rotation::chain_end(self.authorities(), &self.certified_authorities()?)

@@ -51,7 +51,8 @@ impl State {
             // A quarantine or a new owner of a path prefix waits only this long for an ID's certificates to expire.
             (rules.default_ttl, rules.max_ttl) = (rules.default_ttl.min(SVID_TTL_MAX), rules.max_ttl.min(SVID_TTL_MAX));
         }
-        // Clients verify a node on loopback by its key, the API root or its SPIFFE ID, none of which a profile gives.
+        // A node's loopback address is not reserved. Clients verify the node by its key, the API root or its SPIFFE ID,
+        // so a profile's certificate for that address cannot impersonate it.
         let is_remote =
             |host: &&str| !CertificateName::parse(host.trim_matches(['[', ']'])).is_ok_and(|name| name.is_loopback());
         let listed = self.api_tls().into_iter().flat_map(|tls| &tls.names).cloned();
